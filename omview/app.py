@@ -38,7 +38,7 @@ from omview.saved_layouts import Memory, View
 from omview.screens.base import OmScreen
 from omview.screens.cluster import ClusterScreen
 from omview.theme import SIXTEEN_THEME, THEMES, Paint, Styles, needs_ascii, pick_theme
-from omview.travel import Travel
+from omview.time_travel import Travel
 from omview.widgets.canvas import Canvas, tightened
 from omview.widgets.draw_context import Look, Toast
 from omview.widgets.sheet import Ink

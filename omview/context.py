@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from omview.model.cluster import Book
     from omview.saved_layouts import Memory
     from omview.theme import Paint
-    from omview.travel import Travel
+    from omview.time_travel import Travel
     from omview.widgets.draw_context import Look, Toast
     from omview.widgets.sheet import Ink
 

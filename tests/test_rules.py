@@ -6,6 +6,7 @@ import ast
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -106,7 +107,7 @@ def test_front_ends_import_of_the_engine_only_what_is_meant_for_them() -> None:
 
 def test_values_are_structs_and_dataclasses_are_left_to_textuals_messages() -> None:
     users = [path for path, tree in TREES.items() if "dataclasses" in imports(tree)]
-    assert users == ["omcore/types/replacing.py", "omview/feed.py"]
+    assert users == ["omcore/types/changed_copy.py", "omview/feed.py"]
 
 
 def test_nothing_turns_foreign_bytes_into_code() -> None:
@@ -137,6 +138,12 @@ def test_the_ban_lets_the_rest_pass() -> None:
 
 def test_every_file_says_what_it_is_for() -> None:
     assert [path for path, tree in TREES.items() if tree.body and not ast.get_docstring(tree)] == []
+
+
+def test_modules_and_folders_stay_small() -> None:
+    assert [path for path in TREES if len((ROOT / path).read_text().splitlines()) > 500] == []
+    folders = Counter(str(Path(path).parent) for path in TREES)
+    assert [folder for folder, modules in folders.items() if modules > 30] == ["omview/cli"]  # one verb a file
 
 
 def test_every_file_that_the_docs_name_exists() -> None:

@@ -30,21 +30,21 @@ from omcore import faults
 from omcore.adoption import image
 from omcore.adoption.as_user import DUMP_S, Save, Saved, Stood, keep_as, save_as, stand_as
 from omcore.adoption.deputy_program import OURS, Program, program_for
-from omcore.adoption.deputy_registry import Adopted, DeputyRoll, deputy_stands
+from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, deputy_stands
 from omcore.adoption.rules import LOCKED, Adopter, guard
 from omcore.checkpoint.surroundings import Standing, machine_spaces
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.handoff.records import FIRST, first_journal, first_record
-from omcore.jobs.home import HomeJob
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.linux import freezer
 from omcore.linux.user_name import user_name
-from omcore.migration.migrate import Moving
-from omcore.migration.preflight import Examining, Looked
+from omcore.migration.migrate import Migrator
+from omcore.migration.preflight import Looked, Preflight
 from omcore.pod.spawn import STANDALONE
 from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.frames import pack, unpack
@@ -74,10 +74,10 @@ class Look(msgspec.Struct, frozen=True):
         return next((check for check in self.checks if check.fatal), None)
 
 
-class Adopting:
+class Adoptions:
     """The processes that were adopted here, and how."""
 
-    def __init__(self, jobs: Jobs, deputies: DeputyRoll, examining: Examining, moving: Moving) -> None:
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, examining: Preflight, moving: Migrator) -> None:
         self._jobs = jobs
         self._deputies = deputies
         self._examining = examining
@@ -222,13 +222,13 @@ class Adopting:
             home = HomeJob(jobs, self.meta(job, standing, files), first_journal(job, self._context.me, token), new=True)
             jobs.homes[job] = home
             undo.callback(self._drop_home, home)
-            held = jobs.held[job] = HeldJob(jobs, job)
+            held = jobs.held[job] = LocalCopy(jobs, job)
             held.beginning = True
             undo.callback(jobs.events.dropped, job)
             await held.prepare(record, account)
             undo.push_async_callback(held.give_up, record)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
-            await held.makings.images(FIRST)
+            await held.pod_options.images(FIRST)
             undo.push_async_callback(asyncio.to_thread, freezer.scatter, place, adopted.back)
             frozen_at = self._context.now()
             standing = await self._freeze(place, look)

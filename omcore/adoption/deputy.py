@@ -8,18 +8,15 @@ One thread, one poll(), no engine code: it waits for weeks in somebody's shell a
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` would bring 1 MiB of enumerations
-import errno
-import fcntl
 import os
 import select
 import stat
 import struct
 import sys
-import termios
 import time
 
 from omcore.adoption import deputy_frames as wire
-from omcore.linux.raw_terminal import RawTerminal
+from omcore.adoption.deputy_output import CHUNK, Screen, Sink
 from omcore.protocol import frames
 
 TYPE_CHECKING = False
@@ -30,89 +27,10 @@ _AF_UNIX, _SOCK_STREAM, _SOCK_NONBLOCK = 1, 1, 0o4000
 _INT, _KILL, _CHLD, _CONT, _STOP, _TSTP, _WINCH = 2, 9, 17, 18, 19, 20, 28
 _FAULTS = (4, 5, 6, 7, 8, 11, 13, 21, 22, 31)  # ILL TRAP ABRT BUS FPE SEGV PIPE TTIN TTOU SYS: ours, if anybody's
 FORWARDED = tuple(n for n in range(1, 65) if n not in (_KILL, _STOP, _CHLD, _CONT, _WINCH, 32, 33, *_FAULTS))
-CHUNK, WINDOW = 65536, 256 * 1024
+WINDOW = 256 * 1024
 _LOOK_S, _PATIENCE_S = 0.2, 3.0
 _FIRST_PAUSE_S, _MOST_PAUSE_S = 0.05, 2.0
-_LINE_S, _FULL_S = 0.05, 1.0
-"""How long half a line waits for the rest of it, and output for room on a full disk."""
 _OUT = {"out": 1, "err": 2}
-
-
-class Screen(RawTerminal):
-    """The terminal of the adopted program: raw while the job gets its keys, restored while somebody else does."""
-
-    def __init__(self, tty: tuple[int, ...]) -> None:
-        super().__init__(keep_output=1 not in tty)
-        self.keys = 0 in tty
-        self.fd = next((fd for fd in (1, 2, 0) if fd in tty), -1)
-
-    def leave(self) -> None:
-        """Restore the terminal.  If the program itself had it raw, set it as a shell wants it: who else would?"""
-        saved = self._saved
-        if saved is not None and not saved[3] & termios.ICANON:
-            saved[0] |= termios.ICRNL | termios.BRKINT | termios.IXON
-            saved[1] |= termios.OPOST | termios.ONLCR
-            saved[3] |= termios.ICANON | termios.ECHO | termios.ECHOE | termios.ISIG | termios.IEXTEN
-        super().leave()
-
-    def size(self) -> bytes:
-        """Rows and columns, packed; b"" where there is no terminal."""
-        if self.fd < 0:
-            return b""
-        try:
-            return fcntl.ioctl(self.fd, termios.TIOCGWINSZ, bytes(8))[:4]
-        except OSError:
-            return b""
-
-
-class Sink:
-    """One stream on its way to its descriptor.
-
-    Others write into the same file between two of our writes, so a file gets whole lines where there are any.
-    """
-
-    def __init__(self, fd: int) -> None:
-        self.fd = fd
-        self.lines = stat.S_ISREG(os.fstat(fd).st_mode)
-        self.not_before = 0.0
-        self.queue = bytearray()
-        self.received = 0
-        self.broken = False
-
-    @property
-    def written(self) -> int:
-        """Everything before this offset is out."""
-        return self.received - len(self.queue)
-
-    def put(self, offset: int, data: bytes) -> None:
-        """Take what continues the stream; what was lost on the way is skipped, what was here before is cut off."""
-        if offset > self.received:
-            self.received = offset
-        data = data[self.received - offset :]
-        self.received += len(data)
-        if not self.broken:
-            self.queue += data
-            if b"\n" in data:
-                self.not_before = 0.0
-
-    def write(self) -> bool:
-        """Write a piece; False when nobody reads any more."""
-        whole = self.queue.rfind(b"\n", 0, CHUNK) + 1 if self.lines else 0
-        try:
-            count = os.write(self.fd, self.queue[: whole or CHUNK])
-        except BlockingIOError:
-            return True
-        except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                self.not_before = time.monotonic() + _FULL_S
-                return True
-            self.broken = True
-            self.queue.clear()
-            return False
-        del self.queue[:count]
-        if whole and self.queue:
-            self.not_before = time.monotonic() + _LINE_S
-        return True
 
 
 class Deputy:

@@ -24,6 +24,7 @@ _FILES = (
     "adoption/deputystart.py",
     "adoption/deputy.py",
     "adoption/deputy_frames.py",
+    "adoption/deputy_output.py",
     "linux/raw_terminal.py",
     "protocol/frames.py",
 )

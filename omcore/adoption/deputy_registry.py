@@ -21,7 +21,7 @@ import msgspec
 from omcore.adoption.deputy_program import DEPUTY, SMALL
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.handoff.records import FIRST
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import replace_file
 from omcore.linux import freezer, systemd
@@ -54,7 +54,7 @@ async def _no_door(pid: int) -> None:
     raise PodError("this engine does not serve deputies yet")
 
 
-class DeputyRoll:
+class DeputyRegistry:
     """The deputies of this node's homes."""
 
     def __init__(self, jobs: Jobs) -> None:

@@ -22,22 +22,22 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption import image
-from omcore.adoption.adopt import Adopting
+from omcore.adoption.adopt import Adoptions
 from omcore.adoption.as_user import stand_as
 from omcore.adoption.deputy_program import SMALL, Program, small_deputy
-from omcore.adoption.deputy_registry import Adopted, DeputyRoll, deputy_stands
+from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, deputy_stands
 from omcore.checkpoint.as_user import Look, Seen
 from omcore.checkpoint.surroundings import Standing
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.handoff.records import first_journal, first_record
-from omcore.jobs.home import HomeJob
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import new_job_id
 from omcore.linux import syscalls
 from omcore.linux.proc import tree
-from omcore.migration.migrate import Moving
-from omcore.migration.preflight import Examining, Looked
+from omcore.migration.migrate import Migrator
+from omcore.migration.preflight import Looked, Preflight
 from omcore.pod.part import Departure, Streams, inner_pid
 from omcore.pod.pod import DumpReport
 from omcore.protocol.codec import pack
@@ -64,10 +64,10 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class Leaver:
-    """One part until it has left; `jobs/source.py` has it saved and replaced when its move comes to that."""
+    """One part until it has left; `jobs/runner/source.py` has it saved and replaced when its move comes to that."""
 
     def __init__(
-        self, jobs: Jobs, deputies: DeputyRoll, job: JobId, standing: Standing, line: Departure, program: Program
+        self, jobs: Jobs, deputies: DeputyRegistry, job: JobId, standing: Standing, line: Departure, program: Program
     ) -> None:
         self._jobs = jobs
         self._deputies = deputies
@@ -146,7 +146,7 @@ class Parts:
     """The parts that leave jobs here."""
 
     def __init__(
-        self, jobs: Jobs, deputies: DeputyRoll, examining: Examining, moving: Moving, adopting: Adopting
+        self, jobs: Jobs, deputies: DeputyRegistry, examining: Preflight, moving: Migrator, adopting: Adoptions
     ) -> None:
         self._jobs = jobs
         self._deputies = deputies
@@ -204,7 +204,7 @@ class Parts:
         size, took_s = sum(result.bytes for result in results), self._context.now() - began
         return MoveResult(job, source, self._context.info.name, True, frozen_s, took_s, size)
 
-    def _at_home(self, home: HomeJob) -> HeldJob:
+    def _at_home(self, home: HomeJob) -> LocalCopy:
         """What this node holds of a job of which parts can leave; raises Refused."""
         held = self._jobs.held.get(home.id)
         if held is None or home.owner != self._context.me or held.pod is None:
@@ -214,7 +214,7 @@ class Parts:
             )
         return held
 
-    async def _pid(self, home: HomeJob, held: HeldJob, pid: int) -> int:
+    async def _pid(self, home: HomeJob, held: LocalCopy, pid: int) -> int:
         """The number on this machine of a process that is named by that, or by the number that it has in the job."""
         pids = await asyncio.to_thread(tree, held.root_pid())
         for one in pids:
@@ -278,7 +278,7 @@ class Parts:
                 await held.part.let_go()
 
     async def _part(
-        self, home: HomeJob, held: HeldJob, pid: int, order: tuple[str, Files | None, str], job: JobId
+        self, home: HomeJob, held: LocalCopy, pid: int, order: tuple[str, Files | None, str], job: JobId
     ) -> MoveResult:
         to, files, by = order
         account = self._jobs.records.owner(home.id)
@@ -305,7 +305,7 @@ class Parts:
             part = HomeJob(self._jobs, meta, first_journal(job, self._context.me, token), new=True)
             self._jobs.homes[job] = part
             undo.callback(self._drop_home, part)
-            copy = self._jobs.held[job] = HeldJob(self._jobs, job)
+            copy = self._jobs.held[job] = LocalCopy(self._jobs, job)
             copy.beginning = True
             undo.callback(self._jobs.events.dropped, job)
             await copy.prepare(record, account)

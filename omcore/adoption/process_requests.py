@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from omcore.adoption.adopt import Adopting
-from omcore.adoption.deputy_registry import DeputyRoll
+from omcore.adoption.adopt import Adoptions
+from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.adoption.parts import Parts
 from omcore.jobs.registry import Jobs
 from omcore.linux.proc import stat, tree
@@ -19,7 +19,9 @@ from omcore.users.rules import Deed
 class ProcessRequests:
     """Finds out whether a process is a job's, or its deputy, and if not, whose it is."""
 
-    def __init__(self, jobs: Jobs, deputies: DeputyRoll, adopting: Adopting, parts: Parts, to_home: ToHome) -> None:
+    def __init__(
+        self, jobs: Jobs, deputies: DeputyRegistry, adopting: Adoptions, parts: Parts, to_home: ToHome
+    ) -> None:
         self._jobs = jobs
         self._permissions = jobs.permissions
         self._deputies = deputies

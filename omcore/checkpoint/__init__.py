@@ -1,0 +1,1 @@
+"""Finding CRIU, and answering beforehand whether a process can move."""

@@ -8,7 +8,7 @@ import re
 import stat as st
 from collections.abc import Iterable
 
-from omcore.checkpoint import asked, beside, refused
+from omcore.checkpoint import priorities, refused, unopened_paths
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, Held, MappedFile, OpenFile, Task
 from omcore.checkpoint.refused import Refused
@@ -27,7 +27,7 @@ _AT_A_PROMPT = 1 << 19 | 1 << 21
 _TERMINALS = ("/dev/pts/", "/dev/tty", "/dev/console", "/dev/ptmx")
 _KNOWN_ANON = {"eventfd", "eventpoll", "timerfd", "signalfd", "inotify", "fanotify", "pidfd"}
 _DELETED = " (deleted)"
-_REHOUSED = os.uname().machine in ptrace.MACHINES  # a pod frees the job of them: `shim/anonymous_memory.py`
+_REHOUSED = os.uname().machine in ptrace.MACHINES  # a pod frees the job of them: `shim/carried/anonymous_memory.py`
 _CAP_SYS_RESOURCE = 24
 _EXITING = 0x4  # PF_EXITING of include/linux/sched.h
 _KDAT = "/run/criu.kdat"
@@ -86,9 +86,9 @@ class _Examination:
         found.alive = any(task.pid == root for task in found.tasks)
         self._mapped_files()
         found.sockets = SocketReader(self._inodes, self._pids).read()
-        found.asked = asked.of_tree(((task.pid, task.name) for task in found.tasks), root if found.in_pod else 0)
-        beside.add_watched(found, pids)
-        beside.add_places_of_sockets(found)
+        found.asked = priorities.of_tree(((task.pid, task.name) for task in found.tasks), root if found.in_pod else 0)
+        unopened_paths.add_watched(found, pids)
+        unopened_paths.add_places_of_sockets(found)
         if self._shared:
             sharers = list(find_sharers(self._shared, self._pids))
             born = set(tree(root)) if sharers else set()  # a server's next child is no stranger

@@ -6,7 +6,7 @@ import os
 
 import msgspec
 
-from omcore.checkpoint.asked import Asked
+from omcore.checkpoint.priorities import Asked
 from omcore.checkpoint.refused import Refused
 from omcore.linux.sockets import Sock
 

@@ -16,12 +16,12 @@ from ipaddress import ip_address
 
 import msgspec
 
-from omcore.checkpoint import asked
-from omcore.checkpoint.asked import Asked
+from omcore.checkpoint import priorities
 from omcore.checkpoint.compatibility import FATAL_KERNEL, compare, cpu_check, criu_says, versions
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, OpenFile
+from omcore.checkpoint.priorities import Asked
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
 from omcore.text import clean
@@ -174,7 +174,7 @@ def check_needs(
         *_numbers(needs),
         *_ports(needs),
         *_places_of_datagrams(needs),
-        *asked.missing(needs.asked),
+        *priorities.missing(needs.asked),
     )
 
 

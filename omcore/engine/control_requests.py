@@ -10,14 +10,14 @@ from omcore.runtime.context import Context
 from omcore.runtime.control_socket import Channel
 from omcore.runtime.handlers import Answers, Caller
 from omcore.types import Actor
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 from omcore.users.rules import ROOT
 
 
 class FrontEnds:
     """Takes all requests that come by the control socket."""
 
-    def __init__(self, context: Context, permissions: Acting, answers: Answers) -> None:
+    def __init__(self, context: Context, permissions: Permissions, answers: Answers) -> None:
         self._context = context
         self._permissions = permissions
         self._answers = answers

@@ -18,10 +18,10 @@ from typing import Any
 
 from omcore.adoption import deputy_frames as wire
 from omcore.adoption import parts
-from omcore.adoption.deputy_registry import DeputyRoll
+from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.jobs.attach import Attach
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.protocol import frames, requests
 from omcore.protocol.frames import STREAMS
@@ -38,7 +38,7 @@ READ = 65536
 class Deputies:
     """Listens for deputies as long as the engine lives."""
 
-    def __init__(self, jobs: Jobs, deputies: DeputyRoll, attach: Attach) -> None:
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, attach: Attach) -> None:
         self._jobs = jobs
         self._deputies = deputies
         self._attach = attach

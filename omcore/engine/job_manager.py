@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from omcore import faults
-from omcore.adoption.adopt import Adopting
-from omcore.adoption.deputy_registry import DeputyRoll
+from omcore.adoption.adopt import Adoptions
+from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.adoption.parts import Parts
 from omcore.checkpoint.criu import Criu
 from omcore.errors import RemoteProtocolError
@@ -21,24 +21,24 @@ from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import Epoch, Journal, Record
 from omcore.handoff.takeover import receivers
 from omcore.jobs.guests import reserve
-from omcore.jobs.home import HomeJob
-from omcore.jobs.job_settings import Wishing
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
-from omcore.jobs.start import Starting
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
 from omcore.migration.at_home import AtHome
-from omcore.migration.file_transfer import Shipping
+from omcore.migration.file_transfer import FileTransfer
 from omcore.migration.home_files import HomeFiles
-from omcore.migration.migrate import Moving
-from omcore.migration.parked_images import Parking
-from omcore.migration.preflight import Examining
-from omcore.migration.reachability import Reaching
-from omcore.migration.resolve import Deciding
+from omcore.migration.migrate import Migrator
+from omcore.migration.parked_images import ParkedImages
+from omcore.migration.preflight import Preflight
+from omcore.migration.reachability import Reachability
+from omcore.migration.resolve import Resolver
 from omcore.migration.scratch_home import ScratchHome
-from omcore.migration.stopped_copies import Stopped
-from omcore.migration.takeover import Heirs
+from omcore.migration.stopped_copies import StoppedCopies
+from omcore.migration.takeover import Takeovers
 from omcore.pod import limits
 from omcore.pod.pod import Scratch
 from omcore.protocol.messages import (
@@ -52,7 +52,7 @@ from omcore.runtime.context import Context
 from omcore.runtime.handlers import Part
 from omcore.sensors.host import HostSensor
 from omcore.types import Account, Actor, HomeDoor, JobId, JobWishes, NodeId
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
 
@@ -75,33 +75,33 @@ class JobManager:
     def __init__(
         self,
         context: Context,
-        permissions: Acting,
+        permissions: Permissions,
         host: HostSensor,
         images: Path,
         criu: Criu | None,
-        reachability: Reaching,
+        reachability: Reachability,
         place: Callable[[str, int, JobWishes], NodeId],
     ) -> None:
-        """`place`: see `Starting`."""
+        """`place`: see `JobStarter`."""
         self._context = context
         self._reachability = reachability
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
         self.homes, self.held, self.records = jobs.homes, jobs.held, jobs.records
-        self.wishing = Wishing(jobs)
-        self.starting = Starting(jobs, self.wishing, place)
+        self.job_settings = JobSettings(jobs)
+        self.starting = JobStarter(jobs, self.job_settings, place)
         self.home_files = HomeFiles(jobs)
-        self.examining = Examining(jobs, reachability)
-        self.shipping = Shipping(jobs, self.examining)
-        self.moving = Moving(jobs, self.wishing, self.home_files, reachability)
-        self.parking = Parking(jobs)
+        self.examining = Preflight(jobs, reachability)
+        self.shipping = FileTransfer(jobs, self.examining)
+        self.moving = Migrator(jobs, self.job_settings, self.home_files, reachability)
+        self.parking = ParkedImages(jobs)
         self.scratch_home = ScratchHome(jobs)
-        self.deciding = Deciding(jobs, self.moving, self.parking)
-        self.heirs = Heirs(jobs, self.wishing)
-        self.stopped = Stopped(jobs)
-        self.deputies = DeputyRoll(jobs)
-        self.adopting = Adopting(jobs, self.deputies, self.examining, self.moving)
+        self.deciding = Resolver(jobs, self.moving, self.parking)
+        self.heirs = Takeovers(jobs, self.job_settings)
+        self.stopped = StoppedCopies(jobs)
+        self.deputies = DeputyRegistry(jobs)
+        self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
         self.parting = Parts(jobs, self.deputies, self.examining, self.moving, self.adopting)
-        self.at_home = AtHome(jobs, self.wishing, self.moving, self.deciding, self.heirs, self.parting)
+        self.at_home = AtHome(jobs, self.job_settings, self.moving, self.deciding, self.heirs, self.parting)
 
     # -- life
 
@@ -116,7 +116,7 @@ class JobManager:
         claiming = {record.job for record in records if self.heirs.unfinished(record) is not None}
         # What is held comes first: a home that asks us must never hear "no copy" because we have not looked yet.
         for record in records:
-            self.held[record.job] = HeldJob(self.jobs, record.job, recovered=False)
+            self.held[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
         # CRIU may be at work in a pod for minutes; until then that job answers nobody, but all else goes on.
         finding = [self._context.spawn(self.held[record.job].recover(record)) for record in records]
         if finding:
@@ -159,7 +159,7 @@ class JobManager:
             await held.close()
         for home in self.homes.values():
             home.close()
-        await self.jobs.tidying.close()
+        await self.jobs.image_cleanup.close()
         await self.jobs.fork_server.close()
         await asyncio.to_thread(self.jobs.pod_fork_server.close)
 
@@ -173,14 +173,14 @@ class JobManager:
 
     def tick(self, now: float) -> None:
         """Once a second: repeat what is unanswered, measure what runs here, forget what ended long ago."""
-        jobs: tuple[HomeJob | HeldJob, ...] = (*self.homes.values(), *self.held.values())
+        jobs: tuple[HomeJob | LocalCopy, ...] = (*self.homes.values(), *self.held.values())
         for job in jobs:
             try:
                 job.tick(now)
             except Exception:  # one job's trouble is not that of the others
                 log.exception("tick failed job=%s", job.id[:8])
         self.deputies.tick()
-        self.wishing.tick(now)
+        self.job_settings.tick(now)
         self.examining.tick(now)
         self.jobs.pod_fork_server.reap()
         self._forget_old()
@@ -210,7 +210,7 @@ class JobManager:
                 home.feed(Received(sender, message))
             if for_holder:
                 if held is None and isinstance(message, ASKS_HOLDER):
-                    held = self.held[JobId(job)] = HeldJob(self.jobs, JobId(job))
+                    held = self.held[JobId(job)] = LocalCopy(self.jobs, JobId(job))
                     held.feed(EngineRestarted(None))
                 if held is not None:
                     held.message(sender, message)
@@ -231,10 +231,10 @@ class JobManager:
     # -- what jobs report, see `JobEvents`
 
     def moved(self, job: JobId, by_itself: bool, cpu_s: float) -> None:
-        self.wishing.moved(self.homes[job], by_itself, cpu_s)
+        self.job_settings.moved(self.homes[job], by_itself, cpu_s)
 
     def tell_settings(self, job: JobId) -> None:
-        self.wishing.tell(self.homes[job])
+        self.job_settings.tell(self.homes[job])
 
     def ended(self, job: JobId) -> None:
         self.home_files.ended(job)

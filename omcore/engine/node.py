@@ -20,12 +20,12 @@ from omcore.audit import Audit
 from omcore.checkpoint.criu import Criu, find_criu
 from omcore.config import Config, open_ports
 from omcore.discovery.finder import read_map
+from omcore.engine.assembly import Parts
 from omcore.engine.control_requests import FrontEnds
 from omcore.engine.deputy_server import Deputies
 from omcore.engine.gossip_loop import going_on
 from omcore.engine.gossip_settings import gossip_config
 from omcore.engine.packets import Packets
-from omcore.engine.parts import Parts
 from omcore.errors import ConfigError
 from omcore.gossip.gossip import Gossip
 from omcore.jobs.rename_node import rename_node

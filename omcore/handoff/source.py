@@ -10,7 +10,6 @@ from omcore.handoff.inputs import (
     CopyDied,
     DumpDone,
     DumpFailed,
-    Facts,
     JobExited,
     NotParked,
     RestoreDone,
@@ -169,7 +168,7 @@ def let_go(p: ParticipantCore) -> None:
     if r.move is None:
         return
     if r.rebuild:
-        pod = _rebuilt_as(r)
+        pod = rebuilt_as(r)
         p.emit(StartRestore(p.job, pod, pod if r.epoch == r.move else r.move))
     elif r.epoch == r.move:
         p.emit(Resume(p.job, r.pod))
@@ -177,7 +176,7 @@ def let_go(p: ParticipantCore) -> None:
         p.emit(UndoFreeze(p.job, r.pod, r.move))
 
 
-def _rebuilt_as(r: Record) -> Epoch:
+def rebuilt_as(r: Record) -> Epoch:
     """The pod into which this node's own images are restored: at a dest in place of the one that died."""
     return r.pod if r.epoch == r.move else r.epoch
 
@@ -230,7 +229,7 @@ def undo_late(p: ParticipantCore) -> None:
 def rebuilt(p: ParticipantCore, event: RestoreDone) -> None:
     """RUNNING, not yet resumed: our own images are a stopped pod again."""
     r = p.held
-    if r.rebuild and event.pod == _rebuilt_as(r):
+    if r.rebuild and event.pod == rebuilt_as(r):
         p.parked = ""
         p.write(replace(r, rebuild=False, pod=event.pod))
         p.emit(Resume(p.job, event.pod))
@@ -243,7 +242,7 @@ def rebuild_failed(p: ParticipantCore, event: RestoreFailed) -> None:
     its copy still, and a person can let that go on.
     """
     r = p.held
-    if not r.rebuild or event.pod != _rebuilt_as(r):
+    if not r.rebuild or event.pod != rebuilt_as(r):
         return
     p.tries += 1
     if p.tries < REBUILD_TRIES:
@@ -363,7 +362,7 @@ def drop_running(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
     if message.epoch != r.epoch or message.session is not None or not r.resumed:
         answer(p, sender, message)
         return
-    _ended(p, r, End(How.DROPPED, text="a person gave it up"))
+    ended(p, r, End(How.DROPPED, text="a person gave it up"))
     p.emit(KillPod(p.job, r.pod))
 
 
@@ -387,8 +386,8 @@ def drop_parked(p: ParticipantCore, event: Carried) -> None:
     """RUNNING, not yet resumed: a person gives up the images of which no copy comes to be."""
     r = p.held
     if event.word is Carry.DROP and r.rebuild and not r.resumed and r.epoch != r.move:
-        p.emit(KillPod(p.job, _rebuilt_as(r)))
-        _ended(p, r, End(How.DROPPED, text="a person gave it up"))
+        p.emit(KillPod(p.job, rebuilt_as(r)))
+        ended(p, r, End(How.DROPPED, text="a person gave it up"))
 
 
 def dropped_already(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
@@ -412,11 +411,11 @@ def exited(p: ParticipantCore, event: JobExited | CopyDied) -> None:
         p.write(replace(r, rebuild=True))
         let_go(p)
     elif isinstance(event, JobExited):
-        _ended(p, r, event.end)
+        ended(p, r, event.end)
     elif not r.resumed and r.epoch == r.move:
         _died_going(p, r)
     else:
-        _ended(p, r, End(How.KILLED, -9, text=bounded(event.reason)))
+        ended(p, r, End(How.KILLED, -9, text=bounded(event.reason)))
 
 
 def _died_going(p: ParticipantCore, r: Record) -> None:
@@ -443,10 +442,11 @@ def exited_frozen(p: ParticipantCore, event: JobExited | CopyDied) -> None:
 def _ended_frozen(p: ParticipantCore, r: Record, end: End) -> None:
     """Its end takes the move back."""
     if r.move is not None:
-        _ended(p, replace(r.bury(Fate.UNDONE, r.move), epoch=r.move.undone), end)
+        ended(p, replace(r.bury(Fate.UNDONE, r.move), epoch=r.move.undone), end)
 
 
-def _ended(p: ParticipantCore, r: Record, end: End) -> None:
+def ended(p: ParticipantCore, r: Record, end: End) -> None:
+    """Record the job's end and tell its home."""
     if r.move is not None:
         p.emit(DeleteImages(p.job, r.move))
     p.write(replace(r, state=CopyState.ENDED, end=end, move=None, peer=None, session=None, resumed=True, rebuild=False))
@@ -458,55 +458,3 @@ def acknowledged(p: ParticipantCore, sender: NodeId, message: EndedAck) -> None:
     if message.epoch == r.epoch:
         p.emit(KillPod(p.job, r.pod))
         p.write(replace(r.bury(Fate.ENDED, r.epoch), state=CopyState.GONE, end=None))
-
-
-# ---- a starting engine
-
-
-def restart_running(p: ParticipantCore, facts: Facts) -> None:
-    """RUNNING: find it, or its status, or its death; perform an announced resume again."""
-    r = p.held
-    if facts.end is not None and facts.pod is None:
-        _ended(p, r, facts.end)
-    elif not r.resumed and (r.rebuild or facts.pod == r.pod):
-        if r.rebuild:
-            p.emit(KillPod(p.job, _rebuilt_as(r)))  # what a restore left half done
-        let_go(p)
-    elif facts.pod != r.pod:
-        exited(p, CopyDied(r.pod))
-    if p.held.resumed and facts.images is not None:
-        p.emit(DeleteImages(p.job, facts.images))  # the move was over, the crash came before the sweeping
-
-
-def restart_frozen(p: ParticipantCore, facts: Facts) -> None:
-    """FROZEN: the seal was not sent; go on."""
-    r = p.held
-    if facts.pod == r.pod:
-        undo(p, "the engine restarted")
-    elif facts.images is not None and facts.images == r.move:
-        p.copy_dead = True
-        undo(p, "the engine restarted")
-    elif facts.end is not None:
-        exited_frozen(p, JobExited(r.pod, facts.end))
-    else:
-        exited_frozen(p, CopyDied(r.pod))
-
-
-def restart_sealed(p: ParticipantCore, facts: Facts) -> None:
-    """SEALED: whether or not the seal went out, wait for a word."""
-    r = p.held
-    p.copy_dead = facts.pod != r.pod
-    if r.killed and not p.copy_dead:
-        p.emit(KillPod(p.job, r.pod))
-    p._await(Timer.SILENT, p.timing.silent_s)
-
-
-def restart_quiet(p: ParticipantCore, facts: Facts) -> None:
-    """ENDED or GONE: sweep what should not be there."""
-    r = p.held
-    if facts.pod is not None:
-        p.emit(KillPod(p.job, facts.pod))
-    if facts.images is not None:
-        p.emit(DeleteImages(p.job, facts.images))
-    if r.state is CopyState.GONE:
-        p._arm(Timer.FORGET, p.timing.forget_s)

@@ -77,7 +77,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from omcore.handoff import dest, home_doubt, home_end, home_move, source, takeover
+from omcore.handoff import dest, home_doubt, home_end, home_move, source, source_restart, takeover
 from omcore.handoff.home_core import HomeCore
 from omcore.handoff.home_state import HomeState as H
 from omcore.handoff.home_state import Sync
@@ -245,11 +245,11 @@ PARTICIPANT_TIMERS: dict[tuple[C, Timer], Callable[[ParticipantCore], None]] = {
 }
 
 RESTART: dict[C, Callable[[ParticipantCore, Facts], None]] = {
-    C.GONE: source.restart_quiet,
-    C.ENDED: source.restart_quiet,
-    C.RUNNING: source.restart_running,
-    C.FROZEN: source.restart_frozen,
-    C.SEALED: source.restart_sealed,
+    C.GONE: source_restart.restart_quiet,
+    C.ENDED: source_restart.restart_quiet,
+    C.RUNNING: source_restart.restart_running,
+    C.FROZEN: source_restart.restart_frozen,
+    C.SEALED: source_restart.restart_sealed,
     C.INVITED: dest.restart_invited,
     C.HELD: dest.restart_held,
     C.RESTORING: dest.restart_restoring,

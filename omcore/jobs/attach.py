@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from omcore.errors import RemoteProtocolError, UsageError
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
-from omcore.jobs.start import Starting
+from omcore.jobs.start import JobStarter
 from omcore.linux import systemd
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import CHUNK
@@ -70,7 +70,7 @@ class Seat:
 class Attach:
     """Seats deputies at the terminals of jobs whose home is here; `home_name` tells where another job's home is."""
 
-    def __init__(self, jobs: Jobs, starting: Starting, sessions: Sessions, home_name: Callable[[JobId], str]) -> None:
+    def __init__(self, jobs: Jobs, starting: JobStarter, sessions: Sessions, home_name: Callable[[JobId], str]) -> None:
         self._context = jobs.context
         self._jobs = jobs
         self._starting = starting

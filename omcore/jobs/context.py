@@ -17,12 +17,12 @@ from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import Epoch, Journal, Record
 from omcore.jobs.addresses import Addresses
 from omcore.jobs.criu_logs import CriuLogs
-from omcore.jobs.freeze_slots import Standing
+from omcore.jobs.freeze_slots import FreezeSlots
 from omcore.jobs.grants import Grants
-from omcore.jobs.image_cleanup import Tidying
+from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
 from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation
-from omcore.jobs.usage import Measuring
+from omcore.jobs.usage import UsageMeter
 from omcore.paths import is_tmpfs
 from omcore.pod.pod import Scratch
 from omcore.pod.spawn import PodForkServer
@@ -30,7 +30,7 @@ from omcore.runtime.context import Context
 from omcore.sensors.host import HostSensor
 from omcore.transfer.workers import ForkServer
 from omcore.types import Account, Actor, HomeDoor, JobId, Machine, NodeId
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 
 
 class JobEvents(Protocol):
@@ -125,7 +125,7 @@ class JobContext:
     def __init__(
         self,
         context: Context,
-        permissions: Acting,
+        permissions: Permissions,
         host: HostSensor,
         images: Path,
         criu: Criu | None,
@@ -146,12 +146,12 @@ class JobContext:
         self.incarnation = incarnation(mortal).encode()
         self.addresses = Addresses(mortal / "addresses")
         self.settings = KnownSettings()
-        self.measuring = Measuring(host, self.settings)
-        self.standing = Standing()
+        self.measuring = UsageMeter(host, self.settings)
+        self.freeze_slots = FreezeSlots()
         self.criu_logs = CriuLogs()
         self.fork_server = ForkServer()
         self.pod_fork_server = PodForkServer()
-        self.tidying = Tidying(busy)
+        self.image_cleanup = ImageCleanup(busy)
         self.reserved: dict[JobId, int] = {}  # bytes of memory that are promised to guests on their way
         self.probing = asyncio.Lock()
         self.probed: set[Path] = set()  # where it is known what CRIU found out about this kernel

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from signal import SIGCONT, SIGTERM
 
 from omcore.handoff.records import CopyState
-from omcore.jobs.local_copy import HeldJob
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.types import JobId
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
             await asyncio.gather(*(pod.retire() for pod in pods))
 
 
-def _runs(held: HeldJob) -> bool:
+def _runs(held: LocalCopy) -> bool:
     record = held.record
     return record is not None and record.state is CopyState.RUNNING and held.pod is not None
 

@@ -15,7 +15,7 @@ TOGETHER_BYTES = 64 << 20
 """Memory of those that stand still at the same time: half a second of a gigabit's network.  One may have more."""
 
 
-class Standing:
+class FreezeSlots:
     """Those that stand still now, and those that wait, in the order in which they came."""
 
     def __init__(self) -> None:

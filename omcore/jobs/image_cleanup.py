@@ -18,7 +18,7 @@ LONGEST_S = 2.0
 _LOOK_S = 0.1
 
 
-class Tidying:
+class ImageCleanup:
     """Directories that nobody needs any more, on their way out."""
 
     def __init__(self, busy: Callable[[], bool]) -> None:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from omcore.errors import PodError, Refused, UsageError
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.language.job_settings import changed, may_go, numbers
 from omcore.protocol.messages import Wished
@@ -21,7 +21,7 @@ AGAIN_S = 10.0  # what a job's node was told is told again after so long
 MOVES_KEPT = 1000
 
 
-class Wishing:
+class JobSettings:
     """The settings of the jobs whose home is here."""
 
     def __init__(self, jobs: Jobs) -> None:

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from omcore.config import address_range
 from omcore.errors import Refused
 from omcore.jobs.context import JobContext
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.network_options import Ties
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id

@@ -11,16 +11,16 @@ from omcore.checkpoint.criu import Criu
 from omcore.errors import UsageError
 from omcore.handoff.records import CopyState
 from omcore.jobs.context import JobContext, JobEvents
-from omcore.jobs.home import HomeJob
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.names import name_of
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import choose_first, limit, share
 from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.runtime.context import Context
 from omcore.sensors.host import HostSensor
 from omcore.types import JobId, JobView, replace
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
 COMING = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
@@ -32,7 +32,7 @@ class Jobs(JobContext):
     def __init__(
         self,
         context: Context,
-        permissions: Acting,
+        permissions: Permissions,
         host: HostSensor,
         images: Path,
         criu: Criu | None,
@@ -40,7 +40,7 @@ class Jobs(JobContext):
     ) -> None:
         super().__init__(context, permissions, host, images, criu, events, self.busy)
         self.homes: dict[JobId, HomeJob] = {}
-        self.held: dict[JobId, HeldJob] = {}
+        self.held: dict[JobId, LocalCopy] = {}
         self._begun: deque[int] = deque(maxlen=64)  # where the last jobs began to count; some are just starting
 
     # -- at home here

@@ -13,14 +13,14 @@ from omcore.files import scratch
 from omcore.handoff.records import first_journal
 from omcore.jobs.addresses import candidates
 from omcore.jobs.guests import refuse_guest
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About, checked_about
-from omcore.jobs.job_settings import Wishing
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
 from omcore.jobs.network_options import Ties, ties_of
 from omcore.jobs.ownership import account_for, check_request
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
 from omcore.linux.user_name import user_name
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
@@ -43,10 +43,10 @@ COMMAND_CHARS = 2048
 MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
 
 
-class Starting:
+class JobStarter:
     """The jobs that begin on this node, or whose home is here."""
 
-    def __init__(self, jobs: Jobs, settings: Wishing, place: Callable[[str, int, JobWishes], NodeId]) -> None:
+    def __init__(self, jobs: Jobs, settings: JobSettings, place: Callable[[str, int, JobWishes], NodeId]) -> None:
         """`place`: the node that a person means, or the best one for so many bytes and such wishes."""
         self._jobs = jobs
         self._context = jobs.context
@@ -158,7 +158,7 @@ class Starting:
         return wanted
 
     async def _start_here(self, job: JobId, spec: RunSpec, home: NodeId, token: bytes, account: Account | None) -> int:
-        held = self._jobs.held[job] = self._jobs.held.get(job) or HeldJob(self._jobs, job)
+        held = self._jobs.held[job] = self._jobs.held.get(job) or LocalCopy(self._jobs, job)
         held.beginning = True
         try:
             pid = await held.start(spec, home, token, account)
@@ -186,7 +186,7 @@ class Starting:
             raise UsageError("That job cannot be started twice.")
         if sender != self._context.me:
             refuse_guest(self._jobs)
-        held = self._jobs.held[launch.job] = HeldJob(self._jobs, launch.job)  # at once: who asks now is not told "no"
+        held = self._jobs.held[launch.job] = LocalCopy(self._jobs, launch.job)  # at once: who asks now is not told "no"
         held.beginning = True
         try:
             account = account_for(self._jobs, sender, launch.actor)

@@ -9,7 +9,7 @@ from omcore.sensors.job_usage import JobMeter
 from omcore.types import JobId, Movable
 
 
-class Measuring:
+class UsageMeter:
     """The figures of the jobs that this node holds."""
 
     def __init__(self, host: HostSensor, settings: KnownSettings) -> None:

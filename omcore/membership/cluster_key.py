@@ -18,7 +18,7 @@ from omcore.types import NodeId
 SHARE_S = 5.0
 
 
-class Turning:
+class ClusterKeyRotation:
     """The node's part in changes of the cluster key."""
 
     def __init__(self, context: Context, signers: Signers, news: RosterNews) -> None:

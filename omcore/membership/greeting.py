@@ -19,7 +19,7 @@ class Greeting:
     """Says hello when it is due, and when somebody is new."""
 
     def __init__(self, context: Context, head: Callable[[], bytes]) -> None:
-        """`head`: a keyholder's newest word about the roster, see `Confirming`."""
+        """`head`: a keyholder's newest word about the roster, see `RosterFreshness`."""
         self._context = context
         self._head = head
         self._greeted: dict[NodeId, float] = {}

@@ -12,7 +12,7 @@ from omcore import __version__
 from omcore.discovery.finder import Finder
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError, UsageError
 from omcore.membership.greeting import Greeting
-from omcore.membership.keyholder import Signing
+from omcore.membership.keyholder import ClusterSigner
 from omcore.membership.roster_news import RosterNews
 from omcore.membership.signers import Signers
 from omcore.protocol import requests
@@ -43,7 +43,7 @@ class Joining:
         signers: Signers,
         news: RosterNews,
         greeting: Greeting,
-        keyholder: Signing,
+        keyholder: ClusterSigner,
         restart: Callable[[], None],
     ) -> None:
         """`restart`: begins a new life."""

@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Callable
 
 from omcore.errors import NotTrusted, OmError, RemoteProtocolError, UsageError
-from omcore.membership.cluster_key import Turning
-from omcore.membership.node_key import Rekeying
-from omcore.membership.roster_freshness import Confirming
+from omcore.membership.cluster_key import ClusterKeyRotation
+from omcore.membership.node_key import NodeKeyRenewal
+from omcore.membership.roster_freshness import RosterFreshness
 from omcore.membership.roster_news import RosterNews
 from omcore.membership.signers import ASK_S, Signers
 from omcore.protocol import messages, requests
@@ -38,7 +38,7 @@ BACKUP_MARK = "backup"
 """File that says which cluster key was exported here."""
 
 
-class Signing:
+class ClusterSigner:
     """The node's dealings with the cluster key."""
 
     def __init__(
@@ -47,9 +47,9 @@ class Signing:
         guard: Guard,
         signers: Signers,
         news: RosterNews,
-        freshness: Confirming,
-        node_key: Rekeying,
-        cluster_key: Turning,
+        freshness: RosterFreshness,
+        node_key: NodeKeyRenewal,
+        cluster_key: ClusterKeyRotation,
         counts: Callable[[], tuple[int, int, int]],
         restart: Callable[[], None],
     ) -> None:

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 from omcore.errors import OmError, RemoteProtocolError, UsageError
 from omcore.membership.greeting import Greeting
-from omcore.membership.node_key import Rekeying
+from omcore.membership.node_key import NodeKeyRenewal
 from omcore.membership.peers import Peers
-from omcore.membership.roster_freshness import Confirming
+from omcore.membership.roster_freshness import RosterFreshness
 from omcore.membership.roster_news import RosterNews
 from omcore.protocol import messages
 from omcore.runtime.context import Context
@@ -32,8 +32,8 @@ class Membership:
         peers: Peers,
         greeting: Greeting,
         news: RosterNews,
-        freshness: Confirming,
-        node_key: Rekeying,
+        freshness: RosterFreshness,
+        node_key: NodeKeyRenewal,
         numbered: Callable[[], None],
         heard_of_me: Callable[[NodeId, NodeInfo], None],
     ) -> None:

@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 TRY_S = 2.0
 
 
-class Rekeying:
+class NodeKeyRenewal:
     """This node's own key, and what it signs for others as a keyholder."""
 
     def __init__(

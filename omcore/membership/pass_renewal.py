@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 LOOK_S = 20.0
 
 
-class Expiring:
+class PassRenewal:
     """The node's part in passes that run out."""
 
     def __init__(self, context: Context, signers: Signers, news: RosterNews) -> None:

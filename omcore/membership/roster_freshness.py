@@ -30,7 +30,7 @@ MARK = "confirmed"
 """File whose time says until when the roster was known to be current."""
 
 
-class Confirming:
+class RosterFreshness:
     """What keyholders and members say of the roster that we have."""
 
     def __init__(self, context: Context, guard: Guard, news: RosterNews, greeting: Greeting) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from omcore.errors import UsageError
 from omcore.membership.greeting import Greeting
-from omcore.membership.keyholder import Signing
+from omcore.membership.keyholder import ClusterSigner
 from omcore.membership.roster_news import FROZEN, RosterNews
 from omcore.membership.signers import Signers
 from omcore.protocol import requests
@@ -27,7 +27,7 @@ from omcore.types import NodeId, NodeInfo
 _DIGITS = frozenset("0123456789abcdef")
 
 
-class Seating:
+class SshJoin:
     """The node's part in `omview add`, at either end."""
 
     def __init__(
@@ -37,7 +37,7 @@ class Seating:
         signers: Signers,
         news: RosterNews,
         greeting: Greeting,
-        keyholder: Signing,
+        keyholder: ClusterSigner,
         restart: Callable[[], None],
     ) -> None:
         """`restart`: begins a new life."""

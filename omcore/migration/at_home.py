@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
-from omcore.jobs.home import signal_name
-from omcore.jobs.job_settings import Wishing
+from omcore.jobs.home.home_job import signal_name
+from omcore.jobs.home.terminal import MOST_SIGNALS
+from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner
 from omcore.jobs.registry import Jobs
-from omcore.jobs.terminal import MOST_SIGNALS
-from omcore.migration.migrate import Moving
-from omcore.migration.resolve import Deciding
-from omcore.migration.takeover import ANYWAY, Heirs
+from omcore.migration.migrate import Migrator
+from omcore.migration.resolve import Resolver
+from omcore.migration.takeover import ANYWAY, Takeovers
 from omcore.protocol import requests
 from omcore.types import Actor, Files, JobId, MovePlan, MoveResult
 
@@ -37,7 +37,7 @@ class AtHome:
     """Carries out what people wish of the jobs whose home is here."""
 
     def __init__(
-        self, jobs: Jobs, settings: Wishing, moving: Moving, deciding: Deciding, heirs: Heirs, parts: Parts
+        self, jobs: Jobs, settings: JobSettings, moving: Migrator, deciding: Resolver, heirs: Takeovers, parts: Parts
     ) -> None:
         self._jobs = jobs
         self._settings = settings

@@ -9,8 +9,8 @@ import msgspec
 from omcore.checkpoint.needs import Needs
 from omcore.errors import NotMovable, Refused
 from omcore.files.parcel import parcel_bytes, parcel_digest
-from omcore.jobs.home import HomeJob
-from omcore.jobs.progress import Track
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import Track
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import (
     Examined,

@@ -26,7 +26,7 @@ from omcore.files.placement import Places
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles
-from omcore.migration.preflight import Examining
+from omcore.migration.preflight import Preflight
 from omcore.paths import IMAGES_MODE, RUNTIME_MODE, make_public
 from omcore.protocol.messages import (
     FilesDoor,
@@ -63,10 +63,10 @@ class _Transfer(msgspec.Struct):
         self.done, self.total = done, total
 
 
-class Shipping:
+class FileTransfer:
     """The parcels of one node."""
 
-    def __init__(self, jobs: Jobs, examining: Examining) -> None:
+    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
         self._jobs = jobs
         self._examining = examining
         self._context = jobs.context

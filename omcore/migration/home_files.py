@@ -12,7 +12,7 @@ from omcore.config import move_ports
 from omcore.errors import Refused
 from omcore.files.home_mount import LEASE, close_door, hidden, open_door
 from omcore.files.missing import find_lacking
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
 from omcore.protocol.codec import unpack

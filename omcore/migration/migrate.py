@@ -11,20 +11,20 @@ from omcore.checkpoint.needs import Needs, still
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
-from omcore.jobs.home import HomeJob
-from omcore.jobs.job_settings import Wishing
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import BY_ITSELF, Track
+from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
 from omcore.jobs.network_options import MoveTerms, checked_pace, checked_tcp
 from omcore.jobs.ownership import check_leaves
-from omcore.jobs.progress import BY_ITSELF, Track
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.migration.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.migration.forecast import Target, crowding, expected, forecast, plan_targets
 from omcore.migration.home_files import HomeFiles
-from omcore.migration.past_times import NOTHING, Experience, Parts
+from omcore.migration.past_times import NOTHING, Parts, PastTimes
 from omcore.migration.queue import Queue
-from omcore.migration.reachability import Reaching
+from omcore.migration.reachability import Reachability
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
@@ -71,10 +71,10 @@ class Taken(NamedTuple):
     size: int = 0
 
 
-class Moving:
+class Migrator:
     """Plans and moves of the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, settings: Wishing, home_files: HomeFiles, reachability: Reaching) -> None:
+    def __init__(self, jobs: Jobs, settings: JobSettings, home_files: HomeFiles, reachability: Reachability) -> None:
         self._jobs = jobs
         self._settings = settings
         self._home_files = home_files
@@ -82,7 +82,7 @@ class Moving:
         self._context = jobs.context
         self._tracks: deque[Track] = deque(maxlen=KEEP_TRACKS)
         self._queue = Queue()
-        self._experience = Experience()
+        self._experience = PastTimes()
         self._tickets = 0
 
     def moves(self, now: float) -> tuple[MoveView, ...]:

@@ -21,9 +21,9 @@ from omcore.errors import NotMovable, OmError, Refused
 from omcore.handoff.inputs import NotParked
 from omcore.handoff.messages import Held
 from omcore.handoff.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
-from omcore.jobs.home import HomeJob
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import new_job_id
 from omcore.protocol.messages import ParkDoor, ParkImages
 from omcore.runtime.handlers import Handlers
@@ -42,7 +42,7 @@ PATIENCE_S = 120.0
 """Without a word of home for so long the move is given back; the job stands still meanwhile."""
 
 
-class Parking:
+class ParkedImages:
     """What one node parks of its jobs, and asks others to park."""
 
     def __init__(self, jobs: Jobs) -> None:
@@ -58,7 +58,7 @@ class Parking:
 
     # -- source
 
-    def may_hear(self, held: HeldJob, message: object) -> bool:
+    def may_hear(self, held: LocalCopy, message: object) -> bool:
         """Whether the machine of a job here may hear this message; HELD it may not before the images are parked."""
         record = held.record
         if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
@@ -72,7 +72,7 @@ class Parking:
             work.add_done_callback(lambda _: self._asking.pop(held.id, None))
         return False
 
-    async def _ask(self, held: HeldJob, epoch: Epoch, home: NodeId) -> None:
+    async def _ask(self, held: LocalCopy, epoch: Epoch, home: NodeId) -> None:
         """Have home park the images of this move; what it says last goes to the machine."""
         images, name = self._jobs.records.images(held.id, epoch), self._context.cluster.name(home)
         sizes = await asyncio.to_thread(lambda: {path.name: path.stat().st_size for path in images.glob("*.img")})
@@ -204,12 +204,12 @@ class Parking:
             name = jobs.free_name(old.meta.name)
             meta = replace(old.meta, id=job, name=name, ended=0.0, cut=0.0, vault=parked_of(old))
             jobs.homes_store.save(meta, sync=True)
-            held = jobs.held[job] = HeldJob(jobs, job)
+            held = jobs.held[job] = LocalCopy(jobs, job)
             held.beginning = True
             undo.callback(jobs.events.dropped, job)
             await held.prepare(record, None, meta.ties)
             undo.push_async_callback(held.give_up, record)
-            images = await held.makings.images(FIRST)
+            images = await held.pod_options.images(FIRST)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             key = vault_key(self._context.paths.state)
             await asyncio.to_thread(take_out, file, images, key, parked_of(old))

@@ -73,7 +73,7 @@ class Learned(msgspec.Struct, frozen=True):
 NOTHING = Learned()
 
 
-class Experience:
+class PastTimes:
     """What was learned of each pair of nodes, the one that it came from first; of lazy moves apart from plain ones."""
 
     def __init__(self) -> None:

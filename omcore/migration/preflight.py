@@ -16,12 +16,12 @@ from omcore.files import scratch
 from omcore.files.as_user import as_owner
 from omcore.files.home_mount import mount_checks
 from omcore.files.missing import Lacking, find_lacking
-from omcore.jobs.local_copy import HeldJob
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.linux import freezer
-from omcore.migration.reachability import Reaching
+from omcore.migration.reachability import Reachability
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
@@ -53,10 +53,10 @@ class Looked(msgspec.Struct):
         return against[0].text if against else ""
 
 
-class Examining:
+class Preflight:
     """What this node knows of whether its jobs can move."""
 
-    def __init__(self, jobs: Jobs, reachability: Reaching) -> None:
+    def __init__(self, jobs: Jobs, reachability: Reachability) -> None:
         self._jobs = jobs
         self._reachability = reachability
         self._context = jobs.context
@@ -167,7 +167,7 @@ class Examining:
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
         return Looked(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
 
-    async def _system_v(self, held: HeldJob | None) -> tuple[int, int, int]:
+    async def _system_v(self, held: LocalCopy | None) -> tuple[int, int, int]:
         """What only the pod can count; a pod that has no time or is just ending is asked again before the dump."""
         pod = held.pod if held else None
         try:

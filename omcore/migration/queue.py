@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from omcore.jobs.guests import MOVES_IN
-from omcore.jobs.progress import Track
+from omcore.jobs.home.progress import Track
 from omcore.types import NodeId
 
 

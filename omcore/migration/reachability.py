@@ -34,7 +34,7 @@ ASKED = 3
 _OURS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL)
 
 
-class Reaching:
+class Reachability:
     """What is known of the ways from other nodes to this one."""
 
     def __init__(self, context: Context, transport: Transport) -> None:

@@ -9,22 +9,22 @@ from typing import NoReturn
 
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.handoff import inputs
-from omcore.jobs.doubts import TWICE
-from omcore.jobs.home import HomeJob
-from omcore.jobs.lost_runner import until
+from omcore.jobs.home.doubts import TWICE
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.lost_runner import until
 from omcore.jobs.registry import Jobs
-from omcore.migration.migrate import Moving
-from omcore.migration.parked_images import Parking
+from omcore.migration.migrate import Migrator
+from omcore.migration.parked_images import ParkedImages
 from omcore.types import JobId, NodeId
 
 CONFIRM_S = 8.0
 """How long the answer waits for the node that carries a decision out; it holds when that node confirms."""
 
 
-class Deciding:
+class Resolver:
     """Decisions about the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, moving: Moving, parking: Parking) -> None:
+    def __init__(self, jobs: Jobs, moving: Migrator, parking: ParkedImages) -> None:
         self._jobs = jobs
         self._moving = moving
         self._parking = parking

@@ -15,10 +15,10 @@ from omcore.errors import NotMovable, OmError, Refused
 from omcore.files import scratch
 from omcore.files.as_user import as_owner
 from omcore.handoff.records import Epoch
-from omcore.jobs.home import HomeJob
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import GONE
 from omcore.protocol import requests
 from omcore.protocol.messages import BringFiles, ParkDoor
@@ -49,16 +49,16 @@ class ScratchHome:
 
     # -- where it ended
 
-    async def bring(self, held: HeldJob, epoch: Epoch) -> None:
+    async def bring(self, held: LocalCopy, epoch: Epoch) -> None:
         """Bring home what an ended job left in its own places; tried until home has it, or nobody is asked any more."""
         said = ""
         while (home := held.home()) is not None and (pod := held.pods.get(epoch)) is not None:
             try:
-                images = await held.makings.images(epoch)
+                images = await held.pod_options.images(epoch)
                 size = await pod.bring(images)
                 await self._send(held, images, size, home)
                 if (gone := self._jobs.records.put_away_images(held.id, epoch)) is not None:
-                    self._jobs.tidying.remove(gone)
+                    self._jobs.image_cleanup.remove(gone)
                 return
             except (OmError, OSError) as error:
                 text = error.text if isinstance(error, OmError) else str(error.strerror)
@@ -70,7 +70,7 @@ class ScratchHome:
                 )
             await asyncio.sleep(AGAIN_S)
 
-    async def _send(self, held: HeldJob, images: Path, size: int, home: NodeId) -> None:
+    async def _send(self, held: LocalCopy, images: Path, size: int, home: NodeId) -> None:
         account = self._jobs.records.owner(held.id)
         while True:
             door = await self._context.ask(home, BringFiles(held.id, size), ParkDoor, ASK_S)
@@ -154,7 +154,7 @@ class ScratchHome:
         gone = directory.with_name(f"{directory.name}-{self._context.now()}{GONE}")
         with contextlib.suppress(FileNotFoundError):
             directory.rename(gone)
-            self._jobs.tidying.remove(gone)
+            self._jobs.image_cleanup.remove(gone)
 
     def _name(self, job: JobId) -> str:
         home = self._jobs.homes.get(job)

@@ -11,9 +11,9 @@ from pathlib import Path
 from omcore.errors import OmError, RemoteProtocolError, UsageError
 from omcore.handoff.inputs import Carried, Carry
 from omcore.handoff.records import CopyState, Record
-from omcore.jobs.local_copy import HeldJob
 from omcore.jobs.ownership import check_holder
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.protocol import messages, requests
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.sensors.job_usage import tree_figures
@@ -35,7 +35,7 @@ def spoken(record: Record) -> str:
     return hashlib.sha256(said).hexdigest()[:SHOWN]
 
 
-class Stopped:
+class StoppedCopies:
     """The stopped copies of one node."""
 
     def __init__(self, jobs: Jobs) -> None:
@@ -60,7 +60,7 @@ class Stopped:
         held = [one for one in self._jobs.held.values() if one.machine.state in AS_SOURCE + AS_DEST or parked(one)]
         return tuple([await self._copy(one) for one in held[:MOST_TOLD]])
 
-    async def _copy(self, held: HeldJob) -> StoppedCopy:
+    async def _copy(self, held: LocalCopy) -> StoppedCopy:
         record = held.machine.held
         epoch = record.pod if record.state in AS_DEST else record.move or record.epoch
         size, written = await asyncio.to_thread(weigh, self._jobs.records.images(held.id, epoch))
@@ -115,20 +115,20 @@ class Stopped:
             case _:
                 raise UsageError(f"{word} is no word for a stopped copy.", "void, voided or drop")
 
-    def _void(self, held: HeldJob, record: Record) -> str:
+    def _void(self, held: LocalCopy, record: Record) -> str:
         held.feed(Carried(Carry.VOID))
         source = self._context.cluster.name(record.peer) if record.peer else "the source"
         text = f"omview resolve {held.id[:8]} voided {spoken(record)}"
         return f"The copy on this node will never run. Now on {source}: {text}"
 
-    def _voided(self, held: HeldJob, record: Record, said: str) -> str:
+    def _voided(self, held: LocalCopy, record: Record, said: str) -> str:
         if said and said.strip().lower() != spoken(record):
             raise UsageError("That word is not of this move.", "Its destination says it: omview resolve JOB void")
         held.feed(Carried(Carry.VOIDED, record.session if said else None))
         return "The job goes on on this node, from the cut."
 
 
-def parked(held: HeldJob) -> bool:
+def parked(held: LocalCopy) -> bool:
     """Whether its images are all that is left of a job, since they could not be restored as yet."""
     return bool(held.machine.parked) and held.machine.state is CopyState.RUNNING
 

@@ -14,11 +14,11 @@ from omcore.handoff.inputs import HomeClaimed, TakeOver
 from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import CopyState, Journal, Record
 from omcore.handoff.takeover import MAY, may_take
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About
-from omcore.jobs.job_settings import Wishing
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.types import Choice, DoubtView, JobId, JobState, JobView, JobWishes, NodeId, NodeState, replace
 
@@ -29,10 +29,10 @@ ANYWAY = "anyway"
 """Said with a takeover although the home is heard of."""
 
 
-class Heirs:
+class Takeovers:
     """What one node does about guests without a home."""
 
-    def __init__(self, jobs: Jobs, settings: Wishing) -> None:
+    def __init__(self, jobs: Jobs, settings: JobSettings) -> None:
         self._jobs = jobs
         self._settings = settings
         self._context = jobs.context
@@ -56,7 +56,7 @@ class Heirs:
         number = self._context.cluster.number(node)
         return next((state for n, state, _, _ in self._context.gossip.view(self._context.now()) if n == number), None)
 
-    def _view(self, held: HeldJob, record: Record) -> JobView:
+    def _view(self, held: LocalCopy, record: Record) -> JobView:
         about, cluster = self._jobs.records.about(held.id), self._context.cluster
         home, me = cluster.name(record.authority), self._context.info.name
         ended = record.state is CopyState.ENDED
@@ -131,14 +131,14 @@ class Heirs:
         journal = self._jobs.homes_store.journal(record.job) if may_take(record, self._context.me) else None
         return journal if journal is not None and journal.generation > record.generation else None
 
-    def claim(self, held: HeldJob, journal: Journal) -> None:
+    def claim(self, held: LocalCopy, journal: Journal) -> None:
         """J5: on the disk, with what the job is."""
         old = self._jobs.homes.pop(held.id, None)
         if old is not None:  # this node was its home once: two must not write one file
             old.close()
         self._context.spawn(self._claim(held, journal, self._meta(held)))
 
-    async def _claim(self, held: HeldJob, journal: Journal, meta: Meta) -> None:
+    async def _claim(self, held: LocalCopy, journal: Journal, meta: Meta) -> None:
         written = False
         try:
             await asyncio.to_thread(self._jobs.homes_store.save, meta, True)
@@ -155,7 +155,7 @@ class Heirs:
         else:
             held.feed(HomeClaimed(True))
 
-    def _meta(self, held: HeldJob) -> Meta:
+    def _meta(self, held: LocalCopy) -> Meta:
         about = self._jobs.records.about(held.id)
         known = self._jobs.homes_store.meta(held.id)
         if known is not None:
@@ -185,7 +185,7 @@ class Heirs:
         except UsageError:  # nodes that are no more
             return JobWishes()
 
-    def failed(self, held: HeldJob, action: ClaimFailed) -> None:
+    def failed(self, held: LocalCopy, action: ClaimFailed) -> None:
         """The disk refused."""
         name = self._jobs.records.about(held.id).name or held.id[:8]
         again = "; it is tried again" if action.again else ""
@@ -205,7 +205,7 @@ class Heirs:
         else:
             self._jobs.homes[job] = HomeJob(self._jobs, meta, journal, new=False)
 
-    def become(self, held: HeldJob, journal: Journal) -> None:
+    def become(self, held: LocalCopy, journal: Journal) -> None:
         """This node is the home now."""
         meta = self._meta(held)
         try:

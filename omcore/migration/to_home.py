@@ -9,7 +9,7 @@ from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageEr
 from omcore.handoff.records import How
 from omcore.jobs.registry import Jobs
 from omcore.migration.at_home import AtHome
-from omcore.migration.takeover import Heirs
+from omcore.migration.takeover import Takeovers
 from omcore.protocol import messages, requests
 from omcore.protocol.requests import CONTROL
 from omcore.runtime.handlers import Handlers
@@ -50,7 +50,7 @@ class KnownJobs(Protocol):
 class ToHome:
     """Takes requests about jobs to their homes, and takes in those that come here from other nodes."""
 
-    def __init__(self, jobs: Jobs, at_home: AtHome, heirs: Heirs, known: KnownJobs) -> None:
+    def __init__(self, jobs: Jobs, at_home: AtHome, heirs: Takeovers, known: KnownJobs) -> None:
         self._context = jobs.context
         self._permissions = jobs.permissions
         self._jobs = jobs

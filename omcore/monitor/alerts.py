@@ -18,7 +18,7 @@ from omcore.errors import ConfigError, OmError, UsageError
 from omcore.jobs.registry import Jobs
 from omcore.language.alert_rules import About, Rule, Thing, Watch, parse_rule, past_alerts
 from omcore.language.fields import Seen, root_of
-from omcore.migration.migrate import Moving
+from omcore.migration.migrate import Migrator
 from omcore.monitor.history import Figures, Past
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests
@@ -38,7 +38,7 @@ from omcore.types import (
     RuleView,
     replace,
 )
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 from omcore.users.rules import ROOT
 from omcore.users.visibility import alerts_seen
 
@@ -59,10 +59,10 @@ class Alerting:
     def __init__(
         self,
         context: Context,
-        permissions: Acting,
+        permissions: Permissions,
         rules: Iterable[Rule],
         jobs: Jobs,
-        moving: Moving,
+        moving: Migrator,
         overview: Overview,
         past: Past,
         follow: Callable[[tuple[int, ...], bool], AsyncIterator[ProcDelta]],

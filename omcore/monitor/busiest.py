@@ -16,7 +16,7 @@ from omcore.runtime.handlers import Caller, Handlers
 from omcore.sensors.busiest import BusySensor
 from omcore.text import PROGRAM_LIMIT, USER_LIMIT, clean
 from omcore.types import NodeId, NodeThen, PastEvent, PastProgram, PastView, replace
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 from omcore.users.visibility import Eye, programs_seen
 
 ANSWER_S = 3.0
@@ -27,7 +27,7 @@ MOST_NODES = 16
 class LookingBack:
     """Stores this node's busiest programs, and asks other nodes for theirs."""
 
-    def __init__(self, context: Context, permissions: Acting, past: Past, recorder: Recorder, jobs: Jobs) -> None:
+    def __init__(self, context: Context, permissions: Permissions, past: Past, recorder: Recorder, jobs: Jobs) -> None:
         self._context = context
         self._permissions = permissions
         self._past = past

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from omcore.discovery.finder import Finder
 from omcore.errors import OmError, RemoteProtocolError
 from omcore.gossip import formulas
-from omcore.migration.reachability import Reaching
+from omcore.migration.reachability import Reachability
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
@@ -47,7 +47,7 @@ class Insight:
         listening: Listening,
         finder: Finder,
         guard: Guard,
-        reachability: Reaching,
+        reachability: Reachability,
         decided: Callable[[], tuple[DecisionView, ...]],
     ) -> None:
         """`decided` returns the latest decisions of this node's balancer."""

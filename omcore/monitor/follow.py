@@ -12,7 +12,7 @@ from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, ClusterView, JobView, NodeView, ProposedMove, replace
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 from omcore.users.rules import ROOT
 from omcore.users.visibility import alerts_seen, jobs_seen
 
@@ -29,7 +29,7 @@ class Follow:
     def __init__(
         self,
         context: Context,
-        permissions: Acting,
+        permissions: Permissions,
         overview: Overview,
         alerts: Alerting,
         best: Callable[[Sequence[NodeView], Sequence[JobView]], ProposedMove | None],

@@ -7,7 +7,7 @@ from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import NodeId, ProcKey
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 
 ANSWER_S = 5.0
 
@@ -15,7 +15,7 @@ ANSWER_S = 5.0
 class OneProcess:
     """Asks the node of a process, and answers for processes here."""
 
-    def __init__(self, context: Context, permissions: Acting) -> None:
+    def __init__(self, context: Context, permissions: Permissions) -> None:
         self._context = context
         self._permissions = permissions
 

@@ -7,11 +7,11 @@ import logging
 from collections.abc import Iterable
 
 from omcore.errors import OmError
-from omcore.jobs.doubts import homeless_view
+from omcore.jobs.home.doubts import homeless_view
 from omcore.jobs.registry import Jobs
-from omcore.migration.migrate import Moving
-from omcore.migration.preflight import Examining
-from omcore.migration.takeover import Heirs
+from omcore.migration.migrate import Migrator
+from omcore.migration.preflight import Preflight
+from omcore.migration.takeover import Takeovers
 from omcore.protocol import messages
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
@@ -42,7 +42,7 @@ NOWHERE = (JobState.DOUBT, JobState.ENDED, JobState.LOST)
 class Overview:
     """The engine's picture of all nodes and their jobs."""
 
-    def __init__(self, context: Context, jobs: Jobs, examining: Examining, moving: Moving, heirs: Heirs) -> None:
+    def __init__(self, context: Context, jobs: Jobs, examining: Preflight, moving: Migrator, heirs: Takeovers) -> None:
         self._context = context
         self._jobs = jobs
         self._examining = examining

@@ -10,8 +10,8 @@ import socket
 import time
 from collections import deque
 
-from omcore.adoption.adopt import Adopting
-from omcore.adoption.deputy_registry import DeputyRoll
+from omcore.adoption.adopt import Adoptions
+from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.errors import OmError, Refused, UsageError
 from omcore.linux.user_name import user_name
 from omcore.monitor.overview import Overview
@@ -22,7 +22,7 @@ from omcore.sensors.session_changes import Coming, Comings
 from omcore.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
 from omcore.text import USER_LIMIT, clean
 from omcore.types import Actor, JobId, JobView, Movable, NodeId, ProcKey, SessionView, replace
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 from omcore.users.rules import Deed
 from omcore.users.visibility import sessions_seen
 
@@ -46,7 +46,12 @@ class Sessions:
     """Keeps this node's sessions, and asks other nodes for theirs."""
 
     def __init__(
-        self, context: Context, permissions: Acting, overview: Overview, deputies: DeputyRoll, adopting: Adopting
+        self,
+        context: Context,
+        permissions: Permissions,
+        overview: Overview,
+        deputies: DeputyRegistry,
+        adopting: Adoptions,
     ) -> None:
         self._context = context
         self._permissions = permissions

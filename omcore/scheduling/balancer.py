@@ -35,13 +35,13 @@ from omcore.handoff.records import CopyState
 from omcore.jobs.guests import guests_most
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
-from omcore.migration.migrate import Moving
+from omcore.migration.migrate import Migrator
 from omcore.monitor.overview import Overview
 from omcore.protocol import messages
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.scheduling.busy_parts import Units
-from omcore.scheduling.node_settings import Obeying
+from omcore.scheduling.node_settings import NodeSettingsStore
 from omcore.scheduling.seen_nodes import seen_nodes
 from omcore.types import Actor, DecisionView, JobId, Movable, NodeId, Step, replace
 
@@ -75,10 +75,10 @@ class Balancing:
         context: Context,
         rng: Random,
         jobs: Jobs,
-        moving: Moving,
+        moving: Migrator,
         parts: Parts,
         overview: Overview,
-        settings: Obeying,
+        settings: NodeSettingsStore,
     ) -> None:
         self._context, self._rng = context, rng
         self._jobs = jobs

@@ -22,7 +22,7 @@ from omcore.jobs.end_all import end_all
 from omcore.jobs.registry import Jobs
 from omcore.migration.at_home import AtHome
 from omcore.migration.home_files import HomeFiles
-from omcore.migration.takeover import Heirs
+from omcore.migration.takeover import Takeovers
 from omcore.monitor.overview import Overview
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
@@ -31,7 +31,7 @@ from omcore.scheduling import arrived, job_fates
 from omcore.scheduling.departed_jobs import Departed, Gone, Stayed
 from omcore.scheduling.drain_plan import EMPTIES, MOVED_SINCE, DrainPlan
 from omcore.scheduling.leaving_job import Going
-from omcore.scheduling.node_settings import Obeying
+from omcore.scheduling.node_settings import NodeSettingsStore
 from omcore.scheduling.seen_nodes import seen_nodes
 from omcore.scheduling.shutdown import GoingDown
 from omcore.types import DrainRow, DrainView, JobId, Leaving, NodeId, NodeSettings, replace
@@ -58,10 +58,10 @@ class Draining:
         context: Context,
         jobs: Jobs,
         home_files: HomeFiles,
-        heirs: Heirs,
+        heirs: Takeovers,
         at_home: AtHome,
         overview: Overview,
-        settings: Obeying,
+        settings: NodeSettingsStore,
     ) -> None:
         self._context = context
         self._jobs = jobs

@@ -10,7 +10,7 @@ from omcore.balance.config import BalanceConfig
 from omcore.balance.drain import Leaver, spread
 from omcore.errors import NotMovable, OmError, PeerUnreachable, RemoteProtocolError
 from omcore.handoff.records import CopyState
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.migration.at_home import AtHome
 from omcore.migration.home_files import HomeFiles

@@ -7,7 +7,7 @@ import asyncio
 from omcore.checkpoint.compatibility import MAX_CPUINFO, compare, cpu_check, criu_says
 from omcore.errors import OmError, RemoteProtocolError, UsageError
 from omcore.jobs.registry import Jobs
-from omcore.migration.reachability import Reaching
+from omcore.migration.reachability import Reachability
 from omcore.protocol import messages, requests
 from omcore.runtime.context import AT_ONCE, Context
 from omcore.runtime.handlers import Handlers
@@ -22,7 +22,7 @@ MOST_CPUS = 64
 class Machines:
     """Asks each node what it is, and tells others what this one is."""
 
-    def __init__(self, context: Context, jobs: Jobs, reachability: Reaching) -> None:
+    def __init__(self, context: Context, jobs: Jobs, reachability: Reachability) -> None:
         self._context = context
         self._jobs = jobs
         self._reachability = reachability

@@ -28,7 +28,7 @@ ANSWER_S = 10.0
 AGAIN_S = (2.0, 6.0)  # news of them is told again after so long: it may have been lost
 
 
-class Obeying:
+class NodeSettingsStore:
     """This node's settings, and those that people here wish for others."""
 
     def __init__(self, context: Context, greeting: Greeting, numbered: Callable[[], None]) -> None:

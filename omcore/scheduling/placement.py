@@ -8,7 +8,7 @@ from omcore.balance.config import BalanceConfig
 from omcore.balance.facts import Seen
 from omcore.balance.start_nodes import places
 from omcore.errors import Refused, UsageError
-from omcore.jobs.job_settings import Wishing
+from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import may_go
 from omcore.protocol import requests
 from omcore.runtime.context import Context
@@ -22,10 +22,10 @@ MOST = 1000
 NO_WISHES = JobWishes()
 
 
-class Placing:
+class Placement:
     """Chooses by what the board says, and by what was placed just now."""
 
-    def __init__(self, context: Context, rng: Random, settings: Wishing) -> None:
+    def __init__(self, context: Context, rng: Random, settings: JobSettings) -> None:
         self._context = context
         self._settings = settings
         self._rng = rng

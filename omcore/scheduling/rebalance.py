@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Sequence
 
 from omcore.balance import BalanceConfig, Candidate
 from omcore.balance.rebalance import Step, Whole, evenness, rebalance
-from omcore.jobs.job_settings import Wishing
+from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import numbers
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests
@@ -25,7 +25,7 @@ STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED)
 class Rebalancing:
     """Looks at the board and at the jobs of all homes, as far as they were told lately."""
 
-    def __init__(self, context: Context, overview: Overview, settings: Wishing) -> None:
+    def __init__(self, context: Context, overview: Overview, settings: JobSettings) -> None:
         self._context = context
         self._overview = overview
         self._settings = settings

@@ -15,7 +15,7 @@ from omcore.errors import OmError
 from omcore.handoff.records import CopyState
 from omcore.handoff.takeover import may_take
 from omcore.jobs.registry import Jobs
-from omcore.migration.takeover import Heirs
+from omcore.migration.takeover import Takeovers
 from omcore.runtime.context import Context
 from omcore.scheduling.leaving_job import Going
 from omcore.types import JobId, Leaving, NodeId, NodeState
@@ -39,7 +39,7 @@ class GoingDown:
         self,
         context: Context,
         jobs: Jobs,
-        heirs: Heirs,
+        heirs: Takeovers,
         going: dict[JobId, Going],
         plan: Callable[[Iterable[Going]], Awaitable[None]],
         move: Callable[[Going, NodeId], Awaitable[None]],

@@ -8,20 +8,19 @@ import time
 
 from omcore import faults
 from omcore.linux import ptrace
-from omcore.shim import (
+from omcore.shim import exec, processes
+from omcore.shim import images as podimages
+from omcore.shim.carried import (
     anonymous_memory,
     clocks,
-    exec,
     inotify,
     interrupted_calls,
-    processes,
     settings,
     stops,
     system_v,
     tcp,
     timers,
 )
-from omcore.shim import images as podimages
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.scratch_files import Wanted

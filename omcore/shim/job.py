@@ -7,8 +7,9 @@ import sys
 import time
 
 from omcore.linux.ptrace import SeizeError
-from omcore.shim import clocks, interrupted_calls, processes, settings, stops, system_v, tcp, timers
 from omcore.shim import images as podimages
+from omcore.shim import processes
+from omcore.shim.carried import clocks, interrupted_calls, settings, stops, system_v, tcp, timers
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark

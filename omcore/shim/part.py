@@ -19,8 +19,9 @@ from omcore.linux import ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.linux.seizure import Seizure
 from omcore.protocol import frames
-from omcore.shim import anonymous_memory, clocks, exec, inotify, interrupted_calls, outsider, processes, stops, timers
+from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
+from omcore.shim.carried import anonymous_memory, clocks, inotify, interrupted_calls, stops, timers
 from omcore.shim.namespaces import Hardening, Host
 
 TYPE_CHECKING = False

@@ -7,8 +7,9 @@ import sys
 
 from omcore import faults
 from omcore.linux import ptrace
-from omcore.shim import clocks, exec, interrupted_calls, processes, settings, tcp, timers
+from omcore.shim import exec, processes
 from omcore.shim import images as podimages
+from omcore.shim.carried import clocks, interrupted_calls, settings, tcp, timers
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.stdio import Relay

@@ -14,8 +14,8 @@ from random import Random
 from omcore.gossip import Board, Gossip, GossipConfig, Members, formulas
 from omcore.gossip.member_numbers import Cast
 from omcore.gossip.roster import Pool, Roster
-from omcore.sim.law import AgeLaw
 from omcore.sim.net import SAMPLE, SimNet
+from omcore.sim.steady_ages import AgeLaw
 
 LAN_S = (0.001, 0.005)
 SERIAL = 30000  # of everybody's newest sample at the start

@@ -18,6 +18,7 @@ from omcore.types.balance import (
     Thought,
     Weighed,
 )
+from omcore.types.changed_copy import replace
 from omcore.types.cluster import ClusterView
 from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
 from omcore.types.jobs import (
@@ -66,7 +67,6 @@ from omcore.types.nodes import (
 )
 from omcore.types.past import EventView, NodeThen, PastEvent, PastProgram, PastSeries, PastView, Series
 from omcore.types.processes import ProcDelta, ProcSection, ProcView
-from omcore.types.replacing import replace
 from omcore.types.sessions import Connection, SessionEvent, SessionProc, SessionView
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 

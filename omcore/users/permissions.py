@@ -23,7 +23,7 @@ from omcore.users.rules import QUESTIONS, ROOT, Deed, Question, listed, ruling, 
 from omcore.users.visibility import Eye, eye_of, proc_hides
 
 
-class Acting:
+class Permissions:
     """What an engine does for its users.  A system engine has a helper and acts as whoever asks; others as itself."""
 
     def __init__(self, system: bool, config: Config | None = None) -> None:

@@ -8,27 +8,27 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.migration.past_times import HALF_LIFE_S, MOST, MOST_PAIRS, NOTHING, Experience, Learned, Parts
+from omcore.migration.past_times import HALF_LIFE_S, MOST, MOST_PAIRS, NOTHING, Learned, Parts, PastTimes
 from omcore.types import NodeId
 
 A, B, C = NodeId("aa" * 32), NodeId("bb" * 32), NodeId("cc" * 32)
 SMALL, LARGE = Parts(0.1, 0.02), Parts(0.1, 2.0)
 
 
-def learn(seen: Experience, parts: Parts, took: float, now: float = 0.0, lazy: bool = False) -> None:
+def learn(seen: PastTimes, parts: Parts, took: float, now: float = 0.0, lazy: bool = False) -> None:
     seen.learn((A, B, lazy), (parts, parts), (took, took), now)
 
 
-def freeze(seen: Experience, parts: Parts, now: float = 0.0, source: NodeId = A, dest: NodeId = B) -> float:
+def freeze(seen: PastTimes, parts: Parts, now: float = 0.0, source: NodeId = A, dest: NodeId = B) -> float:
     return seen.of((source, dest, False), now).freeze.of(parts)
 
 
 def test_who_knows_nothing_expects_what_the_formulas_say() -> None:
-    assert freeze(Experience(), SMALL) == pytest.approx(0.12)
+    assert freeze(PastTimes(), SMALL) == pytest.approx(0.12)
 
 
 def test_after_some_moves_the_next_is_expected_to_take_as_long() -> None:
-    seen, got = Experience(), []
+    seen, got = PastTimes(), []
     for count in range(8):
         learn(seen, SMALL, 0.48, float(count))
         got.append(freeze(seen, SMALL, float(count)))
@@ -38,7 +38,7 @@ def test_after_some_moves_the_next_is_expected_to_take_as_long() -> None:
 
 
 def test_small_and_large_jobs_are_learned_each_by_its_own() -> None:
-    seen = Experience()
+    seen = PastTimes()
     for count in range(12):
         learn(seen, SMALL, 0.1, float(count))  # faster than the formulas say
         learn(seen, LARGE, 6.0, float(count))  # and much slower
@@ -48,7 +48,7 @@ def test_small_and_large_jobs_are_learned_each_by_its_own() -> None:
 
 
 def test_the_way_back_serves_until_something_went_there_itself() -> None:
-    seen = Experience()
+    seen = PastTimes()
     learn(seen, SMALL, 1.0)
     assert freeze(seen, SMALL, 0.0, B, A) == freeze(seen, SMALL, 0.0, A, B)
     seen.learn((B, A, False), (SMALL, SMALL), (0.12, 0.12), 0.0)
@@ -57,7 +57,7 @@ def test_the_way_back_serves_until_something_went_there_itself() -> None:
 
 
 def test_freeze_and_total_and_lazy_moves_are_different_matters() -> None:
-    seen = Experience()
+    seen = PastTimes()
     learn(seen, SMALL, 1.0, lazy=True)
     assert freeze(seen, SMALL) == pytest.approx(0.12)
     seen.learn((A, B, False), (SMALL, LARGE), (0.12, 9.0), 0.0)
@@ -66,7 +66,7 @@ def test_freeze_and_total_and_lazy_moves_are_different_matters() -> None:
 
 
 def test_what_was_learned_fades() -> None:
-    seen = Experience()
+    seen = PastTimes()
     for _ in range(20):
         learn(seen, SMALL, 0.48)
     assert freeze(seen, SMALL, HALF_LIFE_S) == pytest.approx(0.24, rel=0.1)
@@ -74,7 +74,7 @@ def test_what_was_learned_fades() -> None:
 
 
 def test_it_does_not_grow_without_bound() -> None:
-    seen = Experience()
+    seen = PastTimes()
     for number in range(MOST_PAIRS + 10):
         seen.learn((NodeId(f"{number:064x}"), B, False), (SMALL, SMALL), (2.0, 2.0), 0.0)
     assert len(seen._pairs) == MOST_PAIRS
@@ -87,7 +87,7 @@ times = st.floats(0, 1e9)
 
 @given(st.lists(st.tuples(times, times, numbers, st.floats(-1e9, 1e9))))
 def test_no_figures_break_it(moves: list[tuple[float, float, float, float]]) -> None:
-    seen = Experience()
+    seen = PastTimes()
     for fixed, size, took, now in moves:
         learn(seen, Parts(fixed, size), took, now)
     found = seen.of((A, B, False), 0.0)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.jobs.output_relay import AGAIN_MOST_S, AGAIN_S, OutRelay
+from omcore.jobs.runner.output_relay import AGAIN_MOST_S, AGAIN_S, OutRelay
 from omcore.protocol.codec import CHUNK
 
 

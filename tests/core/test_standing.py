@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from omcore.jobs.freeze_slots import TOGETHER_BYTES, Standing
+from omcore.jobs.freeze_slots import TOGETHER_BYTES, FreezeSlots
 from omcore.types import JobId
 
 LONG_S = 1000.0
@@ -12,7 +12,7 @@ SMALL, LARGE = TOGETHER_BYTES // 2, TOGETHER_BYTES + 1
 ONE, TWO, THREE, FOUR = (JobId(letter * 32) for letter in "abcd")
 
 
-async def comes(standing: Standing, job: JobId, size_bytes: int) -> asyncio.Task[None]:
+async def comes(standing: FreezeSlots, job: JobId, size_bytes: int) -> asyncio.Task[None]:
     """A job that wants to leave; it has begun to wait, or stands still already."""
     task = asyncio.create_task(standing.enter(job, size_bytes, LONG_S))
     await asyncio.sleep(0)
@@ -21,7 +21,7 @@ async def comes(standing: Standing, job: JobId, size_bytes: int) -> asyncio.Task
 
 
 async def test_a_large_one_goes_alone() -> None:
-    standing = Standing()
+    standing = FreezeSlots()
     await standing.enter(ONE, LARGE, LONG_S)
     two, three = await comes(standing, TWO, SMALL), await comes(standing, THREE, SMALL)
     assert not two.done()
@@ -31,7 +31,7 @@ async def test_a_large_one_goes_alone() -> None:
 
 
 async def test_no_small_one_overtakes_a_large_one() -> None:
-    standing = Standing()
+    standing = FreezeSlots()
     await standing.enter(ONE, SMALL, LONG_S)
     two, three = await comes(standing, TWO, LARGE), await comes(standing, THREE, SMALL)
     assert not three.done()  # there is room, but the large one was first
@@ -43,7 +43,7 @@ async def test_no_small_one_overtakes_a_large_one() -> None:
 
 
 async def test_who_need_not_wait_any_more_is_let_go_and_takes_no_room() -> None:
-    standing = Standing()
+    standing = FreezeSlots()
     await standing.enter(ONE, LARGE, LONG_S)
     two, three = await comes(standing, TWO, LARGE), await comes(standing, THREE, LARGE)
     standing.leave(TWO)  # its move was taken back
@@ -54,7 +54,7 @@ async def test_who_need_not_wait_any_more_is_let_go_and_takes_no_room() -> None:
 
 
 async def test_who_waited_long_enough_goes_all_the_same() -> None:
-    standing = Standing()
+    standing = FreezeSlots()
     await standing.enter(ONE, LARGE, LONG_S)
     await standing.enter(TWO, LARGE, 0.0)
     three = await comes(standing, THREE, SMALL)

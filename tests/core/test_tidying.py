@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.jobs import image_cleanup
-from omcore.jobs.image_cleanup import Tidying
+from omcore.jobs.image_cleanup import ImageCleanup
 
 
 def images(place: Path, name: str, size: int = 10) -> Path:
@@ -35,7 +35,7 @@ async def test_they_wait_for_the_end_of_the_burst(tmp_path: Path, monkeypatch: p
         asked.set()
         return busy
 
-    tidy = Tidying(is_busy)
+    tidy = ImageCleanup(is_busy)
     one, two = images(tmp_path, "one"), images(tmp_path, "two")
     tidy.remove(one)
     await asked.wait()
@@ -51,7 +51,7 @@ async def test_they_wait_for_the_end_of_the_burst(tmp_path: Path, monkeypatch: p
 
 async def test_large_ones_go_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(image_cleanup, "LONGEST_S", 1000.0)
-    tidy = Tidying(lambda: True)
+    tidy = ImageCleanup(lambda: True)
     large = images(tmp_path, "large", image_cleanup.MOST_BYTES + 1)
     tidy.remove(large)
     await gone(large)
@@ -60,7 +60,7 @@ async def test_large_ones_go_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 async def test_nothing_waits_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(image_cleanup, "LONGEST_S", 0.05)
-    tidy = Tidying(lambda: True)
+    tidy = ImageCleanup(lambda: True)
     small = images(tmp_path, "small")
     tidy.remove(small)
     await gone(small)
@@ -72,7 +72,7 @@ async def test_nothing_waits_for_ever(tmp_path: Path, monkeypatch: pytest.Monkey
 
 async def test_the_end_of_the_engine_leaves_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(image_cleanup, "LONGEST_S", 1000.0)
-    tidy = Tidying(lambda: True)
+    tidy = ImageCleanup(lambda: True)
     small = images(tmp_path, "small")
     tidy.remove(small)
     tidy.remove(tmp_path / "never was")

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from omcore.errors import Refused
-from omcore.jobs.progress import Track
+from omcore.jobs.home.progress import Track
 from omcore.jobs.start import COMMAND_CHARS, shown_command
 from omcore.protocol.messages import Progressed
 from omcore.types import JobId, NodeId, Step

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from omcore.errors import CheckpointFailed
 from omcore.linux.proc import tree
-from omcore.shim import settings
+from omcore.shim.carried import settings
 from tests.io.podkit import LIMIT_S, Job, Sink, home
 
 PROGRAM = """

@@ -23,7 +23,7 @@ from omcore.engine.node import Node
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.jobs.store import new_job_id
 from omcore.launch import places_of
-from omcore.migration.migrate import Moving
+from omcore.migration.migrate import Migrator
 from omcore.paths import places_in_use
 from omcore.protocol import messages, requests
 from omcore.setup.doctor_pods import CAPABILITIES
@@ -99,9 +99,9 @@ async def a_users_job_goes_and_comes() -> None:
 
 async def a_users_scratch_files_come_home() -> None:
     """As if the other machine had a /tmp of its own."""
-    true_places = Moving._places
+    true_places = Migrator._places
 
-    async def places(self: Moving, examined: messages.Examined) -> dict[str, str]:
+    async def places(self: Migrator, examined: messages.Examined) -> dict[str, str]:
         return await true_places(self, examined) if examined.apart else dict.fromkeys(PLACES, "another machine's")
 
     async with system_engines() as (ash, birch):
@@ -112,7 +112,7 @@ async def a_users_scratch_files_come_home() -> None:
             job = await attached(stream)
             out = b""
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(Moving, "_places", places)
+                patch.setattr(Migrator, "_places", places)
                 async for item in stream:
                     if isinstance(item, requests.Output):
                         out += item.data

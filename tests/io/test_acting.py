@@ -18,7 +18,7 @@ from omcore.checkpoint.needs import Needs
 from omcore.errors import Refused, UsageError
 from omcore.types import Account, Actor, Machine
 from omcore.users import accounts, actions
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 from omcore.users.rules import Deed
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="becomes other users")
@@ -27,9 +27,9 @@ ANA, BOB = Actor(61234, "ana"), Actor(61235, "bob")  # nobody's: numbers are all
 
 
 @pytest.fixture
-def acting(monkeypatch: pytest.MonkeyPatch) -> Iterator[Acting]:
+def acting(monkeypatch: pytest.MonkeyPatch) -> Iterator[Permissions]:
     monkeypatch.setattr(accounts, "account_of", lambda uid, gid=None: Account(uid, uid))
-    made = Acting(system=True)
+    made = Permissions(system=True)
     yield made
     made.close()
 
@@ -74,7 +74,7 @@ def own_errno(actor: Actor, act: Callable[[], object]) -> int:
     return number
 
 
-async def test_a_process_is_its_users_and_nobody_elses(acting: Acting) -> None:
+async def test_a_process_is_its_users_and_nobody_elses(acting: Permissions) -> None:
     """SECURITY case 20: same errno as kill(2) or open(2)."""
     with sleeper(ANA) as child:
         start = actions.start_of(child.pid)
@@ -99,14 +99,14 @@ async def test_a_process_is_its_users_and_nobody_elses(acting: Acting) -> None:
         assert child.wait() == -signal.SIGTERM
 
 
-async def test_root_may_do_all(acting: Acting) -> None:
+async def test_root_may_do_all(acting: Permissions) -> None:
     with sleeper(ANA) as child:
         await acting.may(Actor(0, "root"), Deed.ADOPT, child.pid)
         await acting.signal(Actor(0, "root"), child.pid, 0, signal.SIGTERM)
         assert child.wait() == -signal.SIGTERM
 
 
-async def test_root_signals_what_may_not_be_read_as_its_user(acting: Acting) -> None:
+async def test_root_signals_what_may_not_be_read_as_its_user(acting: Permissions) -> None:
     """As a shim is; and root may have no right to signal others."""
     hide = "import ctypes, time; ctypes.CDLL(None).prctl(4, 0); print('up', flush=True); time.sleep(600)"
     with process(ANA, "/usr/bin/python3", "-c", hide) as child:
@@ -115,7 +115,7 @@ async def test_root_signals_what_may_not_be_read_as_its_user(acting: Acting) -> 
         assert child.wait() == -signal.SIGTERM
 
 
-async def test_a_set_uid_program_may_be_killed_but_not_moved(acting: Acting, tmp_path: Path) -> None:
+async def test_a_set_uid_program_may_be_killed_but_not_moved(acting: Permissions, tmp_path: Path) -> None:
     """SECURITY case 21: who started it may signal it, as kill(2) says; its memory is not his."""
     place = Path("/dev/shm") / f"omacting-{os.getpid()}"
     place.mkdir(mode=0o755)
@@ -140,7 +140,7 @@ def wait_for_name(pid: int, name: str) -> None:
         os.sched_yield()
 
 
-async def test_a_pid_that_was_used_again_is_not_signalled(acting: Acting) -> None:
+async def test_a_pid_that_was_used_again_is_not_signalled(acting: Permissions) -> None:
     """SECURITY case 22, its first half: the start time that was seen is part of the name."""
     with sleeper(ANA) as child:
         with pytest.raises(UsageError, match="has ended"):
@@ -152,7 +152,7 @@ async def test_a_pid_that_was_used_again_is_not_signalled(acting: Acting) -> Non
         await acting.may(ANA, Deed.SIGNAL, child.pid)
 
 
-async def test_a_helper_that_died_is_started_again(acting: Acting) -> None:
+async def test_a_helper_that_died_is_started_again(acting: Permissions) -> None:
     with sleeper(ANA) as child:
         await acting.may(ANA, Deed.SIGNAL, child.pid)
         assert acting.helper is not None
@@ -165,7 +165,7 @@ async def test_a_helper_that_died_is_started_again(acting: Acting) -> None:
 
 def test_what_a_deed_becomes_it_stays() -> None:
     """No saved id, no group, no capability is left in the child."""
-    acting = Acting(system=True)
+    acting = Permissions(system=True)
     helper = acting.helper
     assert helper is not None
     try:
@@ -180,7 +180,7 @@ def test_what_a_deed_becomes_it_stays() -> None:
 
 
 async def test_an_engine_of_ones_own_asks_as_itself() -> None:
-    acting = Acting(system=False)
+    acting = Permissions(system=False)
     await acting.may(Actor(os.getuid()), Deed.MIGRATE, os.getpid())
     with pytest.raises(UsageError, match="has ended"):
         await acting.may(Actor(os.getuid()), Deed.MIGRATE, 0)
@@ -189,7 +189,7 @@ async def test_an_engine_of_ones_own_asks_as_itself() -> None:
 
 def test_what_is_asked_as_a_user_hears_how_its_own_children_end() -> None:
     """CRIU is asked about the other node's CPU by a child of the helper, and what it says against it counts."""
-    acting, place = Acting(system=True), Path("/dev/shm") / f"omcpu-{os.getpid()}"
+    acting, place = Permissions(system=True), Path("/dev/shm") / f"omcpu-{os.getpid()}"
     place.mkdir(mode=0o755)
     try:
         criu = place / "criu"

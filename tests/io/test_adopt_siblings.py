@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption.deputy import Sink
+from omcore.adoption.deputy_output import Sink
 from omcore.errors import NotMovable
 from tests.io.adoptkit import Shell, is_deputy
 from tests.io.enginekit import Engine, ash, birch, pair, root, until

@@ -13,7 +13,7 @@ import pytest
 from omcore.errors import MigrationError
 from omcore.handoff import messages as handoff
 from omcore.handoff.records import CopyState
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.paths import SHARED_MEMORY
 from omcore.pod.pod import Pod
 from omcore.protocol import frames, messages, requests
@@ -109,9 +109,9 @@ async def test_an_invitation_that_is_taken_back_leaves_no_pod(
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job = await attached(stream)
-    create, made, may = HeldJob.create, [], asyncio.Event()
+    create, made, may = LocalCopy.create, [], asyncio.Event()
 
-    async def slow(self: HeldJob, *which: Any) -> Pod:
+    async def slow(self: LocalCopy, *which: Any) -> Pod:
         await may.wait()
         made.append(await create(self, *which))
         return made[-1]
@@ -120,13 +120,13 @@ async def test_an_invitation_that_is_taken_back_leaves_no_pod(
         may.set()
         raise OSError(99, "Cannot assign requested address")
 
-    monkeypatch.setattr(HeldJob, "create", slow)
+    monkeypatch.setattr(LocalCopy, "create", slow)
     monkeypatch.setattr(BulkReceiver, "start", start)
     with pytest.raises(MigrationError):
         await ash.client.migrate(job, "birch")
     monkeypatch.undo()
     may.clear()
-    monkeypatch.setattr(HeldJob, "create", slow)
+    monkeypatch.setattr(LocalCopy, "create", slow)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until_state(birch, job, CopyState.INVITED)
     assert (await ash.client.cancel_move(job)).endswith("stays on ash.")

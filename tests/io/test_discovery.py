@@ -74,7 +74,7 @@ def ear() -> Iterator[Ear]:
     made.close()
 
 
-class Hearing:
+class RunnerWatch:
     """A `Lan` at work, and what it found."""
 
     def __init__(self, me: NodeId, clock: Callable[[], float] = time.time) -> None:
@@ -101,7 +101,7 @@ def keys(count: int) -> list[NodeId]:
 
 async def test_members_hear_each_other_and_a_stranger_finds_nobody(ear: Ear) -> None:
     a, b, c = keys(3)
-    ash, birch, stranger = Hearing(a), Hearing(b), Hearing(c)
+    ash, birch, stranger = RunnerWatch(a), RunnerWatch(b), RunnerWatch(c)
     ash.lan.update(situation("127.3.0.1", b))
     birch.lan.update(situation("127.3.0.2", a))
     stranger.lan.update(situation("127.3.0.3", generate_node_key().id))
@@ -115,7 +115,7 @@ async def test_members_hear_each_other_and_a_stranger_finds_nobody(ear: Ear) -> 
 
 async def test_it_ends_when_told_to_in_the_very_moment_of_a_change() -> None:
     for steps in range(6):
-        one = Hearing(keys(1)[0])
+        one = RunnerWatch(keys(1)[0])
         for _ in range(4):
             await asyncio.sleep(0)
         one.lan._changed.set()
@@ -131,7 +131,7 @@ async def test_no_two_starts_announce_anything_alike_and_nothing_says_who_it_is(
     now = time.time()
     heard = []
     for _ in range(2):
-        one = Hearing(me, lambda: now)
+        one = RunnerWatch(me, lambda: now)
         one.lan.update(situation("127.3.0.4", other, invitations=(invitation,)))
         heard.append(await ear.announcement("127.3.0.4"))
         await one.close()  # with a goodbye, which is the same packet again
@@ -179,7 +179,7 @@ asyncio.run(main())
 async def test_the_hour_and_a_new_invitation_change_what_is_said(ear: Ear) -> None:
     me, other, invitation = keys(3)
     clock = [time.time()]
-    one = Hearing(me, lambda: clock[0])
+    one = RunnerWatch(me, lambda: clock[0])
     one.lan.update(situation("127.3.0.5", other))
     first = await ear.announcement("127.3.0.5")
     clock[0] += 3600
@@ -193,7 +193,7 @@ async def test_the_hour_and_a_new_invitation_change_what_is_said(ear: Ear) -> No
 
 async def test_a_newcomer_finds_the_inviter_whose_address_changed(ear: Ear) -> None:
     me, invitation, other = keys(3)
-    inviter, newcomer = Hearing(me), Hearing(other)
+    inviter, newcomer = RunnerWatch(me), RunnerWatch(other)
     inviter.lan.update(situation("127.3.0.6", invitations=(invitation,)))
     await ear.announcement("127.3.0.6")
     assert await newcomer.lan.seek(invitation, ("127.3.0.7:4632",), 10) == ("127.3.0.6:4632",)

@@ -14,7 +14,7 @@ from omcore.client import Stream
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.handoff import HomeState, messages
 from omcore.handoff.records import CopyState, How
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import requests
 from omcore.types import JobId, JobState, NodeId

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from omcore.errors import Refused
-from omcore.migration.migrate import Moving
+from omcore.migration.migrate import Migrator
 from omcore.types import DrainView, JobId, Leaving, MoveResult, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 
@@ -97,11 +97,11 @@ async def test_a_drain_that_the_end_of_the_engine_cut_off_goes_on(
     await pair(ash, birch)
     job = await started(birch)
 
-    async def stuck(self: Moving, *args: object, **more: object) -> MoveResult:
+    async def stuck(self: Migrator, *args: object, **more: object) -> MoveResult:
         return await asyncio.Future()
 
     with monkeypatch.context() as patch:
-        patch.setattr(Moving, "migrate", stuck)
+        patch.setattr(Migrator, "migrate", stuck)
         await anext(ash.client.drain_node("birch", "drain"))
         await birch.revive()
     await until(lambda: owner(birch, job) == "ash", 60)
@@ -201,13 +201,13 @@ async def test_the_deadline_leaves_what_has_not_left_and_undrain_ends_a_drain(
     await pair(ash, birch)
     job = await started(birch)
     never = asyncio.Event()
-    real = Moving.migrate
+    real = Migrator.migrate
 
-    async def stuck(self: Moving, *args: object, **more: object) -> MoveResult:
+    async def stuck(self: Migrator, *args: object, **more: object) -> MoveResult:
         await never.wait()
         return await real(self, *args, **more)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(Moving, "migrate", stuck)
+    monkeypatch.setattr(Migrator, "migrate", stuck)
     views = await drained(ash, "birch", "drain", 1.0)
     assert views[-1].late
     assert [(row.job, row.state, row.why) for row in views[-1].rows] == [(job, Leaving.STAYS, "the deadline passed")]

@@ -13,7 +13,7 @@ import pytest
 
 from omcore.errors import PeerUnreachable
 from omcore.jobs import end_all
-from omcore.migration.migrate import Moving
+from omcore.migration.migrate import Migrator
 from omcore.scheduling import shutdown
 from omcore.types import JobId, JobState, Leaving, MoveResult, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
@@ -34,16 +34,16 @@ async def test_a_job_whose_moves_fail_is_sent_again_and_again_and_in_other_ways(
 ) -> None:
     await pair(ash, birch)
     job = await started(birch)
-    real = Moving.migrate
+    real = Migrator.migrate
     tries: list[tuple[Any, Any, Any]] = []
 
-    async def unsteady(self: Moving, *args: object, **more: object) -> MoveResult:
+    async def unsteady(self: Migrator, *args: object, **more: object) -> MoveResult:
         tries.append((more["lazy"], more["tcp"], more["max_freeze_s"]))
         if len(tries) < 6:
             raise PeerUnreachable("ash did not answer.")
         return await real(self, *args, **more)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(Moving, "migrate", unsteady)
+    monkeypatch.setattr(Migrator, "migrate", unsteady)
     views = await drained(birch, "birch", "shutdown", 60.0)
     assert states(views[-1]) == {job: Leaving.LEFT}
     assert owner(birch, job) == "ash"
@@ -135,11 +135,11 @@ async def test_what_could_not_be_brought_back_can_be_told_to_come_again(
     job = await started(birch)
     await drained(birch, "birch", "drain")
 
-    async def silent(self: Moving, *args: object, **more: object) -> MoveResult:
+    async def silent(self: Migrator, *args: object, **more: object) -> MoveResult:
         raise PeerUnreachable("ash did not answer.")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Moving, "migrate", silent)
+        patch.setattr(Migrator, "migrate", silent)
         assert states((await drained(birch, "birch", "undrain"))[-1]) == {job: Leaving.STAYS}
     assert states((await drained(birch, "birch", "undrain"))[-1]) == {job: Leaving.LEFT}
     assert owner(birch, job) == "birch"

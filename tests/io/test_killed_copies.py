@@ -13,7 +13,7 @@ import pytest
 from omcore.errors import CheckpointFailed, MigrationError, OmError
 from omcore.handoff import messages
 from omcore.handoff.records import CopyState, How
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.linux.proc import stat
 from omcore.paths import SHARED_MEMORY
 from omcore.pod.pod import Pod

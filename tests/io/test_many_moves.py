@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import MigrationError, Refused
 from omcore.jobs.guests import MOVES_IN
-from omcore.jobs.progress import Track
+from omcore.jobs.home.progress import Track
 from omcore.migration.queue import Queue
 from omcore.types import JobId, NodeId, Step
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec

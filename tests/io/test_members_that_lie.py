@@ -9,7 +9,7 @@ import pytest
 from omcore.handoff import messages as handoff
 from omcore.handoff.journal import PAYLOAD_LIMIT
 from omcore.handoff.records import FIRST, Duty, End, Epoch, How, first_journal
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import messages
 from omcore.protocol.codec import pack

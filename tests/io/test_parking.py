@@ -13,9 +13,9 @@ import pytest
 from omcore.errors import EngineUnreachable, MigrationError, NotMovable, Refused, UsageError
 from omcore.handoff import messages
 from omcore.handoff.records import CopyState, How
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.migration import parked_images as parking
-from omcore.migration.parked_images import Parking
+from omcore.migration.parked_images import ParkedImages
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol.messages import ParkDoor, ParkImages
 from omcore.protocol.requests import Attach
@@ -66,9 +66,9 @@ async def test_home_has_the_images_before_the_copy_is_killed_and_no_longer_than_
     home, reader = await locking(ash, root / "stop", on=source)
     holder = birch if source else ash
     kept: list[tuple[bool, bool]] = []
-    hear = Parking.may_hear
+    hear = ParkedImages.may_hear
 
-    def spy(parking: Parking, held: object, message: object) -> bool:
+    def spy(parking: ParkedImages, held: object, message: object) -> bool:
         may = hear(parking, held, message)  # type: ignore[arg-type]
         if parking is holder.node.jobs.parking and isinstance(message, messages.Held):
             pods = holder.node.jobs.held[home.id].pods
@@ -77,7 +77,7 @@ async def test_home_has_the_images_before_the_copy_is_killed_and_no_longer_than_
                 assert CANARY.encode() not in path.read_bytes()
         return may
 
-    monkeypatch.setattr(Parking, "may_hear", spy)
+    monkeypatch.setattr(ParkedImages, "may_hear", spy)
     assert (await ash.client.migrate(home.id, dest, park=True)).ok
     assert kept[0][0] is False  # at first nothing was parked, and nothing was killed for the move
     assert (True, True) in kept

@@ -17,7 +17,7 @@ import pytest
 
 from omcore.adoption.deputy_program import SMALL
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.home_job import HomeJob
 from omcore.linux.proc import tree
 from omcore.pod.part import Departure
 from omcore.pod.pod import Pod

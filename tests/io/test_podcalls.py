@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.shim import images, interrupted_calls
+from omcore.shim import images
+from omcore.shim.carried import interrupted_calls
 
 EINTR, WRITE, POLL, FOREVER = 2**64 - 4, 1, 7, 2**32 - 1
 

@@ -12,7 +12,7 @@ from omcore.client import connect
 from omcore.errors import PeerUnreachable
 from omcore.handoff import messages as handoff
 from omcore.jobs import start as starting
-from omcore.jobs.local_copy import HeldJob
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import messages
 from omcore.types import JobState
@@ -43,13 +43,13 @@ async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await pair(ash, birch)
-    create, may = HeldJob.create, asyncio.Event()
+    create, may = LocalCopy.create, asyncio.Event()
 
-    async def slow(self: HeldJob, epoch: Any) -> Any:
+    async def slow(self: LocalCopy, epoch: Any) -> Any:
         await may.wait()
         return await create(self, epoch)
 
-    monkeypatch.setattr(HeldJob, "create", slow)
+    monkeypatch.setattr(LocalCopy, "create", slow)
     asked = heard(birch, (messages.AskOwner, handoff.Probe), monkeypatch)
     starting = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", on="birch"))))
     await until(lambda: birch.node.jobs.held)

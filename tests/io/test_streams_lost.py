@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from omcore.jobs.terminal import Terminal
+from omcore.jobs.home.terminal import Terminal
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import messages, requests
 from omcore.types import NodeId

@@ -11,8 +11,8 @@ import pytest
 
 from omcore.errors import MigrationError
 from omcore.handoff.records import CopyState
-from omcore.jobs.destination import Arriving
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
+from omcore.jobs.runner.destination import Destination
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import requests
 from omcore.transfer.stream import BulkSender
@@ -71,15 +71,15 @@ async def test_an_invitation_that_is_taken_back_before_it_began_leaves_nothing(
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job = await attached(stream)
-    prepare, begun, may = Arriving.prepare, [], asyncio.Event()
+    prepare, begun, may = Destination.prepare, [], asyncio.Event()
 
-    async def slow(self: Arriving, action: Any) -> None:
+    async def slow(self: Destination, action: Any) -> None:
         begun.append(action)
         await may.wait()
         await prepare(self, action)
         begun.clear()
 
-    monkeypatch.setattr(Arriving, "prepare", slow)
+    monkeypatch.setattr(Destination, "prepare", slow)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until(lambda: begun)
     await ash.client.cancel_move(job)
@@ -100,7 +100,7 @@ async def test_a_move_that_is_taken_back_while_it_waits_for_its_turn_never_stopp
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job, other = await attached(stream), JobId("0" * 32)
-    standing = ash.node.jobs.jobs.standing
+    standing = ash.node.jobs.jobs.freeze_slots
     await standing.enter(other, TOGETHER_BYTES + 1, 0.0)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until(lambda: job in standing._waiting)

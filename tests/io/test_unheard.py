@@ -13,8 +13,8 @@ from omcore.config import GossipSettings
 from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.handoff import HomeState, messages
 from omcore.handoff.records import CopyState, How
-from omcore.jobs.doubts import lasting
-from omcore.jobs.home import HomeJob
+from omcore.jobs.home.doubts import lasting
+from omcore.jobs.home.home_job import HomeJob
 from omcore.paths import SHARED_MEMORY
 from omcore.types import JobState, JobView
 from tests.io import enginekit
@@ -141,7 +141,7 @@ async def test_a_node_that_comes_back_without_the_job_lost_it(ash: Engine, birch
 async def test_a_move_says_at_once_that_it_waits_for_a_node_that_is_lost(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("omcore.jobs.home.WAIT_S", 3600.0)  # for one that is only slow
+    monkeypatch.setattr("omcore.jobs.home.home_job.WAIT_S", 3600.0)  # for one that is only slow
     await pair(ash, birch)
     home, _ = await counting(ash, root / "stop")
     deaf_to(birch, messages.Resumed)

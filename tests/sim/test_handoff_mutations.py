@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from omcore.handoff import Participant, answers, dest, home_end, home_move, source, table, takeover
+from omcore.handoff import Participant, answers, dest, home_end, home_move, source, source_restart, table, takeover
 from omcore.handoff.home import Home
 from omcore.handoff.home_state import HomeState as H
 from omcore.handoff.home_state import Sync
@@ -209,7 +209,7 @@ def the_end_of_a_retired_pod_is_believed(patch: Patch) -> Bounds:
 
 
 def the_source_forgets_that_it_was_sealed(patch: Patch) -> Bounds:
-    patch.setitem(table.RESTART, C.SEALED, source.restart_frozen)
+    patch.setitem(table.RESTART, C.SEALED, source_restart.restart_frozen)
     return Bounds(engine_crashes=1, crashing="s")
 
 

@@ -16,7 +16,7 @@ from omcore.gossip.suspicion import least_s
 from omcore.sim import Plan, clusters, simulate
 from omcore.sim.clusters import AllBut
 from omcore.sim.gossip import predicted, published
-from omcore.sim.law import AgeLaw
+from omcore.sim.steady_ages import AgeLaw
 from omcore.sim.trials import crash, first_probes, members_of, spread
 
 

@@ -13,11 +13,12 @@ import time
 
 from omcore.linux import ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
-from omcore.shim import processes, stops
+from omcore.shim import processes
+from omcore.shim.carried import stops
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from omcore.shim.interrupted_calls import Waits
+    from omcore.shim.carried.interrupted_calls import Waits
 
 _WALL = 0x40000000
 _STOPS_S = 2.0

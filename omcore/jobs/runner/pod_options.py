@@ -15,7 +15,7 @@ from omcore.pod.pod import Pod, PodSpec
 from omcore.types import Account, JobId, NodeId
 
 
-class Makings:
+class PodOptions:
     """Those of one job."""
 
     def __init__(self, jobs: JobContext, job: JobId) -> None:

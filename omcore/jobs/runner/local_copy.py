@@ -14,12 +14,12 @@ from omcore.errors import OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, End, Epoch, How, Record, first_record
 from omcore.jobs.context import JobContext
-from omcore.jobs.copy_pods import CopyPods, Part
-from omcore.jobs.destination import RESTORE_S, Arriving
 from omcore.jobs.handoff_driver import Driver
-from omcore.jobs.local_streams import HeldStreams
 from omcore.jobs.network_options import Ties, checked, ties_of
-from omcore.jobs.source import Leaving
+from omcore.jobs.runner.copy_pods import CopyPods, Part
+from omcore.jobs.runner.destination import RESTORE_S, Destination
+from omcore.jobs.runner.source import Source
+from omcore.jobs.runner.streams import RunnerStreams
 from omcore.linux import freezer
 from omcore.pod.pod import (
     Continued,
@@ -44,19 +44,19 @@ log = logging.getLogger(__name__)
 RECONNECT_S = 2.0
 
 
-class HeldJob(CopyPods):
+class LocalCopy(CopyPods):
     """What this node holds of one job."""
 
     def __init__(self, jobs: JobContext, job: JobId, recovered: bool = True) -> None:
         super().__init__(jobs, job)
         self._driver = Driver(self.machine, self._act, self._context.now, self._patience)
         self._last: dict[Epoch, asyncio.Task[None]] = {}  # it has ended, and its files are on their way home
-        self.leaving = Leaving(self, jobs)
-        self.arriving = Arriving(self, jobs)
+        self.source = Source(self, jobs)
+        self.destination = Destination(self, jobs)
         self._recovered = recovered  # False: a record is here that the machine has not seen yet
         self._mute = False  # its own address is not answered for, though it runs here
         self.beginning = False  # the job is being started here; there is no record yet
-        self.streams = HeldStreams(self, jobs.context)
+        self.streams = RunnerStreams(self, jobs.context)
 
     # -- birth and rebirth
 
@@ -153,7 +153,7 @@ class HeldJob(CopyPods):
         facts = inputs.Facts(heir=heir)
         if pod is not None:
             self.pods[record.pod] = pod
-            self.makings.may_kill(pod)
+            self.pod_options.may_kill(pod)
             self.cgroup = freezer.frozen(pod.shim_pid, self.id)
             self.streams.stopped = pod.stopped
             self.streams.begin(pod)
@@ -161,7 +161,7 @@ class HeldJob(CopyPods):
         else:
             freezer.forget(self.id)
         for piece in self._jobs.records.put_away_pieces(self.id):
-            self._jobs.tidying.remove(piece)
+            self._jobs.image_cleanup.remove(piece)
         images = self._jobs.records.whole_images(self.id)
         if images is not None:
             facts = inputs.Facts(facts.pod, Epoch(*images), heir=heir)
@@ -205,7 +205,7 @@ class HeldJob(CopyPods):
             case outputs.ForgetRecord():
                 self._jobs.events.dropped(self.id)
             case outputs.PreparePod():
-                self._start(self.arriving.prepare(action))
+                self._start(self.destination.prepare(action))
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
                 self.kill(action.pod)
@@ -214,17 +214,17 @@ class HeldJob(CopyPods):
                 faults.destroying(self.record, "before_delete")
                 self._delete_images(action.epoch)
             case outputs.StartDump():
-                self.leaving.dumping = self._start(self.leaving.dump(action))
+                self.source.dumping = self._start(self.source.dump(action))
             case outputs.StartShip():
-                self._start(self.leaving.ship(action))
+                self._start(self.source.ship(action))
             case outputs.SendSeal():
-                self._start(self.leaving.seal())
+                self._start(self.source.seal())
             case outputs.StartRestore():
-                self._start(self.arriving.restore(action))
+                self._start(self.destination.restore(action))
             case outputs.Resume():
                 self._start(self._resume(action))
             case outputs.UndoFreeze():
-                self._start(self.leaving.undo(action))
+                self._start(self.source.undo(action))
             case outputs.NoteGrant():
                 self._start(self._note_grant(action.epoch))
             case outputs.SyncGrant():
@@ -277,7 +277,7 @@ class HeldJob(CopyPods):
         if pod.phase in ("running", "ended"):
             if stopped == "frozen":
                 await asyncio.to_thread(freezer.thaw, pod.shim_pid, self.id)
-            self.arriving.runs()
+            self.destination.runs()
             if not pod.fetching:  # else the source must keep what has not come; see the event Whole
                 self.feed(inputs.ResumeDone(epoch))
             else:
@@ -324,13 +324,13 @@ class HeldJob(CopyPods):
     def _delete_images(self, epoch: Epoch) -> None:
         self.drop_stream()
         if (gone := self._jobs.records.put_away_images(self.id, epoch)) is not None:
-            self._jobs.tidying.remove(gone)
+            self._jobs.image_cleanup.remove(gone)
         self._jobs.reserved.pop(self.id, None)  # it is here, or will not come
 
     def drop_stream(self) -> None:
         """End what is on its way; what is whole stays."""
-        self.leaving.drop()
-        self.arriving.drop()
+        self.source.drop()
+        self.destination.drop()
 
     # -- streams
 
@@ -419,7 +419,7 @@ class HeldJob(CopyPods):
     @property
     def streaming(self) -> bool:
         """Whether a move of it is under way here."""
-        return self.leaving.streaming or self.arriving.streaming
+        return self.source.streaming or self.destination.streaming
 
     @property
     def stopped(self) -> bool:

@@ -13,9 +13,9 @@ from omcore.config import move_ports
 from omcore.errors import ImageRefused, OmError, PodError, Refused
 from omcore.handoff import inputs, outputs
 from omcore.jobs.context import JobContext
-from omcore.jobs.copy_pods import CopyPods
 from omcore.jobs.network_options import MoveTerms, terms_of
-from omcore.jobs.source import holds_what_others_wait_for, words_of
+from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.source import holds_what_others_wait_for, words_of
 from omcore.jobs.store import PodFiles
 from omcore.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
 from omcore.trust.tokens import join_address
@@ -28,7 +28,7 @@ GHOST_BYTES = 256 * 1024 * 1024
 """Room for deleted files that travel inside the image (CRIU's --ghost-limit), beside the job's memory."""
 
 
-class Arriving:
+class Destination:
     """The destination's side of one job's moves."""
 
     def __init__(self, held: CopyPods, jobs: JobContext) -> None:
@@ -72,7 +72,7 @@ class Arriving:
             await self._take_files(terms, account)
             if not self._invited(action.session):
                 return
-            directory = await self._held.makings.images(action.pod)
+            directory = await self._held.pod_options.images(action.pod)
             promised = self._context.config.grant_sync and await asyncio.to_thread(
                 self._jobs.grants.promise, self._held.id, action.pod
             )

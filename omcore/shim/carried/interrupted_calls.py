@@ -20,7 +20,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from omcore.shim.clocks import Clock
+    from omcore.shim.carried.clocks import Clock
 
 _HEADER = 12  # two magic numbers, the length of the message
 _THREAD, _REGISTERS = 2, 2  # fields of core_entry and thread_info_x86 in CRIU's images/core*.proto

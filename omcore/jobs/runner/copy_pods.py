@@ -14,7 +14,7 @@ from omcore.handoff.participant import Participant
 from omcore.handoff.records import Epoch, Record
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
-from omcore.jobs.pod_options import Makings
+from omcore.jobs.runner.pod_options import PodOptions
 from omcore.linux import freezer
 from omcore.pod import limits
 from omcore.pod.pod import DumpReport, Pod, PodEvent
@@ -43,14 +43,14 @@ class Part(Protocol):
 
 
 class CopyPods(ABC):
-    """What is here of one job; `HeldJob` decides with it."""
+    """What is here of one job; `LocalCopy` decides with it."""
 
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs = jobs
         self._context = jobs.context
         self.id = job
         self.machine = Participant(job, self._context.me, jobs.incarnation, *jobs.grants.load(job))
-        self.makings = Makings(jobs, job)
+        self.pod_options = PodOptions(jobs, job)
         self.pods: dict[Epoch, Pod] = {}
         self._burials: dict[Epoch, asyncio.Task[None]] = {}
         self._starter: NodeId | None = None  # its home, until there is a record
@@ -97,14 +97,14 @@ class CopyPods(ABC):
         if burial := self._burials.get(epoch):
             # The one before it in that directory: until it is dead there is no place, and its burial sweeps the place.
             await asyncio.wait({burial})
-        spec = await self.makings.spec(epoch, self.home() or self._starter)
+        spec = await self.pod_options.spec(epoch, self.home() or self._starter)
         try:
             pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
         except BaseException:
             limits.lift(self.id, epoch)
             raise
-        self.makings.may_kill(pod)
-        await self.makings.probe(pod, spec.kdat)
+        self.pod_options.may_kill(pod)
+        await self.pod_options.probe(pod, spec.kdat)
         if address := self._jobs.records.ties(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)
             await pod.configure(address, GATEWAY)

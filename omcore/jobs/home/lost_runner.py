@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from omcore.jobs.doubts import unheard_view
-from omcore.jobs.home_book import HomeBook
-from omcore.jobs.home_streams import HomeStreams
+from omcore.jobs.home.book import HomeBook
+from omcore.jobs.home.doubts import unheard_view
+from omcore.jobs.home.streams import HomeStreams
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.types import DoubtView, NodeState
@@ -18,7 +18,7 @@ TAKES_S = 2.0
 LOOK_S = 0.05
 
 
-class Hearing:
+class RunnerWatch:
     """Follows the node that runs one job; nothing is decided here, for silence proves nothing."""
 
     def __init__(self, home: HomeBook, streams: HomeStreams) -> None:

@@ -9,8 +9,8 @@ import asyncio
 from typing import Any
 
 from omcore.handoff.records import CopyState
-from omcore.jobs.copy_pods import CopyPods
-from omcore.jobs.output_relay import OutRelay
+from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.output_relay import OutRelay
 from omcore.pod.pod import Output, Pod
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
@@ -29,7 +29,7 @@ FLUSH_S = 0.005
 """Least pause between two messages of a stream: a program that prints line by line fills few messages."""
 
 
-class HeldStreams:
+class RunnerStreams:
     """Between the pod of one job here and its home."""
 
     def __init__(self, held: CopyPods, context: Context) -> None:

@@ -7,15 +7,15 @@ import resource
 
 import pytest
 
-from omcore.checkpoint import asked
-from omcore.shim import settings
+from omcore.checkpoint import priorities
+from omcore.shim.carried import settings
 
 HERE = os.sched_getaffinity(0)
 AWAY = max(HERE) + 1000
 
 
 def told(name: str, value: str) -> list[str]:
-    return [check.text for check in asked.missing([("worker 7", name, value)]) if check.loss and not check.fatal]
+    return [check.text for check in priorities.missing([("worker 7", name, value)]) if check.loss and not check.fatal]
 
 
 def test_a_processor_that_is_not_here_is_a_loss() -> None:
@@ -29,7 +29,7 @@ def test_a_processor_that_is_not_here_is_a_loss() -> None:
 def test_priorities_are_a_loss_where_no_right_to_them_is(monkeypatch: pytest.MonkeyPatch) -> None:
     lower = os.getpriority(os.PRIO_PROCESS, 0) - 1
     for may in (True, False):
-        monkeypatch.setattr(asked, "_may", lambda _, may=may: may)
+        monkeypatch.setattr(priorities, "_may", lambda _, may=may: may)
         monkeypatch.setattr(resource, "getrlimit", lambda _: (0, 0))
         assert len(told(settings.SCHEDULER, "1 10 0")) == (not may)
         assert len(told(settings.SCHEDULER, f"0 0 {lower}")) == (not may)

@@ -14,7 +14,8 @@ import time
 
 from omcore.linux import ptrace
 from omcore.shim import images as podimages
-from omcore.shim import interrupted_calls, processes
+from omcore.shim import processes
+from omcore.shim.carried import interrupted_calls
 
 _CHLD, _STOPPED = 17, 5  # SIGCHLD, and its code for a child that was stopped
 _STANDS_S = 5.0

@@ -13,9 +13,9 @@ from omcore.handoff.home import Home
 from omcore.handoff.inputs import Input
 from omcore.handoff.records import End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
-from omcore.jobs.progress import Track
+from omcore.jobs.home.progress import Track
+from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
-from omcore.jobs.terminal import Terminal
 from omcore.trust.vault import NEW
 from omcore.types import JobId, NodeId, replace
 

@@ -7,8 +7,8 @@ import contextlib
 
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
-from omcore.jobs.home_book import HomeBook
-from omcore.jobs.terminal import Terminal
+from omcore.jobs.home.book import HomeBook
+from omcore.jobs.home.terminal import Terminal
 from omcore.protocol import requests
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (

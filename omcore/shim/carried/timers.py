@@ -17,7 +17,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from omcore.shim.clocks import Clock
+    from omcore.shim.carried.clocks import Clock
 
 _NAMES = ("anon_inode:[timerfd]", "anon_inode:timerfd")
 _REALTIME = 0

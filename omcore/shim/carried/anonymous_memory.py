@@ -21,14 +21,14 @@ from omcore.linux import ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.agent import PRIVATE_ANONYMOUS, Agent, Door, Still
-from omcore.shim.system_v import MARK
+from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent, Door, Still
+from omcore.shim.carried.system_v import MARK
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
-    from omcore.shim.interrupted_calls import Waits
+    from omcore.shim.carried.interrupted_calls import Waits
 
 _DELETED = " (deleted)"
 _SYSTEM_V = "/SYSV"

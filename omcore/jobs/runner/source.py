@@ -17,8 +17,8 @@ from omcore.errors import CheckpointFailed, OmError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.jobs.context import JobContext
-from omcore.jobs.copy_pods import CopyPods
 from omcore.jobs.network_options import terms_of
+from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.linux import freezer
 from omcore.pod.pod import Pod
 from omcore.transfer.stream import BulkSender, Ticket
@@ -30,7 +30,7 @@ DUMP_S = 120.0
 CONNECT_S = 20.0
 
 
-class Leaving:
+class Source:
     """The source's side of one job's moves."""
 
     def __init__(self, held: CopyPods, jobs: JobContext) -> None:
@@ -49,7 +49,7 @@ class Leaving:
 
     def drop(self) -> None:
         """End the stream."""
-        self._jobs.standing.leave(self._held.id)
+        self._jobs.freeze_slots.leave(self._held.id)
         if self._sender is not None:
             self._context.spawn(self._sender.close())
             self._sender = None
@@ -60,7 +60,7 @@ class Leaving:
         if door is None:
             return
         address, secret = door
-        directory = await self._held.makings.images(action.epoch)
+        directory = await self._held.pod_options.images(action.epoch)
         ticket = Ticket(secret[:16], secret[16:])
         rss = self._jobs.measuring.rss_bytes(self._held.id)
         pace, config = terms_of(action.spec).pace, self._context.config
@@ -101,9 +101,9 @@ class Leaving:
                 await asyncio.shield(self._sender_ready)
             size = 0 if terms.lazy else self._jobs.measuring.rss_bytes(self._held.id)
             # A third of what home allows: the rest is for the freeze itself.
-            await self._jobs.standing.enter(self._held.id, size, self._held.machine.max_freeze_s / 3)
+            await self._jobs.freeze_slots.enter(self._held.id, size, self._held.machine.max_freeze_s / 3)
             if not self._freezes(action.epoch):
-                self._jobs.standing.leave(self._held.id)
+                self._jobs.freeze_slots.leave(self._held.id)
                 return
             self._frozen_at = self._context.now()
             self._held.report(action.epoch, Step.FREEZE)
@@ -177,14 +177,14 @@ class Leaving:
         sender = self._sender
         try:
             await sender.seal()
-            self._jobs.standing.leave(self._held.id)
+            self._jobs.freeze_slots.leave(self._held.id)
             faults.point("source.seal.sent")
         except OmError as error:
             log.info("stream after seal job=%s error=%s", self._held.id[:8], error.text)
 
     async def undo(self, action: outputs.UndoFreeze) -> None:
         """The move is taken back: let the copy here go on."""
-        self._jobs.standing.leave(self._held.id)  # it may still wait for its turn to be dumped, and we for that
+        self._jobs.freeze_slots.leave(self._held.id)  # it may still wait for its turn to be dumped, and we for that
         if self.dumping is not None:
             # CRIU must have let go of the tree; whatever it came to, what counts is the phase it left.
             await asyncio.wait({self.dumping})

@@ -16,19 +16,19 @@ from omcore.engine.job_manager import JobManager
 from omcore.jobs.attach import Attach
 from omcore.language.alert_rules import Rule
 from omcore.membership.address_lookup import Introductions
-from omcore.membership.cluster_key import Turning
+from omcore.membership.cluster_key import ClusterKeyRotation
 from omcore.membership.greeting import Greeting
 from omcore.membership.joining import Joining
-from omcore.membership.keyholder import Signing
+from omcore.membership.keyholder import ClusterSigner
 from omcore.membership.members import Membership
-from omcore.membership.node_key import Rekeying
-from omcore.membership.pass_renewal import Expiring
+from omcore.membership.node_key import NodeKeyRenewal
+from omcore.membership.pass_renewal import PassRenewal
 from omcore.membership.peers import Peers
-from omcore.membership.roster_freshness import Confirming
+from omcore.membership.roster_freshness import RosterFreshness
 from omcore.membership.roster_news import RosterNews
 from omcore.membership.signers import Signers
-from omcore.membership.ssh_join import Seating
-from omcore.migration.reachability import Reaching
+from omcore.membership.ssh_join import SshJoin
+from omcore.migration.reachability import Reachability
 from omcore.migration.to_home import ToHome
 from omcore.monitor.alerts import Alerting
 from omcore.monitor.busiest import LookingBack
@@ -46,8 +46,8 @@ from omcore.runtime.handlers import Answers, Handlers
 from omcore.scheduling.balancer import Balancing
 from omcore.scheduling.drain import Draining
 from omcore.scheduling.matrix import Machines
-from omcore.scheduling.node_settings import Obeying
-from omcore.scheduling.placement import Placing
+from omcore.scheduling.node_settings import NodeSettingsStore
+from omcore.scheduling.placement import Placement
 from omcore.scheduling.rebalance import Rebalancing
 from omcore.sensors.host import HostSensor
 from omcore.sensors.processes import ProcessSensor
@@ -59,7 +59,7 @@ from omcore.types import (
     NodeId,
     NodeInfo,
 )
-from omcore.users.permissions import Acting
+from omcore.users.permissions import Permissions
 
 
 class Parts(ABC):
@@ -78,7 +78,7 @@ class Parts(ABC):
         self.rng = random.Random(secrets.randbits(64))
         self.recorder, self.past = Recorder(), Past(places.state)
         self.guard = Guard(lambda node: self.context.role(node), Role.LOOK if config.share == "look" else Role.WORK)
-        self.permissions = Acting(kind == "system", config)
+        self.permissions = Permissions(kind == "system", config)
         self.answers = Answers()
 
     @abstractmethod
@@ -101,7 +101,7 @@ class Parts(ABC):
         """Make all parts; `rules`: the alerts of config.toml."""
         self._make_membership()
         self.gossip_loop = GossipLoop(self.context, self.transport, self.greeting.greet)
-        self.reachability = Reaching(self.context, self.transport)
+        self.reachability = Reachability(self.context, self.transport)
         self.jobs = JobManager(
             self.context,
             self.permissions,
@@ -125,9 +125,9 @@ class Parts(ABC):
         folder = self.places.config.parent
         finder = self.finder = Finder(context.me, context.config, folder, lambda: self.peers.set(), greeting.met)
         self.peers = Peers(context, transport, guard, finder, listening)
-        self.roster_freshness = Confirming(context, guard, news, greeting)
-        self.cluster_key = Turning(context, signers, news)
-        self.node_key = Rekeying(context, transport, listening, signers, news, greeting, self.numbered)
+        self.roster_freshness = RosterFreshness(context, guard, news, greeting)
+        self.cluster_key = ClusterKeyRotation(context, signers, news)
+        self.node_key = NodeKeyRenewal(context, transport, listening, signers, news, greeting, self.numbered)
         self.membership = Membership(
             context,
             listening,
@@ -139,7 +139,7 @@ class Parts(ABC):
             self.numbered,
             self.heard_of_me,
         )
-        self.keyholder = Signing(
+        self.keyholder = ClusterSigner(
             context,
             guard,
             signers,
@@ -153,16 +153,16 @@ class Parts(ABC):
         self.joining = Joining(
             context, transport, listening, finder, signers, news, greeting, self.keyholder, self.restart
         )
-        self.ssh_join = Seating(context, listening, signers, news, greeting, self.keyholder, self.restart)
-        self.pass_renewal = Expiring(context, signers, news)
+        self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart)
+        self.pass_renewal = PassRenewal(context, signers, news)
         self.address_lookup = Introductions(context)
-        self.node_settings = Obeying(context, greeting, self.numbered)
+        self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
 
     def _look_around(self, rules: tuple[Rule, ...]) -> None:
         """Make what people look at."""
         context, jobs = self.context, self.jobs
         self.overview = Overview(context, jobs.jobs, jobs.examining, jobs.moving, jobs.heirs)
-        self.rebalance = Rebalancing(context, self.overview, jobs.wishing)
+        self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
         self.matrix = Machines(context, jobs.jobs, self.reachability)
         self.drain = Draining(
             context, jobs.jobs, jobs.home_files, jobs.heirs, jobs.at_home, self.overview, self.node_settings
@@ -225,7 +225,7 @@ class Parts(ABC):
         """What knows this node by its number is made anew when that changes."""
         number = self.context.info.number
         context, jobs = self.context, self.jobs
-        self.placement = Placing(context, random.Random(self.rng.getrandbits(64)), jobs.wishing)
+        self.placement = Placement(context, random.Random(self.rng.getrandbits(64)), jobs.job_settings)
         rng = random.Random(self.rng.getrandbits(64))
         self.balancer = Balancing(context, rng, jobs.jobs, jobs.moving, jobs.parting, self.overview, self.node_settings)
         self.processes = ProcessSensor(number)

@@ -17,14 +17,14 @@ from omcore.handoff.home_move import can_cancel
 from omcore.handoff.home_state import HomeState
 from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
-from omcore.jobs.doubts import AWAITED, doubt_view, waits_view
 from omcore.jobs.handoff_driver import Driver
-from omcore.jobs.home_book import HomeBook
-from omcore.jobs.home_streams import HomeStreams
+from omcore.jobs.home.book import HomeBook
+from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
+from omcore.jobs.home.lost_runner import RunnerWatch
+from omcore.jobs.home.progress import BY_ITSELF, Track
+from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.info import About, checked_about
-from omcore.jobs.lost_runner import Hearing
 from omcore.jobs.network_options import MoveTerms
-from omcore.jobs.progress import BY_ITSELF, Track
 from omcore.jobs.store import Meta
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
@@ -49,7 +49,7 @@ class HomeJob(HomeBook):
         self.disk_errors = 0
         self._silent: NodeId | None = None  # whom the open move waits for, when people should know
         self._opened = self.context.now()
-        self.hearing = Hearing(self, self.streams)
+        self.hearing = RunnerWatch(self, self.streams)
         self._driver = Driver(self.machine, self._act, self.context.now, self._patience)
         self.feed(inputs.Opened(journal, new))
 

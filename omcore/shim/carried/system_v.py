@@ -10,13 +10,13 @@ from __future__ import annotations
 import ctypes
 import os
 
-from omcore.shim.agent import Agent, Still
+from omcore.shim.carried.agent import Agent, Still
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from omcore.shim.interrupted_calls import Waits
+    from omcore.shim.carried.interrupted_calls import Waits
 
     Segment = tuple[int, int, int, int]  # key, number, size, mode
     Place = tuple[int, int, int, int, int]  # process, start, size, number, whether it may write

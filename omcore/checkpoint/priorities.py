@@ -1,6 +1,6 @@
 """What a job asked of its machine (`taskset`, `nice`, `ionice`, `chrt`), and what of it this one cannot give.
 
-It is taken along (`omcore/shim/settings.py`); what a destination has not is a loss that people are told before.
+It is taken along (`omcore/shim/carried/settings.py`); what a destination has not is a loss that people are told before.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import resource
 from collections.abc import Iterable, Iterator
 
 from omcore.linux.proc import read_bytes, stat
-from omcore.shim import settings
+from omcore.shim.carried import settings
 from omcore.text import clean
 from omcore.types import Check
 

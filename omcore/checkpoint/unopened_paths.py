@@ -9,7 +9,7 @@ import struct
 from omcore.checkpoint.job_facts import Findings
 from omcore.checkpoint.refused import Refused
 from omcore.linux.proc import read_bytes
-from omcore.shim import inotify
+from omcore.shim.carried import inotify
 
 _OF_EACH_POD = ("/proc/", "/sys/", "/dev/", "/run/")
 _WATCH, _DELETED = "anon_inode:inotify", b" (deleted)"

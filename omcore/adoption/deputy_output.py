@@ -1,0 +1,93 @@
+"""Where a deputy writes what its job prints: the terminal, pipes and files.  Standard library only."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import stat
+import termios
+import time
+
+from omcore.linux.raw_terminal import RawTerminal
+
+CHUNK = 65536
+_LINE_S, _FULL_S = 0.05, 1.0
+"""How long half a line waits for the rest of it, and output for room on a full disk."""
+
+
+class Screen(RawTerminal):
+    """The terminal of the adopted program: raw while the job gets its keys, restored while somebody else does."""
+
+    def __init__(self, tty: tuple[int, ...]) -> None:
+        super().__init__(keep_output=1 not in tty)
+        self.keys = 0 in tty
+        self.fd = next((fd for fd in (1, 2, 0) if fd in tty), -1)
+
+    def leave(self) -> None:
+        """Restore the terminal.  If the program itself had it raw, set it as a shell wants it: who else would?"""
+        saved = self._saved
+        if saved is not None and not saved[3] & termios.ICANON:
+            saved[0] |= termios.ICRNL | termios.BRKINT | termios.IXON
+            saved[1] |= termios.OPOST | termios.ONLCR
+            saved[3] |= termios.ICANON | termios.ECHO | termios.ECHOE | termios.ISIG | termios.IEXTEN
+        super().leave()
+
+    def size(self) -> bytes:
+        """Rows and columns, packed; b"" where there is no terminal."""
+        if self.fd < 0:
+            return b""
+        try:
+            return fcntl.ioctl(self.fd, termios.TIOCGWINSZ, bytes(8))[:4]
+        except OSError:
+            return b""
+
+
+class Sink:
+    """One stream on its way to its descriptor.
+
+    Others write into the same file between two of our writes, so a file gets whole lines where there are any.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self.lines = stat.S_ISREG(os.fstat(fd).st_mode)
+        self.not_before = 0.0
+        self.queue = bytearray()
+        self.received = 0
+        self.broken = False
+
+    @property
+    def written(self) -> int:
+        """Everything before this offset is out."""
+        return self.received - len(self.queue)
+
+    def put(self, offset: int, data: bytes) -> None:
+        """Take what continues the stream; what was lost on the way is skipped, what was here before is cut off."""
+        if offset > self.received:
+            self.received = offset
+        data = data[self.received - offset :]
+        self.received += len(data)
+        if not self.broken:
+            self.queue += data
+            if b"\n" in data:
+                self.not_before = 0.0
+
+    def write(self) -> bool:
+        """Write a piece; False when nobody reads any more."""
+        whole = self.queue.rfind(b"\n", 0, CHUNK) + 1 if self.lines else 0
+        try:
+            count = os.write(self.fd, self.queue[: whole or CHUNK])
+        except BlockingIOError:
+            return True
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                self.not_before = time.monotonic() + _FULL_S
+                return True
+            self.broken = True
+            self.queue.clear()
+            return False
+        del self.queue[:count]
+        if whole and self.queue:
+            self.not_before = time.monotonic() + _LINE_S
+        return True
