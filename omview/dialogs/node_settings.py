@@ -15,15 +15,16 @@ from omview.widgets.sheet import Hit, Sheet
 
 FLAGS = {
     "balance": "jobs leave by themselves when it is loaded",
-    "spread": "busy processes of its jobs leave one by one, too",
     "stay": "nothing leaves it by itself",
     "lstay": "its own jobs do not leave by themselves",
     "block": "no guests come, not by hand either",
     "quiet": "no part in balancing",
+    "spread": "busy processes of its jobs leave one by one, too",
 }
 SPEEDS = (0.0, 0.1, 0.2, 0.5, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 8.0)
 GUESTS = (-1, 0, 1, 2, 3, 4, 6, 8, 12, 16, 32, 64, 128)
-NAMES = (*FLAGS, "max-guests", "speed")
+NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "spread")
+"""A new setting comes last: people reach the others by a number of keys."""
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -114,7 +115,7 @@ def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
     believed = [node.sample.speed for node in nodes]
     more = f" to {max(believed):.3g}" if len(nodes) > 1 else ""
     found.append(Line("speed", speed, f"of a core; believed now: {min(believed):.3g}{more}"))
-    return found
+    return sorted(found, key=lambda line: NAMES.index(line.name))
 
 
 def changed(settings: NodeSettings, name: str, step: int) -> NodeSettings:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -55,8 +56,10 @@ def text(app: OmView) -> str:
 
 
 async def until(pilot: Pilot[int], true: Callable[[], bool]) -> None:
-    """Let the app work until this holds; the test's time limit is the only clock."""
+    """Let the app work until this holds; fail after a minute."""
+    deadline = time.monotonic() + 60
     while not true():
+        assert time.monotonic() < deadline, "what the test waits for does not come"
         await pilot.pause()
 
 

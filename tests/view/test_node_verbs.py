@@ -58,7 +58,7 @@ async def test_settings_show_the_true_state_and_send_only_what_was_changed() -> 
         assert rows["stay"] == "on"
         assert rows["block"] == "off"
         assert rows["max-guests"] == "3"
-        for key in ("down", "down", "down", "down", "space", "down", "down", "right"):  # block on; max-guests 4
+        for key in ("down", "down", "down", "space", "down", "down", "right"):  # block on; max-guests 4
             await pilot.press(key)
         await shows(app, pilot, "Yes, set 2 settings")
         await pilot.press("y")
