@@ -197,10 +197,6 @@ def _sockets(findings: Findings, tcp: str) -> Iterator[Check]:
     yield from _each("multipath", multipath, text, hint)
     families = [Held(s.owner, s.kind) for s in findings.sockets if s.kind not in _SUPPORTED_FAMILIES]
     yield from _each("socket_kind", families, "{owner} has a socket that cannot be saved: {thing}", _WITHOUT)
-    deputies = sum(task.name == DEPUTY for task in findings.tasks)
-    if deputies:
-        text = f"{deputies} of its processes left it, and their deputies cannot move"
-        yield Check(False, True, "parts_away", text, "It can when they have ended; each part moves by its own name.")
     outside = [
         Held(s.owner, s.peer)
         for s in findings.sockets
