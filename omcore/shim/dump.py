@@ -75,6 +75,7 @@ class Dumping(JobCopy):
         self.stood = not call["lazy"] and self.waits.endangered(pids)
         if self.stood:
             stops.stand_still()
+            self.waits.confirm()
         try:
             self.criu = CriuRun(call, exec.start_criu(self._argv(call), images, None, own_ipc, more), images)
         except OSError:

@@ -155,6 +155,11 @@ def state(thread: int) -> str:
         return "X"
 
 
+def sleeps(thread: int) -> int:
+    """How often a thread has given up its processor by itself; raises OSError if it has ended."""
+    return int(_status(str(thread))["voluntary_ctxt_switches"])
+
+
 def mostly_waits(pid: int) -> bool:
     """Whether a process has computed for less than half of its life; False where it has ended."""
     try:

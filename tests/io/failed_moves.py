@@ -15,7 +15,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from omcore.errors import CheckpointFailed
-from omcore.linux.proc import tree
+from omcore.linux.proc import task_ids, tree
+from omcore.shim import processes
 from omcore.shim.carried import settings
 from tests.io.podkit import LIMIT_S, Job, Sink, home
 
@@ -50,9 +51,11 @@ if not os.fork():
 os.waitid(os.P_ALL, 0, os.WSTOPPED)
 child, terminal = pty.fork()
 if not child:
-    os.write(1, b"up")
     os.execvp("cat", ["cat"])
-os.read(terminal, 2)
+os.write(terminal, b"!\\n")
+heard = b""
+while heard.count(b"\\n") < 2:  # the terminal's echo, then cat's
+    heard += os.read(terminal, 9)
 print("up", flush=True)
 for line in sys.stdin:
     if line == "packets\\n":  # of which CRIU finds out late that it cannot save them
@@ -64,6 +67,7 @@ for line in sys.stdin:
 _SIGNALS = "SigPnd", "ShdPnd", "SigBlk", "SigIgn", "SigCgt"
 _FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_CLOEXEC  # the others say how it was made
 _STOP = 1 << signal.SIGSTOP - 1  # one that waits for who is stopped says nothing: what lets him go on takes it away
+_FUTEX = {"x86_64": "202", "aarch64": "98"}.get(os.uname().machine)
 _OF_STAT = (0, 1, 2, 3, 4, 5, 17, 37, 38)  # state, parent, group, session, terminal and who is in its foreground, ...
 
 
@@ -129,11 +133,26 @@ def _apart(before: object, after: object) -> str:
     return f"{before} became {after}"
 
 
+async def at_rest(job: Job) -> Portrait:
+    """Portray the job once every thread has reached the call in which it stays: output comes before that."""
+    until = time.monotonic() + LIMIT_S
+    while not all(_rests(thread) for pid in tree(job.pod.root_pid) for thread in task_ids(pid)):
+        assert time.monotonic() < until, "the program does not come to rest"
+        await asyncio.sleep(0)
+    return Portrait(job.pod.root_pid)
+
+
+def _rests(thread: int) -> bool:
+    """A thread in futex() only waits for Python's lock."""
+    call = Path(f"/proc/{thread}/syscall").read_text().split()[0]
+    return call not in ("running", _FUTEX) and processes.state(thread) in "ST"
+
+
 async def refused_late(job: Job) -> None:
     """CRIU has been in all processes when it finds that it cannot save one thing."""
     job.type(b"packets\n")
     await job.sink.until(lambda: job.sink.out().endswith(b"yes\n") or job.sink.ended)
-    before = Portrait(job.pod.root_pid)
+    before = await at_rest(job)
     await failing(job, job.home.images())
     await unchanged(job, before, "refused late")
 
@@ -198,7 +217,7 @@ async def every_way() -> None:
     async with home() as here:
         job = await here.start([sys.executable, "-c", PROGRAM])
         await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)
-        before = Portrait(job.pod.root_pid)
+        before = await at_rest(job)
         for way in WAYS:
             await way(job)
             if way is not refused_late:

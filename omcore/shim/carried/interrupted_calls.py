@@ -62,6 +62,7 @@ class Waits:
     def __init__(self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None) -> None:
         self._calls: dict[int, Call] = {}  # by thread
         self._ends: dict[int, int] = {}
+        self._sleeps: dict[int, int] = {}  # how often each had gone to sleep when we looked
         self.clock = clock
         self.came = False  # these are of the copy that was dumped elsewhere
         if os.uname().machine == "x86_64" and clock:
@@ -87,16 +88,17 @@ class Waits:
 
     def _look(self, thread: int, began: _Beginnings, before: Waits) -> None:
         try:
-            with open(f"/proc/{thread}/syscall", encoding="ascii") as file:
-                number, *rest = file.read().split()
-            if not rest or int(number) < 0:
-                return  # it runs
-            call = int(number), [int(word, 16) for word in rest[:4]]
+            self._sleeps[thread] = processes.sleeps(thread)
+            call, known = _call_of(thread), before._calls.get(thread)
+            # A thread that we have just let go may still wait for a processor, on its way back into the same call.
+            if known and call in (None, (_RESTART, known[1])):
+                self._calls[thread] = known
+                if thread in before._ends:
+                    self._ends[thread] = before._ends[thread]
+                return
+            if call is None:
+                return
             if call[0] == _RESTART:
-                known = before._calls.get(thread)
-                if known and known[1] == call[1] and thread in before._ends:
-                    self._calls[thread], self._ends[thread] = known, before._ends[thread]
-                    return
                 call = _restarted(thread, call[1])
             length = _length(thread, *call)
             self._calls[thread] = call
@@ -104,6 +106,19 @@ class Waits:
                 self._ends[thread] = began.of(thread) + length
         except OSError:
             return  # it has ended
+
+    def confirm(self) -> None:
+        """Call when the job has just stopped: forget the deadlines of calls that ended since we looked.
+
+        A loop makes the same call with the same arguments again, and the new one must get all of its time.
+        """
+        for thread in list(self._ends):
+            try:
+                woke = processes.sleeps(thread) > self._sleeps[thread] + 1  # the stop itself counts as one
+                if woke and _call_of(thread) == self._calls[thread]:
+                    del self._ends[thread]
+            except OSError:
+                continue  # it has ended
 
     def endangered(self, pids: Iterable[int]) -> bool:
         """Whether a dump that fails would interrupt one of these processes, which CRIU then lets run at once.
@@ -178,6 +193,13 @@ def _ran(thread: int) -> int:
             if line.startswith("se.exec_start"):
                 return int(float(line.rpartition(":")[2]) * _MILLISECOND)
     raise ValueError("no exec_start")
+
+
+def _call_of(thread: int) -> Call | None:
+    """The call in which a thread sleeps or was stopped; None if it runs.  Raises OSError if it has ended."""
+    with open(f"/proc/{thread}/syscall", encoding="ascii") as file:
+        number, *rest = file.read().split()
+    return (int(number), [int(word, 16) for word in rest[:4]]) if rest and int(number) >= 0 else None
 
 
 def _restarted(thread: int, arguments: list[int]) -> Call:
