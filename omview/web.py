@@ -1,20 +1,24 @@
 """`omview --web`: the app in a browser of this machine, through textual-serve, protected against other users and pages.
 
-All users of a machine and all pages in the browser can reach the loopback.  So the address holds a secret that is shown
-once and becomes a cookie, the Host header must name this server (against DNS rebinding), and so must the Origin
-(against other pages).
+All users of a machine and all pages in the browser can reach the loopback.  So every path begins with a secret, the
+kernel must name our own user as the other end, the Host header must name this server (against DNS rebinding), and so
+must the Origin (against other pages).  A cookie cannot hold the secret: browsers send it to every port of a host.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hmac
+import ipaddress
 import logging
 import os
 import secrets
 import shlex
 import socket
+import struct
 import sys
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 from aiohttp import web
 from textual_serve.server import Server
@@ -22,7 +26,7 @@ from textual_serve.server import Server
 from omcore.errors import Refused
 
 ADDRESS = "127.0.0.1"
-COOKIE = "omview"
+ESTABLISHED = "01"
 SECRET_BYTES = 16
 TERMINAL = ("env", "-u", "NO_COLOR", "TERM=xterm-256color", "COLORTERM=truecolor", "LC_ALL=C.UTF-8")
 """What the page can show, whatever the terminal can in which the server was started."""
@@ -38,45 +42,64 @@ class Door:
 
     def __init__(self, port: int) -> None:
         self.secret = secrets.token_urlsafe(SECRET_BYTES)
-        self._cookie = secrets.token_urlsafe(SECRET_BYTES)
         self._hosts = {f"{ADDRESS}:{port}", f"localhost:{port}"}
         self._port = port
 
     @property
     def address(self) -> str:
         """The address to open in the browser; good until the server ends."""
-        return f"http://{ADDRESS}:{self._port}/?key={self.secret}"
+        return f"http://{ADDRESS}:{self._port}/{self.secret}/"
 
     def refuses(self, request: web.Request) -> bool:
         """True if a request comes from a page of another site."""
         host, origin = request.headers.get("Host", ""), request.headers.get("Origin")
         if host not in self._hosts or (origin is not None and origin != f"http://{host}"):
             return True
-        return request.path == "/ws" and origin is None
+        return request.path.endswith("/ws") and origin is None
 
     def knows(self, request: web.Request) -> bool:
-        """True if the browser has shown the secret before."""
-        return hmac.compare_digest(request.cookies.get(COOKIE, "").encode(), self._cookie.encode())
+        """True if the path begins with the secret."""
+        return hmac.compare_digest(
+            request.raw_path[1:].partition("/")[0].encode(errors="replace"), self.secret.encode()
+        )
 
     @web.middleware
     async def guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Check a request before any page sees it."""
         if self.refuses(request):
             return web.Response(status=403, text="not from here")
-        key = request.query.get("key")
-        if request.path == "/" and key is not None and hmac.compare_digest(key.encode(), self.secret.encode()):
-            answer: web.StreamResponse = web.Response(status=303, headers={"Location": "/"})
-            answer.set_cookie(COOKIE, self._cookie, httponly=True, samesite="Strict")
-        elif not self.knows(request):
+        if not self.knows(request):
             return web.Response(status=403, text="omview --web shows the address with its key")
-        else:
-            answer = await handler(request)
+        if browser_uid(request) not in (os.geteuid(), 0):  # `ps` shows an address that a browser was started with
+            return web.Response(status=403, text="this app belongs to another user")
+        answer = await handler(request)
         if not answer.prepared:
             answer.headers["Referrer-Policy"] = "no-referrer"
             answer.headers["X-Frame-Options"] = "DENY"
             answer.headers["Cache-Control"] = "no-store"
             answer.headers["Content-Security-Policy"] = RULES
         return answer
+
+
+def browser_uid(request: web.Request) -> int | None:
+    """Return the user who owns the other end of a request's connection; None if it is no socket of this machine."""
+    ends = [request.get_extra_info(name) for name in ("peername", "sockname")]
+    if None in ends:
+        return None
+    # Twice, because the kernel may skip a line of a table that changes while it is read.
+    for table, prefix in (("tcp", ""), ("tcp6", "::ffff:")) * 2:
+        wanted = [*(_in_table(prefix + host, port) for host, port in ends), ESTABLISHED]
+        with contextlib.suppress(OSError):
+            for fields in map(str.split, Path("/proc/net", table).read_text().splitlines()):
+                if fields[1:4] == wanted:
+                    return int(fields[7])
+    return None
+
+
+def _in_table(host: str, port: int) -> str:
+    """Return an address as /proc/net spells it."""
+    words = struct.iter_unpack("=I", ipaddress.ip_address(host).packed)
+    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
 
 
 class WebView(Server):
@@ -91,8 +114,8 @@ class WebView(Server):
         logging.basicConfig(level=logging.WARNING, format="%(message)s")
 
     async def _make_app(self) -> web.Application:
-        app: web.Application = await super()._make_app()
-        app.middlewares.append(self.door.guard)
+        app = web.Application(middlewares=[self.door.guard])
+        app.add_subapp(f"/{self.door.secret}/", await super()._make_app())
         return app
 
     async def handle_index(self, request: web.Request) -> web.StreamResponse:
@@ -104,7 +127,7 @@ class WebView(Server):
     async def on_startup(self, app: web.Application) -> None:
         """Print the address, without textual-serve's greeting."""
         self.console.print(f"Open {self.door.address}", highlight=False, soft_wrap=True)
-        self.console.print("It is for this machine's browser and for you: who has the address may look. ^C ends it.")
+        self.console.print("It is for this machine's browser and for you alone. ^C ends it.")
 
 
 def command(control: bool) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -19,8 +20,10 @@ from yarl import URL
 
 from omcore.errors import Refused
 from omcore.paths import SHARED_MEMORY
+from omcore.types import Account
 from omview.theme import THEMES
 from omview.web import ADDRESS, Door, WebView, _free_port, command, make
+from tests.io.systemkit import as_child
 from tools.browser import Page, chromium, find_chromium
 
 OMVIEW = str(Path(sys.executable).parent / "omview")
@@ -66,44 +69,52 @@ async def test_without_the_secret_nobody_gets_in(view: WebView, browser: aiohttp
         assert await status(browser, path) == HTTPStatus.FORBIDDEN
 
 
-async def test_the_secret_becomes_a_cookie_and_leaves_the_address(
+async def test_a_browser_keeps_nothing_that_it_would_show_to_another_port(
     view: WebView, browser: aiohttp.ClientSession
 ) -> None:
-    async with browser.get(URL(view.door.address).path_qs, allow_redirects=False) as answer:
-        assert (answer.status, answer.headers["Location"]) == (HTTPStatus.SEE_OTHER, "/")
-        cookie = answer.headers["Set-Cookie"]
-        assert "HttpOnly" in cookie
-        assert "SameSite=Strict" in cookie
-        assert view.door.secret not in cookie
-    async with browser.get("/") as page:
+    async with browser.get(URL(view.door.address).path) as page:
         assert page.status == HTTPStatus.OK
-        assert view.door.secret not in await page.text()
         assert page.headers["Referrer-Policy"] == "no-referrer"
         assert page.headers["X-Frame-Options"] == "DENY"
+    assert list(browser.cookie_jar) == []
+    assert await status(browser, "/") == HTTPStatus.FORBIDDEN
 
 
-async def test_another_host_or_origin_is_refused_even_with_the_cookie(
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs another uid")
+@pytest.mark.parametrize(("uid", "code"), [(0, b"200"), (2002, b"403")])
+async def test_the_address_is_of_no_use_to_another_user(view: WebView, uid: int, code: bytes) -> None:
+    request = f"GET /{view.door.secret}/ HTTP/1.0\r\nHost: {ADDRESS}:{view.port}\r\n\r\n".encode()
+
+    def browse() -> None:
+        with socket.socket() as sock:
+            sock.settimeout(30)
+            sock.connect((ADDRESS, view.port))
+            sock.sendall(request)
+            assert sock.recv(4096).split()[1] == code
+
+    assert await asyncio.to_thread(as_child, Account(uid, uid), browse) == 0
+
+
+async def test_another_host_or_origin_is_refused_even_with_the_secret(
     view: WebView, browser: aiohttp.ClientSession
 ) -> None:
-    await status(browser, URL(view.door.address).path_qs)
-    assert await status(browser, "/") == HTTPStatus.OK
-    ours = f"http://{ADDRESS}:{view.port}"
-    assert await status(browser, "/", Host="evil.example") == HTTPStatus.FORBIDDEN
-    assert await status(browser, "/", Host=f"evil.example:{view.port}") == HTTPStatus.FORBIDDEN
-    assert await status(browser, "/", Origin="http://evil.example") == HTTPStatus.FORBIDDEN
-    assert await status(browser, "/", Origin="null") == HTTPStatus.FORBIDDEN
-    assert await status(browser, "/ws", Origin=ours.replace("http", "https")) == HTTPStatus.FORBIDDEN
-    assert await status(browser, "/ws") == HTTPStatus.FORBIDDEN  # a page always says where it is from
+    page, ours = URL(view.door.address).path, f"http://{ADDRESS}:{view.port}"
+    assert await status(browser, page) == HTTPStatus.OK
+    assert await status(browser, page, Host="evil.example") == HTTPStatus.FORBIDDEN
+    assert await status(browser, page, Host=f"evil.example:{view.port}") == HTTPStatus.FORBIDDEN
+    assert await status(browser, page, Origin="http://evil.example") == HTTPStatus.FORBIDDEN
+    assert await status(browser, page, Origin="null") == HTTPStatus.FORBIDDEN
+    assert await status(browser, f"{page}ws", Origin=ours.replace("http", "https")) == HTTPStatus.FORBIDDEN
+    assert await status(browser, f"{page}ws") == HTTPStatus.FORBIDDEN  # a page always says where it is from
 
 
 async def test_the_page_reaches_the_app(view: WebView, browser: aiohttp.ClientSession) -> None:
-    await status(browser, URL(view.door.address).path_qs)
     origin = f"http://{ADDRESS}:{view.port}"
     said = b""
-    async with browser.ws_connect("/ws?width=80&height=24", headers={"Origin": origin}) as socket:
+    async with browser.ws_connect(f"/{view.door.secret}/ws?width=80&height=24", headers={"Origin": origin}) as line:
         async with asyncio.timeout(60):
             while b"Cluster" not in said:
-                message = await socket.receive()
+                message = await line.receive()
                 assert message.type in (aiohttp.WSMsgType.TEXT, aiohttp.WSMsgType.BINARY)
                 said += message.data if isinstance(message.data, bytes) else b""
 
@@ -131,7 +142,6 @@ async def test_a_real_browser_shows_the_app_of_an_ordinary_user_and_its_keys_wor
             first = await until_tab(page, 0)
             await page.press("3")
             assert await until_tab(page, first) > first
-            assert "key=" not in await page.run("location.href")
             loaded = await page.run("performance.getEntriesByType('resource').filter(e => e.duration).map(e => e.name)")
             assert {URL(name).host for name in loaded} == {ADDRESS}
     finally:
