@@ -246,6 +246,10 @@ class Client:
         """A token that admits one more node; with `look` it may see figures only."""
         return (await self._one(requests.Invite(look), requests.Text)).text
 
+    async def revoke_invitations(self) -> str:
+        """End all open invitations of this node; answers a sentence."""
+        return (await self._one(requests.RevokeInvitations(), requests.Text)).text
+
     async def join(self, token: str) -> str:
         """Join the cluster of a token; answers a sentence."""
         return (await self._one(requests.Join(token), requests.Text)).text
@@ -270,6 +274,10 @@ class Client:
     async def keys(self) -> KeysView:
         """Who this node is and who may change the membership."""
         return await self._one(requests.AskKeys(), KeysView)
+
+    async def fingerprint(self, node: str) -> str:
+        """The fingerprint of a member's present key; "" from an engine that is too old to tell."""
+        return (await self._one(requests.AskKeys(node), KeysView)).member
 
     async def security(self) -> SecurityView:
         """What the engine lets others do, where it listens, and what it refused."""

@@ -29,6 +29,7 @@ from omcore.engine.packets import Packets
 from omcore.errors import ConfigError
 from omcore.gossip.gossip import Gossip
 from omcore.jobs.rename_node import rename_node
+from omcore.language.node_names import usable_name
 from omcore.linux.firewall import firewall_here
 from omcore.membership.duplicate_key import Twin, Twins
 from omcore.monitor.alerts import configured_rules
@@ -156,6 +157,8 @@ class Node(Parts):
         context = Context(self.kind, config, places, state, cluster, gossip, audit, self._post, self._answer)
         if self.criu is None:
             context.warnings = (NO_CRIU,)
+        if config.name not in ("", info.name):
+            context.warnings += (f"{config.name} cannot be a node's name, so this one is called {info.name}",)
         return context
 
     def _find_criu(self) -> Criu | None:
@@ -423,7 +426,7 @@ def own_info(
     return NodeInfo(
         id=state.me,
         number=entry.number if entry else 1,
-        name=config.name or socket.gethostname().split(".")[0] or "node",
+        name=usable_name(config.name or socket.gethostname().split(".")[0] or "node"),
         addresses=addresses[:MAX_ADDRESSES],
         version=__version__,
         proto=PROTO,

@@ -61,6 +61,7 @@ class Joining:
         return Handlers(
             front_ends={
                 requests.Invite: lambda _, request: self._invite(Role.LOOK if request.look else Role.WORK),
+                requests.RevokeInvitations: lambda _, __: self._revoke(),
                 requests.Join: lambda _, request: self._join(request.token),
                 requests.Forget: lambda _, request: self._forget(request.node, request.with_invited),
             }
@@ -78,6 +79,17 @@ class Joining:
         await self._news.heed()
         context.audit.note("invited", role=role.name.lower(), invitations=len(state.invites.live(time.time())))
         return token
+
+    async def _revoke(self) -> str:
+        state = self._context.state
+        try:
+            state.invites.revoke()
+        except OSError as error:
+            text = f"The end of the invitations cannot be written down: {error.strerror}."
+            raise UsageError(text, f"Make room in {state.directory}") from error
+        await self._news.heed()
+        self._context.audit.note("invitations revoked")
+        return "No token of this node admits anybody now; a machine that has joined stays until: omview forget NODE"
 
     async def _join(self, text: str) -> str:
         context = self._context

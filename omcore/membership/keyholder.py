@@ -77,7 +77,7 @@ class ClusterSigner:
             },
             front_ends={
                 requests.Leave: lambda _, request: self._leave(request.anyway),
-                requests.AskKeys: lambda _, __: self.view(),
+                requests.AskKeys: lambda _, request: self.view(request.member),
                 requests.ExportKey: self._export,
                 requests.ImportKey: lambda _, request: self._import(request.data, request.passphrase),
                 requests.ShareKey: lambda _, request: self._share(request.node),
@@ -86,7 +86,7 @@ class ClusterSigner:
             },
         )
 
-    def view(self) -> KeysView:
+    def view(self, member: str = "") -> KeysView:
         """What `omview key show` shows."""
         context = self._context
         roster = context.state.roster
@@ -111,6 +111,7 @@ class ClusterSigner:
             turns=tuple(turn.fingerprint for turn in roster.rotation.choice),
             pass_days=context.config.pass_days,
             pass_left_s=mine.expires - now if mine and mine.expires else None,
+            member=context.audit.key(context.cluster.find(member)) if member else "",
         )
 
     # -- what the owner asks

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.language.node_names import usable_name
 from omcore.language.node_settings import checked as settings_within
 from omcore.linux.firewall import FIREWALLS, PORTS, firewall_here, opening
 from omcore.protocol.codec import PROTO, from_json, to_json
@@ -27,9 +28,13 @@ AHEAD_S = 24 * 3600
 def load_known(state: Path) -> tuple[NodeInfo, ...]:
     """Read what was known of nodes before a restart; a missing or damaged file counts as empty."""
     try:
-        return from_json((state / KNOWN_FILE).read_bytes(), tuple[NodeInfo, ...])
+        stored = from_json((state / KNOWN_FILE).read_bytes(), tuple[NodeInfo, ...])
     except (OSError, RemoteProtocolError):
         return ()
+    # Earlier versions stored any name.  "node N" stands for a member that has not introduced itself.
+    return tuple(
+        one if one.name == f"node {one.number}" else replace(one, name=usable_name(one.name)) for one in stored
+    )
 
 
 def save_known(state: Path, infos: Iterable[NodeInfo]) -> None:
@@ -51,7 +56,7 @@ def checked(info: NodeInfo) -> NodeInfo:
     return NodeInfo(
         id=info.id,
         number=info.number,
-        name=clean(info.name, 64),
+        name=usable_name(info.name),
         addresses=info.addresses,
         version=clean(info.version, 32),
         proto=info.proto,
@@ -168,17 +173,20 @@ class Cluster:
 
         Raises `UsageError` with the known names.
         """
-        named = [node for node in self.infos if word in (self.infos[node].name, self.name(node))]
-        if len(named) == 1:
-            return named[0]
-        if len(named) > 1:
-            numbers = ", ".join(str(self.infos[node].number) for node in named)
-            raise UsageError(f"{len(named)} nodes are called {word}.", f"Use a number: {numbers}")
+        if word in self.infos:
+            return NodeId(word)
         if word.isdecimal() and len(word) < 10 and int(word) in self.numbers:
             return self.numbers[int(word)]
-        keys = [node for node in self.infos if len(word) >= 6 and node.startswith(word)]
-        if len(keys) == 1:
-            return keys[0]
+        meant = [  # a name that is the beginning of another node's key fits both
+            node
+            for node, name in self.names().items()
+            if word in (self.infos[node].name, name) or (len(word) >= 6 and node.startswith(word))
+        ]
+        if len(meant) == 1:
+            return meant[0]
+        if meant:
+            numbers = ", ".join(str(self.infos[node].number) for node in meant)
+            raise UsageError(f"{len(meant)} nodes are called {word}.", f"Use a number: {numbers}")
         names = ", ".join(sorted(self.name(node) for node in self.infos))
         raise UsageError(f"There is no node {clean(word, 64)!r}.", f"Nodes here: {names}")
 

@@ -354,7 +354,7 @@ class Draining:
         started = context.now()
         try:
             if one.back:
-                await self._plan.at_home(one, requests.Migrate(one.job, str(context.info.number)), MOVE_S)
+                await self._plan.at_home(one, requests.Migrate(one.job, context.me), MOVE_S)
             else:
                 why = "drain" if self._what in EMPTIES else self._what
                 question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s)

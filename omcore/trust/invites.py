@@ -150,6 +150,11 @@ class Invites:
         self._open[key] = replace(self._open[key], bound=node)
         self._save()
 
+    def revoke(self) -> None:
+        """End all invitations.  Raises OSError if the file keeps them; they admit nobody until the next start."""
+        self._open = {}
+        self._save()
+
     def _save(self) -> None:
         records = (
             _RECORD.pack(bytes.fromhex(i.key), i.expires, i.role, bytes.fromhex(i.bound) if i.bound else _NOBODY)

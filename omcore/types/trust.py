@@ -34,6 +34,7 @@ class KeysView(msgspec.Struct, frozen=True):
     turns: tuple[str, ...] = ()  # fingerprints of rival new keys: the membership is frozen
     pass_days: int = 0  # life of passes that this node signs; 0: for good
     pass_left_s: float | None = None  # until this node's own pass runs out, negative: it has; None: never
+    member: str = ""  # fingerprint of the node that was asked about
 
 
 class Dropped(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ def find_part(view: ClusterView, word: str) -> tuple[JobView, int] | None:
 def find_node(view: ClusterView, word: str) -> NodeView:
     """The node of this name or number. Raises UsageError, with what was probably meant."""
     for node in view.nodes:
-        if node.name == word or str(node.number) == word:
+        if word == (str(node.number) if word.isdecimal() else node.name):
             return node
     twins = [node for node in view.nodes if node.name == f"{word}({node.number})"]
     if twins:
@@ -58,7 +58,7 @@ def find_node(view: ClusterView, word: str) -> NodeView:
 
 def find_nodes(view: ClusterView, words: str) -> list[NodeView]:
     """The nodes of a list such as `gpu[1-4],birch`, or `all` that have an engine.  Raises UsageError."""
-    if words == "all" and all(node.name != words for node in view.nodes):
+    if words == "all":
         return [node for node in view.nodes if not node.view_only]
     if any(node.name == words for node in view.nodes):  # it may have brackets: two are called alike
         return [find_node(view, words)]

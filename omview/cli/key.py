@@ -11,9 +11,11 @@ import click
 
 from omcore.client import connect
 from omcore.errors import UsageError
-from omcore.types import KeysView
+from omcore.types import KeysView, NodeView
 from omview import format as fmt
+from omview.cli.find import find_node
 from omview.cli.listing import as_json
+from omview.cli.membership import confirmed
 from omview.cli.output import paint, print_json, wants_colour
 from omview.json_text import Json
 
@@ -99,6 +101,8 @@ def export(file: Path) -> None:
     if not os.access(file.parent, os.W_OK | os.X_OK):
         text = "cannot be written to" if file.parent.is_dir() else "does not exist"
         raise UsageError(f"The directory {file.parent} {text}.", "Name a file in another one.")
+    if sys.stdin.isatty():
+        click.echo(f"The file and its passphrase give away the cluster key {asyncio.run(_show()).cluster}", err=True)
     passphrase = _passphrase(confirm=True)
     data = asyncio.run(_export(passphrase))
     try:
@@ -133,9 +137,28 @@ async def _import(data: bytes, passphrase: str) -> str:
 
 @key.command()
 @click.argument("node")
-def share(node: str) -> None:
-    """Make NODE a keyholder as well, so that the loss of one machine costs nothing."""
-    click.echo(asyncio.run(_share(node)))
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def share(node: str, yes: bool) -> None:
+    """Make NODE a keyholder as well, so that the loss of one machine costs nothing.
+
+    At a terminal it asks first: compare the fingerprint with what `omview key show` prints on NODE.
+    """
+    found, fingerprint = asyncio.run(_receiver(node))
+    click.echo(f"{found.name} is node {found.number}, with the key {fingerprint or found.id}", err=True)
+    if not yes and sys.stdin.isatty() and not confirmed("With the cluster key it can admit and remove nodes. Send it?"):
+        raise UsageError(
+            "The key was not shared: nobody said yes.", f"without a question: omview key share --yes {found.number}"
+        )
+    click.echo(asyncio.run(_share(found.id)))  # its name may have gone to another node since the question
+
+
+async def _receiver(word: str) -> tuple[NodeView, str]:
+    async with await connect() as client:
+        view = await client.snapshot()
+        by_key = [node for node in view.nodes if len(word) >= 6 and node.id.startswith(word)]
+        await client.fingerprint(word)  # the engine refuses a word that fits two nodes
+        found = by_key[0] if len(by_key) == 1 else find_node(view, word)
+        return found, await client.fingerprint(found.id)
 
 
 async def _share(node: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from pathlib import Path
 
@@ -11,25 +12,41 @@ import click
 from omcore.client import connect
 from omcore.errors import UsageError
 from omcore.launch import connect_or_start
+from omcore.types import NodeView
 from omview.cli.find import find_node
 from omview.ssh_join import closed_ways
 
-SHOWN = "The token admits one machine within 15 minutes. On that machine type: omview join"
+SHOWN = "Within 15 minutes one machine can `omview join` with this token and then {may}; undo: omview invite --revoke"
 
 
 @click.command()
 @click.option("--look", is_flag=True, help="It may see figures, and neither jobs move there nor orders come from it.")
-def invite(look: bool) -> None:
+@click.option("--revoke", is_flag=True, help="End all open invitations of this machine instead.")
+def invite(look: bool, revoke: bool) -> None:
     """Make a token that admits one more machine to this cluster."""
-    token = asyncio.run(_invite(look))
+    if revoke:
+        click.echo(asyncio.run(_revoke()))
+        return
+    token, may = asyncio.run(_invite(look))
     click.echo(token)
-    if sys.stdout.isatty():
-        click.echo(SHOWN, err=True)
+    if sys.stdout.isatty() or not os.path.sameopenfile(1, 2):  # a script that reads both as one expects the bare token
+        click.echo(SHOWN.format(may=may), err=True)
 
 
-async def _invite(look: bool) -> str:
+async def _invite(look: bool) -> tuple[str, str]:
+    """Return a token, and what the machine that uses it may do."""
     async with await connect_or_start() as client:
-        return await client.invite(look)
+        token = await client.invite(look)
+        if look:
+            return token, "see the figures of all nodes and jobs"
+        if (await client.security()).kind == "system":
+            return token, "take users' jobs, and act as the users of nodes whose `homes` include it"
+        return token, "run programs as you on the nodes"
+
+
+async def _revoke() -> str:
+    async with await connect_or_start() as client:
+        return await client.revoke_invitations()
 
 
 @click.command()
@@ -64,10 +81,11 @@ async def _join(token: str) -> str:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def forget(node: str, with_invited: bool, yes: bool) -> None:
     """Remove NODE from the cluster for good."""
-    name = asyncio.run(_known(node))
+    found = asyncio.run(_known(node))
+    name = found.name
     if not yes and not confirmed(f"{name} can never come back with its present key. Remove it?"):
         raise UsageError(f"{name} was not removed: nobody said yes.", f"without a question: omview forget --yes {name}")
-    click.echo(asyncio.run(_forget(name, with_invited)))
+    click.echo(asyncio.run(_forget(found.id, with_invited)))
 
 
 def confirmed(question: str) -> bool:
@@ -81,9 +99,9 @@ def confirmed(question: str) -> bool:
         return False
 
 
-async def _known(node: str) -> str:
+async def _known(node: str) -> NodeView:
     async with await connect() as client:
-        return find_node(await client.snapshot(), node).name
+        return find_node(await client.snapshot(), node)
 
 
 async def _forget(node: str, with_invited: bool) -> str:

@@ -8,6 +8,7 @@ import click
 
 from omcore import client as engine
 from omcore.config import parse_config
+from omcore.language.node_names import check_name
 
 
 @click.command()
@@ -32,6 +33,8 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
     if listen:
         given["listen"] = list(listen)
     parse_config(given, "omview serve")
+    if name:
+        check_name(name)
 
     from omcore.launch import serve as run_engine
 

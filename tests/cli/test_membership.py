@@ -10,10 +10,12 @@ import pytest
 
 from omcore.audit import Audit
 from omcore.paths import find_paths
-from omcore.types import Keyholder, KeysView, replace
+from omcore.types import ClusterView, Keyholder, KeysView, replace
 from omview.cli.key import roster_age
+from tests import demo
 from tests.cli.fake import Omview
 
+CLUSTER = demo.view()
 KEYS = KeysView("NNNN", "CCCC", 2, (Keyholder("ash", "AAAA", False),), 3, 1, 1, False, 30.0)
 
 
@@ -32,6 +34,12 @@ class Membership:
 
     async def keys(self) -> KeysView:
         return self.view
+
+    async def snapshot(self) -> ClusterView:
+        return CLUSTER
+
+    async def fingerprint(self, node: str) -> str:
+        return f"PRINT-{node}"
 
     async def leave(self, anyway: bool) -> str:
         self.told.append(("leave", anyway))
@@ -148,9 +156,20 @@ def test_a_backup_is_given_back_whole(omview: Omview, engine: Membership, typed:
 
 
 def test_the_other_verbs_of_keys(omview: Omview, engine: Membership) -> None:
-    for words in (("share", "birch"), ("rotate",), ("rotate", "--node"), ("accept", "XXXX")):
+    for words in (("share", "2"), ("rotate",), ("rotate", "--node"), ("accept", "XXXX")):
         assert omview("key", *words).code == 0
-    assert engine.told == [("share", "birch"), ("rotate", False), ("rotate", True), ("accept", "XXXX")]
+    assert engine.told == [("share", CLUSTER.nodes[1].id), ("rotate", False), ("rotate", True), ("accept", "XXXX")]
+
+
+def test_at_a_terminal_the_key_is_shared_only_after_a_yes(
+    omview: Omview, engine: Membership, typed: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("click.confirm", lambda question, err: False)
+    said = omview("key", "share", "2")
+    assert (said.code, engine.told) == (1, [])
+    assert f"PRINT-{CLUSTER.nodes[1].id}" in said.err
+    assert omview("key", "share", "--yes", "2").out == "shared\n"
 
 
 def test_the_audit_log_is_read_without_an_engine(

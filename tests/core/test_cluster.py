@@ -60,9 +60,9 @@ def test_twins_need_a_number(cluster: Cluster) -> None:
     assert caught.value.hint == "Use a number: 3, 4"
 
 
-def test_a_name_beats_a_number(cluster: Cluster) -> None:
+def test_a_number_beats_a_name(cluster: Cluster) -> None:
     cluster.learn(info(4, "2", serial=2))
-    assert cluster.find("2") == key(4)
+    assert cluster.find("2") == key(2)
 
 
 def test_hearsay_must_be_newer_but_a_nodes_own_word_always_counts(cluster: Cluster) -> None:

@@ -243,7 +243,7 @@ async def meet(*engines: Engine) -> None:
     for engine in engines[1:]:
         await engine.client.join(await engines[0].client.invite())
     for engine in engines:
-        await engine.names(*(other.config.name for other in engines))
+        await engine.names(*(other.node.info.name for other in engines))
 
 
 async def seen(engine: Engine, true: Callable[[], bool]) -> None:

@@ -14,8 +14,8 @@ import subprocess
 import sys
 import tempfile
 import traceback
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from omcore.client import SocketClient
@@ -26,7 +26,7 @@ from omcore.protocol.codec import MAX_CONTROL_BYTES
 from omcore.runtime.control_socket import frame, read_frame
 from omcore.setup.doctor_pods import CAPABILITIES
 from omcore.types import Account, RunSpec
-from tests.io.enginekit import TALKATIVE, Engine, pair
+from tests.io.enginekit import TALKATIVE, WAIT_S, Engine, meet
 from tests.io.userkit import criu_for_all
 
 PASSWD = """root:x:0:0:root:/root:/bin/sh
@@ -37,6 +37,7 @@ shut:x:2003:2003::/:/usr/sbin/nologin
 """
 GROUP = "root:x:0:\nana:x:2001:\nbob:x:2002:\nshut:x:2003:\nmusic:x:2010:ana\nwww-data:x:33:\n"
 ANA, BOB, SHUT, ROOT = 2001, 2002, 2003, 0
+SOURCES = Path(__file__).parents[2]
 LIMIT_S = 150.0
 _CAPABILITIES = ",".join(f"+{name}" for name in CAPABILITIES.values())
 _HIDE = "mount -t proc -o hidepid=2 proc /proc && "
@@ -73,7 +74,7 @@ def in_own_world(
         world = ["unshare", "--mount", "--propagation", "private", "sh", "-c", script, str(place)]
         done = subprocess.run(
             [*world, *(LIMITED if limited else []), sys.executable, "-c", code],
-            cwd=Path(__file__).parents[2],
+            cwd=SOURCES,
             capture_output=True,
             text=True,
             timeout=LIMIT_S,
@@ -87,6 +88,13 @@ def in_own_world(
 @asynccontextmanager
 async def system_engines(**settings: object) -> AsyncIterator[tuple[Engine, Engine]]:
     """`ash` and `birch`, system engines of one cluster, each of which takes the other's users."""
+    async with system_cluster(ash=settings, birch=settings) as (ash, birch):
+        yield ash, birch
+
+
+@asynccontextmanager
+async def system_cluster(**nodes: Mapping[str, object]) -> AsyncIterator[list[Engine]]:
+    """System engines of these names and settings; the first holds the cluster key."""
     root = Path(tempfile.mkdtemp(prefix="omsys", dir=SHARED_MEMORY))
     os.chmod(root, 0o711)
     engines: list[Engine] = []
@@ -94,16 +102,15 @@ async def system_engines(**settings: object) -> AsyncIterator[tuple[Engine, Engi
         criu = criu_for_all(root)
         if criu and (root / "criu").exists():
             os.environ["OMVIEW_CRIU"] = str(root / "criu")
-        for name, address in (("ash", "127.0.0.1"), ("birch", "127.0.0.2")):
+        for number, (name, settings) in enumerate(nodes.items(), 1):
             home = root / name
             home.mkdir(mode=0o711)
             places = Paths(home / "state", home / "run", home / "config.toml", home / "data", home / "images")
-            own = {"name": name, "listen": (address,), "port": 0, "homes": ("*",), "gossip": TALKATIVE}
+            own = {"name": name, "listen": (f"127.0.0.{number}",), "port": 0, "homes": ("*",), "gossip": TALKATIVE}
             config = Config(**{**own, **settings})  # type: ignore[arg-type]  # names of settings
             engines.append(await Engine.of(places, config, "system"))
-        ash, birch = engines
-        await pair(ash, birch)
-        yield ash, birch
+        await meet(*engines)
+        yield engines
     finally:
         for engine in engines:
             await engine.end()
@@ -162,6 +169,31 @@ async def as_user(engine: Engine, uid: int) -> SocketClient:
     _, answer = await read_frame(reader)
     assert isinstance(answer, requests.Hello)
     return SocketClient(reader, writer)
+
+
+async def omview(engine: Engine, uid: int, *words: str, before: Sequence[str] = (), fails: str = "") -> str:
+    """Type a command as this user on the engine's node; all that it prints.  It must succeed, or say `fails`.
+
+    `before`: what confines it.  It may read all files, because the tests' Python may lie where only root can.
+    """
+    home = engine.places.runtime.parent
+    with suppress(FileExistsError):
+        os.symlink(engine.places.runtime, home / "omview")
+    reads = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
+    user = ("setpriv", f"--reuid={uid}", f"--regid={uid}", "--init-groups", *reads) if uid else ()
+    done = await asyncio.to_thread(
+        subprocess.run,
+        [*before, *user, sys.executable, "-P", "-m", "omview", *words],
+        env={"PATH": os.environ["PATH"], "HOME": str(home), "XDG_RUNTIME_DIR": str(home), "PYTHONPATH": str(SOURCES)},
+        cwd="/",
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
+    said = done.stdout + done.stderr
+    assert (bool(done.returncode), fails in said) == (bool(fails), True), f"{words}: {said}"
+    return said
 
 
 def job_spec(script: str, name: str = "", detach: bool = False, on: str = "") -> RunSpec:

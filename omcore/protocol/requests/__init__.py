@@ -106,6 +106,7 @@ TABLE = (
     Row(13, terminal.AskLogs, OWNER, looks=True),
     # members and keys
     Row(14, members.Invite, ROOT),
+    Row(64, members.RevokeInvitations, ROOT),
     Row(15, members.Join, ROOT),
     Row(61, members.AdmitKey, ROOT),
     Row(63, members.TakeSeat, ROOT),

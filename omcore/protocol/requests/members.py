@@ -13,6 +13,10 @@ class Invite(msgspec.Struct, frozen=True):
     look: bool = False
 
 
+class RevokeInvitations(msgspec.Struct, frozen=True):
+    """End all open invitations of this node; answers one `Text`."""
+
+
 class Join(msgspec.Struct, frozen=True):
     """Join another cluster with a token; answers one `Text`."""
 
@@ -60,7 +64,9 @@ class Leave(msgspec.Struct, frozen=True):
 
 
 class AskKeys(msgspec.Struct, frozen=True):
-    """Send one `KeysView`."""
+    """Send one `KeysView`; `member` names a node whose fingerprint it shall hold, too."""
+
+    member: str = ""
 
 
 class RotateKey(msgspec.Struct, frozen=True):
