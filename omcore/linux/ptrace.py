@@ -208,6 +208,11 @@ def let_on(pid: int, status: int) -> None:
 def hold(tid: int) -> None:
     """Keep a thread stopped whatever signal it gets, short of one that kills it, until `release`; raises SeizeError."""
     ptrace(SEIZE, tid)
+    interrupt(tid)
+
+
+def interrupt(tid: int) -> None:
+    """Ask a traced thread to stop; raises SeizeError."""
     ptrace(_INTERRUPT, tid)
 
 

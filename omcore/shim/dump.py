@@ -20,6 +20,7 @@ from omcore.shim.carried import (
     system_v,
     tcp,
     timers,
+    waking,
 )
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -66,13 +67,13 @@ class Dumping(JobCopy):
         self.missing.add(own)
         clocked = timers.find(task.pid for task in found)
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
-        self.asleep = processes.stopped_by_user(found)
+        self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
         self._fetch_kdat()
         pids = [task.pid for task in found]
         if self.hardening.userns and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
         more = self.pages.ends() if call["lazy"] else None
-        self.stood = not call["lazy"] and self.waits.endangered(pids)
+        self.stood = not call["lazy"] and (self.waits.endangered(pids) or stops.parent_listens(found))
         if self.stood:
             stops.stand_still()
             self.waits.confirm()
@@ -125,8 +126,7 @@ class Dumping(JobCopy):
             self.pages.stop()
             self._mend()
             self.relay.input.push_back(self.relay.pty)
-            stops.forget(self._tasks(), self.asleep, self.waits)
-            processes.go_on(self.asleep)
+            waking.go_on(self._tasks(), self.asleep, self.owed, self.waits)
             self._give_back_system_v()
             self.phase = "running"
             self._answer(work.call, ok=False, text=f"its image cannot be finished: {error}", hint="", log="")
@@ -166,6 +166,7 @@ class Dumping(JobCopy):
                 "pids": processes.numbers(found),
                 "last": processes.last_number(),
                 "asleep": self.asleep,
+                "owed": [[pid] for pid in self.owed],
                 "stopped": self.stopped,
                 "orphans": processes.has_orphans(found, self.root),
                 "papers": processes.papers(found),
@@ -199,8 +200,7 @@ class Dumping(JobCopy):
         """
         # All where we had told them to stop: some are just about to
         stopped = [task for task in processes.tasks() if self.stood or task.state == "T"]
-        stops.forget(stopped, self.asleep, self.waits)
-        processes.go_on(self.asleep)  # also to those that do not look stopped yet
+        waking.go_on(stopped, self.asleep, self.owed, self.waits)  # also to those that do not look stopped yet
         processes.stop(self.asleep)  # CRIU wakes these for its work
 
     def _undo(self, call: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ import time
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried import clocks, interrupted_calls, settings, stops, system_v, tcp, timers
+from omcore.shim.carried import clocks, interrupted_calls, settings, system_v, tcp, timers, waking
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -67,6 +67,7 @@ class JobCopy:
         self.criu: CriuRun | None = None
         self.began: dict[str, int] = {}  # what each output stream had made when this copy began to run
         self.asleep: list[int] = []  # tasks that the user had stopped before the cut
+        self.owed: list[int] = []  # processes that had a SIGCONT pending before the cut
         self.own_time = clocks.offset()
         self.usual = settings.usual()
         self.missing = settings.Missing()
@@ -139,8 +140,8 @@ class JobCopy:
             self.began = {stream.name: stream.made for stream in self.relay.streams.values()}
         mark(self.lock, WENT)
         self.hold.leave()
-        stops.forget(self._tasks(), self.asleep, self.waits, frozen)
-        processes.go_on(self.asleep, "source.undo.half_resumed" if self.phase == "frozen" else "dest.resume.half")
+        half = "source.undo.half_resumed" if self.phase == "frozen" else "dest.resume.half"
+        waking.go_on(self._tasks(), self.asleep, self.owed, self.waits, half, frozen)
         self._give_back_system_v()
         self.phase = "running"
         self._answer(call, ok=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import time
 
-from omcore import faults
 from omcore.linux import syscalls
 
+SIGCHLD = 17
 SIGCONT = 18
 SIGSTOP = 19
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -111,6 +111,15 @@ def catches(pid: int, number: int) -> bool:
     return bool(int(_status(str(pid))["SigCgt"], 16) >> (number - 1) & 1)
 
 
+def notices(pid: int, number: int) -> bool:
+    """Whether a process handles a signal or blocks it, as it does for signalfd(); False if it has ended."""
+    try:
+        fields = _status(str(pid))
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    return bool((int(fields["SigCgt"], 16) | int(fields["SigBlk"], 16)) >> (number - 1) & 1)
+
+
 def filters_calls(pid: int) -> bool:
     """Whether a process has a filter for its system calls (seccomp)."""
     return _status(str(pid)).get("Seccomp", "0").strip() == "2"
@@ -179,22 +188,21 @@ def threads(pid: int) -> list[int]:
         return []
 
 
+def children(pid: int) -> list[int]:
+    """The children of all threads of a process, zombies included."""
+    found: list[int] = []
+    for thread in threads(pid):
+        try:
+            with open(f"/proc/{pid}/task/{thread}/children", encoding="ascii") as file:
+                found += map(int, file.read().split())
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return found
+
+
 def stopped_by_user(found: list[Task]) -> list[int]:
     """PIDs of those that are stopped now."""
     return [task.pid for task in found if task.state == "T"]
-
-
-def go_on(keep_stopped: list[int], half: str = "") -> None:
-    """SIGCONT to every process, leaves first and the root last, but for those that the user had stopped."""
-    found = leaves_first(tasks())
-    for task in found:
-        if task is found[-1]:
-            faults.point(half)
-        if task.pid not in keep_stopped:
-            try:
-                os.kill(task.pid, SIGCONT)
-            except ProcessLookupError:
-                continue
 
 
 def stop(pids: list[int]) -> None:

@@ -137,6 +137,7 @@ class Restoring(JobCopy):
         waits = podimages.rows(saved.get("waits", []), interrupted_calls.SAVED)
         self.waits = interrupted_calls.Waits.load(waits, clocks.Clock(self.own_time, self.root))
         self.timers = podimages.rows(saved.get("timers", []), timers.SAVED)
+        self.owed = [pid for (pid,) in podimages.rows(saved.get("owed", []), 1)]
         segments, places = saved.get("system_v") or ([], [])
         self.system_v = [tuple(row) for row in segments], [tuple(row) for row in places]
         self.phase = "restored"

@@ -268,6 +268,40 @@ async def settings() -> None:
         assert job.sink.out().decode().splitlines()[-1].split() == first
 
 
+LISTENING = """
+import os, signal, sys, threading
+seen = []
+signal.signal(signal.SIGCONT, lambda number, _: seen.append(number))
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+def child(pending):
+    (asks, asked), (answers, answered) = os.pipe(), os.pipe()
+    if not os.fork():
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCONT})
+        if pending:
+            os.kill(os.getpid(), signal.SIGCONT)
+        while os.read(asks, 1):
+            os.write(answered, b"%d" % len(signal.sigpending()))
+    return lambda: os.write(asked, b"?") and int(os.read(answers, 1))
+children = [child(pending) for pending in range(int(sys.argv[1]))]
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+for line in sys.stdin:
+    news = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)[0] if children else 0
+    print([ask() for ask in children], news, [*seen, *signal.sigpending()], flush=True)
+"""
+"""Tells for each line how many signals its children have pending, what wait() reports, and which signals it got."""
+
+
+async def unnoticed() -> None:
+    """No process sees our SIGCONT, or hears of its child's; one that was pending before still is."""
+    for children, expected in (("0", "[] 0 []"), ("2", "[0, 1] 0 []")):
+        async with home() as here:
+            job = await here.start([sys.executable, "-c", LISTENING, children])
+            assert await says(job, 1) == expected
+            for count, moves in enumerate((False, True, True), 2):
+                await (job.hop() if moves else undone(job))
+                assert (said := await says(job, count)) == expected, (count, said)
+
+
 def use(processors: set[int]) -> None:
     """Have all threads of this process, and what they start, on these alone."""
     for thread in os.listdir("/proc/self/task"):

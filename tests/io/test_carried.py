@@ -13,7 +13,15 @@ from tests.io.test_pod_rootless import AS_USER, run_as_user
 
 X86 = pytest.mark.skipif(platform.machine() != "x86_64", reason="elsewhere the kernel makes calls anew, in full")
 MANY = pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="one processor")
-SCENES = {"sharing": [], "renamed": [], "sleeping": [X86], "timers": [], "settings": [], "elsewhere": [MANY]}
+SCENES = {
+    "sharing": [],
+    "renamed": [],
+    "sleeping": [X86],
+    "timers": [],
+    "settings": [],
+    "elsewhere": [MANY],
+    "unnoticed": [],
+}
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 

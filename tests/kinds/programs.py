@@ -361,13 +361,14 @@ git -c user.name=a -c user.email=a commit -qm a --date=@1; cd ..""",
     ),
     Program(
         name="curl",
-        about="curl, a download with limited rate",
+        about="curl in the middle of a download",
         packages="curl",
         alive=("curl",),
         options="--net none",
         prepare="seq 1000000 >a",
-        command="python3 -m http.server 8098 >log 2>&1 & sleep 1; until curl -s localhost:8098 >/dev/null; do sleep 0.3; done;"
-        " curl -s --limit-rate 700K localhost:8098/a | md5sum; kill %1; wait %1; true",
+        command="exec 3<&0; python3 -m http.server -b 127.0.0.1 8098 >log 2>&1 &"
+        " until (: </dev/tcp/127.0.0.1/8098) 2>/dev/null; do sleep 0.2; done;"
+        " curl -s --noproxy '*' 127.0.0.1:8098/a | { read go <&3; md5sum; }; kill %1; wait %1; true",
         compare="true",
     ),
 )
@@ -965,7 +966,7 @@ TERMINALS = (
         packages="ipython3",
         alive=("ipython3",),
         terminal=True,
-        typed=("a = 12\r", "open('a', 'w').write(str(a)); exit\r"),
+        typed=("a = 12\r", "open('a', 'w').write(str(a))\rexit\r"),
         command="HOME=$PWD ipython3 --simple-prompt --no-banner",
         compare="cat a",
     ),

@@ -1,9 +1,9 @@
-"""What a stopped copy would notice of having been stopped, taken away while all of it still stands still.
+"""Hides from a job that it was stopped for a move.
 
-A dump and a restore both end with SIGSTOP to each process, and that leaves two traces.  The kernel tells each parent
-that a child was stopped, and there are parents that stop themselves then (script), or end.  And a call that CRIU
-interrupted at the source has lost its way back: poll() would return EINTR without a signal, which others take for an
-error.  So a move that came to nothing would end the job.
+A dump and a restore both end with SIGSTOP to each process, which leaves two traces.  The kernel tells each parent that
+a child was stopped, and some parents then stop themselves (script) or end.  And a call that CRIU interrupted, such as
+poll(), would return EINTR without a signal, which some programs take for an error.  Both traces are removed while the
+job still stands.  `waking.py` hides the SIGCONT that follows.
 """
 
 from __future__ import annotations
@@ -16,20 +16,21 @@ from omcore.linux import ptrace
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import interrupted_calls
+from omcore.shim.processes import SIGCHLD, SIGCONT
 
-_CHLD, _STOPPED = 17, 5  # SIGCHLD, and its code for a child that was stopped
+_STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
 _EINTR, _RESTARTS = 2**64 - 4, 2**64 - 514  # ERESTARTNOHAND: made again, unless a handler runs before that
 _ARGUMENTS = "first", "second", "third", "fourth"
 _CORE_SIGNALS = ((3, 10), (5, 9))  # in CRIU's core_entry: those of the process, of the thread
-_CONT = struct.pack("<i", processes.SIGCONT)  # how its description begins
+_CONT = struct.pack("<i", SIGCONT)  # how its description begins
 _CODE_AND_PID = struct.Struct("8xi4xi")
 
 
 def drop_continue(images: int) -> None:
-    """Take a SIGCONT that waits, as a program blocks it, out of an image: CRIU would stumble over it.
+    """Remove a blocked, pending SIGCONT from an image, because CRIU cannot restore it.
 
-    The copy gets another one when it goes on.
+    `waking.go_on` leaves another one pending in its place.
     """
     for name in os.listdir(images):
         if name.startswith("core-") and _CONT in podimages.read(images, name):
@@ -53,6 +54,11 @@ def _quiet(signals: int | bytes) -> bytes:
     )
 
 
+def parent_listens(found: list[processes.Task]) -> bool:
+    """Whether a parent attends to SIGCHLD.  CRIU stops all at once, so its handler could start before its own stop."""
+    return any(processes.notices(pid, SIGCHLD) for pid in {task.ppid for task in found} - {0, 1})
+
+
 def stand_still() -> None:
     """Stop all of the job before CRIU does, parents before their children: so none sees that a child was stopped.
 
@@ -73,8 +79,8 @@ def stand_still() -> None:
 
 def forget(
     found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool = False
-) -> None:
-    """Take the traces away.
+) -> list[int]:
+    """Wait until these processes have stopped, remove the traces of that, and return those that stand.
 
     `asleep`: whom the user had stopped; `waits`: in what the threads waited that CRIU interrupted; `frozen`: no signal
     stops it, but a cgroup.
@@ -82,7 +88,7 @@ def forget(
     until = time.monotonic() + _STANDS_S
     standing = [task.pid for task in found if frozen or task.state == "T" or _stands(task.pid, until)]
     for pid in standing:  # now that all stand, no parent can still be told
-        told = processes.pending(pid, _CHLD)
+        told = processes.pending(pid, SIGCHLD)
         for thread in {*waits.of(pid), *([pid] if told else [])}:
             try:
                 ptrace.hold(thread)
@@ -95,13 +101,16 @@ def forget(
                     ptrace.let_go(thread)
             except (ptrace.SeizeError, OSError):
                 continue  # it has ended
+    return standing
 
 
 def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_calls.Waits) -> None:
     """Take the traces away from a thread of a process, held by the caller; raises SeizeError where it has ended."""
     wait_on(thread, waits)
-    if thread == pid and processes.pending(pid, _CHLD):
-        _unsay(thread, asleep)
+    if thread == pid:
+        _unsay(pid, asleep)
+        if origin(pid, SIGCONT) == (0, os.getpid()):
+            drop_signal(pid, SIGCONT)
 
 
 def _stands(pid: int, until: float) -> bool:
@@ -119,13 +128,14 @@ def _stands(pid: int, until: float) -> bool:
     return True
 
 
-def arrive(thread: int, until: float = 0.0) -> None:
-    """Wait until a thread that was taken hold of stands; raises SeizeError."""
+def arrive(thread: int, until: float = 0.0) -> int:
+    """Wait until a held thread stops, and return its wait status; raises SeizeError."""
     until = until or time.monotonic() + _STANDS_S
-    while ptrace.stop_of(thread, wait=False) is None:
+    while (status := ptrace.stop_of(thread, wait=False)) is None:
         if time.monotonic() > until:
             raise ptrace.SeizeError(f"thread {thread} does not stop")
-        time.sleep(0.0002)
+        time.sleep(0.00002)
+    return status
 
 
 def wait_on(thread: int, waits: interrupted_calls.Waits) -> None:
@@ -144,21 +154,44 @@ def wait_on(thread: int, waits: interrupted_calls.Waits) -> None:
         ptrace.set_registers(thread, bytes(changed))
 
 
-def _unsay(thread: int, asleep: list[int]) -> None:
-    """Drop the signal that says that a child was stopped, unless it was the user who stopped that.
+def _unsay(pid: int, asleep: list[int]) -> None:
+    """Drop the SIGCHLD that reports a stopped child, unless the user stopped that child."""
+    code, child = origin(pid, SIGCHLD)
+    if code == _STOPPED and child not in asleep:
+        drop_child_signal(pid)
 
-    It is let out of its stop with all other signals blocked, so the next thing that it does is to take this one: it
-    stops for that, without having executed anything, and goes back to its stop without the signal.
+
+def origin(pid: int, number: int) -> tuple[int, int]:
+    """Code and sender of a signal that is pending for a held process; (0, 0) if there is none."""
+    found = (_CODE_AND_PID.unpack_from(one) for one in ptrace.waiting(pid) if one[0] == number)
+    return next(found, (0, 0))
+
+
+def drop_child_signal(pid: int) -> None:
+    """Drop the pending SIGCHLD of a held process, but not the news that a child has ended."""
+    drop_signal(pid, SIGCHLD)
+    # Only one SIGCHLD can be pending, so that of a child's end may have been merged into the one just dropped.
+    if any(processes.state(child) == "Z" for child in processes.children(pid)):
+        os.kill(pid, SIGCHLD)
+
+
+def drop_signal(pid: int, number: int) -> None:
+    """Drop a pending signal of a held process, none of whose threads runs; raises SeizeError.
+
+    The main thread is let on with all other signals blocked, so the first thing it does is to take this one.  It stops
+    for its tracer then, without having executed anything, and the signal is never passed on.
     """
-    code, child = next((_CODE_AND_PID.unpack_from(one) for one in ptrace.waiting(thread) if one[0] == _CHLD), (0, 0))
-    if code != _STOPPED or child in asleep:
-        return
-    blocked = ptrace.mask(thread)
-    ptrace.mask(thread, ptrace.ALL_SIGNALS & ~(1 << _CHLD - 1))
+    blocked = ptrace.mask(pid)
+    ptrace.mask(pid, ptrace.ALL_SIGNALS & ~(1 << number - 1))
     try:
-        status = None
-        while status is None or not ptrace.signalled(status) or os.WSTOPSIG(status) != _CHLD:
-            ptrace.ptrace(ptrace.CONT, thread)
-            status = ptrace.stop_of(thread)
+        while processes.pending(pid, number):
+            ptrace.ptrace(ptrace.CONT, pid)
+            try:
+                status = arrive(pid)
+            except ptrace.SeizeError:  # a stop signal from outside has just cancelled a SIGCONT
+                ptrace.interrupt(pid)
+                status = arrive(pid)
+            if ptrace.signalled(status) and os.WSTOPSIG(status) == number:
+                return
     finally:
-        ptrace.mask(thread, blocked)
+        ptrace.mask(pid, blocked)

@@ -1,0 +1,92 @@
+"""Lets a stopped job go on without showing it the SIGCONT that this takes.
+
+Editors redraw on SIGCONT and drop a key, and a parent hears of it by SIGCHLD and by wait().  So the processes are held
+by ptrace while they get the signal, and are released when all three traces are gone.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore import faults
+from omcore.linux import ptrace
+from omcore.shim import processes
+from omcore.shim.carried import stops
+from omcore.shim.carried.interrupted_calls import Waits
+from omcore.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
+
+_CONTINUED = 6  # CLD_CONTINUED
+
+
+def owed(found: list[processes.Task]) -> list[int]:
+    """The processes that have a SIGCONT pending.  Ask before they are stopped, because a stop discards it."""
+    return [task.pid for task in found if processes.pending(task.pid, SIGCONT)]
+
+
+def go_on(
+    stopped: list[processes.Task],
+    asleep: list[int],
+    owed: list[int],
+    waits: Waits,
+    half: str = "",
+    frozen: bool = False,
+) -> None:
+    """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
+
+    `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
+    last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
+    """
+    never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
+    standing = set(stops.forget(stopped, asleep, waits, frozen))
+    pids = [task.pid for task in processes.leaves_first(processes.tasks())]
+    if frozen or (len(pids) == 1 and not processes.notices(pids[0], SIGCONT)):  # the usual job keeps its short freeze
+        standing.clear()
+    held = {pid: threads for pid in pids if pid in standing and (threads := _hold(pid))}
+    told = [pid for pid in held if processes.pending(pid, SIGCHLD)]
+    for pid in held:
+        try:
+            if pid not in asleep:
+                _continue_held(pid)
+            if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
+                stops.drop_child_signal(pid)
+        except (ptrace.SeizeError, OSError):
+            continue  # it was killed
+    for pid in pids:
+        if pid == pids[-1]:
+            faults.point(half)
+        if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
+            _continue(pid)
+        for thread in held.get(pid, ()):
+            ptrace.let_go(thread)
+
+
+def _hold(pid: int) -> list[int]:
+    """Hold all threads of a stopped process and return them; hold none if one may not be traced."""
+    threads = processes.threads(pid)
+    try:
+        for thread in threads:
+            ptrace.hold(thread)
+            stops.arrive(thread)
+    except (ptrace.SeizeError, OSError):
+        for thread in threads:
+            ptrace.let_go(thread)
+        return []
+    return threads
+
+
+def _continue_held(pid: int) -> None:
+    os.kill(pid, SIGCONT)
+    stops.drop_signal(pid, SIGCONT)  # on its way there the process sends SIGCHLD to its parent
+    os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
+
+
+def _stops(pid: int) -> bool:
+    """Whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
+    return processes.pending(pid, SIGSTOP) or any(processes.state(one) in "Tt" for one in processes.threads(pid))
+
+
+def _continue(pid: int) -> None:
+    try:
+        os.kill(pid, SIGCONT)
+    except ProcessLookupError:
+        return
