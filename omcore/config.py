@@ -81,6 +81,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     )
     pass_days: Days = 0  # after which a pass signed here runs out unless renewed; 0: never
     balance: bool = False  # jobs go by themselves to where there is more room
+    adopt: Annotated[str, Meta(pattern="^(manual|auto)$")] = "manual"  # "auto": balancing takes programs of any shell
+    adopt_users: Users = ()  # whose; none named: those of all ordinary users
+    adopt_programs: tuple[str, ...] = ()  # which; none named: all
     alerts: Alerts = ()  # "load>4 for 60s -> notify": what to watch, also while nobody looks
     alerts_act: bool = False  # alert rules may lock and move jobs; else they only say what they would do
     guest_tasks: Limit = 0  # processes and threads that a guest may have; 0: as many as it likes
@@ -116,6 +119,9 @@ ALLOWED = {
     "invites": '"members" or "keyholders"',
     "pass_days": "a whole number of days from 0 (never) to 3650",
     "balance": "true or false",
+    "adopt": '"manual" or "auto"',
+    "adopt_users": 'a list of user names, e.g. ["ana", "ben"]; none named: all ordinary users',
+    "adopt_programs": 'a list of names of programs, e.g. ["blender"]; none named: all',
     "alerts": 'a list of at most 64 rules, e.g. ["load>4 for 60s -> notify"]',
     "alerts_act": "true or false",
     "keys": 'a table of ids and keys, e.g. job.lock = "L"; F12 in the app lists the ids',

@@ -42,6 +42,7 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.linux import freezer
+from omcore.linux.proc import TICKS_PER_S
 from omcore.linux.user_name import user_name
 from omcore.migration.migrate import Migrator
 from omcore.migration.preflight import Looked, Preflight
@@ -50,12 +51,13 @@ from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.frames import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.text import clean
-from omcore.types import Account, Check, Files, JobId, MovePlan, MoveResult, NodeId, replace
+from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
 from omcore.users.accounts import account_of_process
 
 log = logging.getLogger(__name__)
 
 SEIZE_S, ASK_S, SETTLE_S = 60.0, 10.0, 0.5
+UNASKED_MOVES = 3  # an hour, of a program that balancing took
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 """How long a moment is sought in which a program holds no file lock, and how long it runs between the looks."""
 
@@ -138,7 +140,7 @@ class Adoptions:
         load = self._jobs.host.runnable(pid) / self._context.sample.cores
         needs = pack_wire(looked.needs)
         examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks)
-        targets = await self._moving.forecast_from_here(examined)
+        targets = await self._moving.forecast_process(examined)
         number, name = self._context.info.number, looked.needs.name
         return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
 
@@ -154,11 +156,19 @@ class Adoptions:
     # -- adopting
 
     async def adopt(
-        self, pid: int, to: str, files: Files | None = None, container: bool = False, asker: int = 0, start: int = 0
+        self,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        container: bool = False,
+        asker: int = 0,
+        start: int = 0,
+        unasked: JobId | None = None,
     ) -> MoveResult:
         """Adopt a process and move it; raises OmError, and then it runs on as if nothing had been.
 
         `start`: when the process that is meant began, in clock ticks since boot; 0: whichever has the PID now.
+        `unasked`: balancing takes it, and has reserved room under this id.
         Only the ordinary move that follows may fail by itself: then it is a job already, at home.
         """
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
@@ -175,7 +185,7 @@ class Adoptions:
             if dest != self._context.me:
                 await self._asked(look, dest, files or "check")
             # Who asked may hang up at any moment; half a deputy would be in nobody's hands.
-            work = asyncio.create_task(self._adopt_or_say(look, files or "check"))
+            work = asyncio.create_task(self._adopt_or_say(look, files or "check", unasked))
             self._works.add(work)
             work.add_done_callback(self._works.discard)
             home, result = await asyncio.shield(work)
@@ -184,16 +194,16 @@ class Adoptions:
         if dest == self._context.me:
             return result
         try:
-            moved = await self._moving.migrate(home.id, to, files=files)
+            moved = await self._moving.migrate(home.id, to, "balancer" if unasked else "you", files=files)
         except OmError as error:
             text = f"{home.meta.name} is a job now and runs on here, but did not move: {error.text}"
             raise type(error)(text, error.hint) from error
         both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
         return replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s)
 
-    async def _adopt_or_say(self, look: Look, files: Files) -> tuple[HomeJob, MoveResult]:
+    async def _adopt_or_say(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
         try:
-            return await self._adopt(look, files)
+            return await self._adopt(look, files, unasked)
         except OSError as error:
             text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
             raise PodError(text, "It runs on as before.") from error
@@ -203,10 +213,10 @@ class Adoptions:
         if self._works:
             await asyncio.wait(self._works, timeout=DUMP_S)
 
-    async def _adopt(self, look: Look, files: Files) -> tuple[HomeJob, MoveResult]:
+    async def _adopt(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
         jobs, standing, account, began = self._jobs, look.standing, look.account, self._context.now()
         uid = account.uid if account else 0
-        job, token = new_job_id(), secrets.token_bytes(16)
+        job, token = unasked or new_job_id(), secrets.token_bytes(16)
         record = first_record(job, self._context.me, token)
         images = jobs.records.images(job, FIRST)
         program = await self.program(account)
@@ -214,14 +224,15 @@ class Adoptions:
         place = await asyncio.to_thread(freezer.place_below, standing.pid, job, uid)
         adopted = Adopted(standing.pid, standing.start, str(place), freezer.doors(list(standing.pids)))
         adopted = replace(adopted, boot=self._jobs.incarnation.decode())
+        meta = replace(self._meta(job, standing, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1))
         async with contextlib.AsyncExitStack() as undo:
             undo.callback(jobs.homes_store.forget, job)
             self._deputies.write(job, adopted)  # first: what lies here without it would be nobody's
-            jobs.homes_store.save(self.meta(job, standing, files))
+            jobs.homes_store.save(meta)
             worker = await self._worker(undo)
-            home = HomeJob(jobs, self.meta(job, standing, files), first_journal(job, self._context.me, token), new=True)
+            home = HomeJob(jobs, meta, first_journal(job, self._context.me, token), new=True)
             jobs.homes[job] = home
-            undo.callback(self._drop_home, home)
+            undo.callback(jobs.forget_home, home)
             held = jobs.held[job] = LocalCopy(jobs, job)
             held.beginning = True
             undo.callback(jobs.events.dropped, job)
@@ -256,13 +267,14 @@ class Adoptions:
         jobs.events.runs(job)
         name = self._context.info.name
         self._context.cluster.event("adopted", home.meta.name, f"process {standing.pid} is its deputy now")
-        self._context.audit.note("adopted", job=job, pid=standing.pid, program=home.meta.name)
+        by = {"by": "balancer", "user": meta.user} if unasked else {}
+        self._context.audit.note("adopted", job=job, pid=standing.pid, program=home.meta.name, **by)
         self._context.changed()
         return home, MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
 
-    def meta(self, job: JobId, standing: Standing, files: Files) -> Meta:
+    def _meta(self, job: JobId, standing: Standing, files: Files) -> Meta:
         """What is written down of the job that such a process becomes."""
-        uid = standing.uids[0]
+        uid, age_s = standing.uids[0], max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - standing.start / TICKS_PER_S)
         return Meta(
             id=job,
             name=self._jobs.free_name(standing.command[0] or standing.name),
@@ -270,14 +282,10 @@ class Adoptions:
             user=user_name(uid),
             uid=uid,
             cwd=clean(standing.cwd, 4096),
-            started=time.time(),
+            started=time.time() - age_s,  # what it has made in /tmp since then goes along
             tty=standing.tty_fds,
             files=files,
         )
-
-    def _drop_home(self, home: HomeJob) -> None:
-        home.close()
-        self._jobs.homes.pop(home.id, None)
 
     async def _worker(self, undo: contextlib.AsyncExitStack) -> asyncio.subprocess.Process:
         """What will put the deputy in place: its start must not lie inside the freeze."""

@@ -53,7 +53,7 @@ class Save(msgspec.Struct, frozen=True):
 
 def stand(question: Look) -> Stood:
     """Look at a process that may be adopted; some ms."""
-    standing = look_at(question.pid, question.spaces)
+    standing = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or standing.kernel or not standing.alive:
         return Stood(standing)
     findings = examine(question.pid)

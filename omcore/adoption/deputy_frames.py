@@ -14,7 +14,7 @@ K_HELLO = 32  # packed {"job", "offsets": [out, err, tty] already written; -1: n
 K_TYPED = 33  # frames.IN, bytes
 K_TYPED_EOF = 34  # frames.IN
 K_WROTE = 35  # frames.OUT: all before this offset is written
-K_SIGNALLED = 36  # one byte
+K_SIGNALLED = 36  # one byte; the deputy of a part sends frames.SIGNAL instead, and again until K_SIGNAL_TAKEN
 K_WINDOW = 37  # frames.SIZE
 K_BROKEN = 38  # one byte, the stream: nobody reads it any more
 # engine -> deputy
@@ -25,5 +25,7 @@ K_INPUT = 51  # INPUT
 K_JOB_STOPPED = 52  # one byte, the signal
 K_NOTICE = 53  # UTF-8
 K_JOB_ENDED = 54  # packed {"status": number or None, "text"}
+K_SIGNAL_TAKEN = 55  # to the deputy of a part, no payload
+K_WANTED = 56  # frames.WANTED, to the deputy of a part: read so much of a shared input, once
 
 INPUT = struct.Struct("<QqB")  # taken for good, expected next (-1: not known yet), 1: send from there again

@@ -43,18 +43,6 @@ class Program(msgspec.Struct, frozen=True):
         return (self.interpreter, "-I", "-S", self.script)
 
 
-SMALL = "omview-deputy"
-"""The name of the deputy in C, and of its file in a pod's /run."""
-
-
-def small_deputy(arch: str) -> bytes:
-    """The program of a deputy in a pod: it minds no terminal, and is some KiB.  b"": none for this processor."""
-    try:
-        return DEPUTY.with_name(f"deputy-{arch}").read_bytes()
-    except FileNotFoundError:
-        return b""
-
-
 OURS = Program(sys.executable, str(DEPUTY))
 """That of a deputy of the engine's own user."""
 

@@ -13,19 +13,19 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
 
-from omcore.adoption.deputy_program import DEPUTY, SMALL
+from omcore.adoption.deputy_program import DEPUTY
+from omcore.checkpoint.preflight import DEPUTY as SMALL
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.handoff.records import FIRST
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import replace_file
+from omcore.jobs.store import replace_file, valid_job_id
 from omcore.linux import freezer, systemd
-from omcore.linux.proc import stat
+from omcore.linux.proc import read_bytes, stat
 from omcore.pod.pod import Pod
 from omcore.protocol.codec import from_json, to_json
 from omcore.types import JobId, replace
@@ -46,12 +46,6 @@ class Adopted(msgspec.Struct, frozen=True):
     back: tuple[tuple[int, str], ...] = ()
     in_place: bool = False
     boot: str = ""  # the run of the machine in which it stands; "": not known
-    in_pod: bool = False  # it stands in the pod of another job, of which this one is a part
-
-
-async def _no_door(pid: int) -> None:
-    """Until somebody serves deputies none can stand in a pod."""
-    raise PodError("this engine does not serve deputies yet")
 
 
 class DeputyRegistry:
@@ -63,7 +57,6 @@ class DeputyRegistry:
         self._standing: dict[JobId, Adopted] = {}
         self._stopped: set[JobId] = set()  # whose deputy was stopped by a signal that nobody can catch
         self._watched: dict[JobId, int] = {}
-        self.open_door: Callable[[int], Awaitable[None]] = _no_door
 
     # -- who stands where
 
@@ -78,10 +71,6 @@ class DeputyRegistry:
             if adopted.pid == pid and (now := stat(pid)) is not None and now.start == adopted.start:
                 return job
         return None
-
-    def in_pods(self) -> list[int]:
-        """The deputies that stand in pods."""
-        return [adopted.pid for adopted in self._standing.values() if adopted.in_pod]
 
     def in_place(self, job: JobId, adopted: Adopted) -> None:
         """From now on it is known as the job's deputy: written down, served, and watched for its death."""
@@ -220,3 +209,9 @@ def deputy_stands(pid: int, start: int, job: JobId) -> bool:
         if not traced or time.monotonic() > until:
             return False
         time.sleep(0.01)
+
+
+def part_behind(pid: int) -> JobId | None:
+    """Return the part whose deputy this process says it is."""
+    words = (read_bytes(f"/proc/{pid}/cmdline", 256) or b"").decode(errors="replace").split("\0")
+    return JobId(words[1]) if len(words) > 1 and words[0] == SMALL and valid_job_id(words[1]) else None

@@ -15,6 +15,7 @@ from omcore.linux.ptrace import MACHINES
 from omcore.text import clean
 from omcore.types import Check
 
+STOPPED = "stopped"
 _OWN_INPUT = "Start it with an input of its own, for example < /dev/null"
 _TOGETHER = "Close it in the one or the other, or move all of the job."
 
@@ -25,7 +26,7 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
     if arch not in MACHINES:
         yield _no("arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job.")
     if standing.state in "Tt":
-        yield _no("stopped", f"{who} is stopped", "Let it go on first: fg, or kill -CONT")
+        yield _no(STOPPED, f"{who} is stopped", "Let it go on first: fg, or kill -CONT")
     if standing.bits32:
         yield _no("bits32", f"{who} is a program of 32 bits, and its deputy would not be", "Move all of the job.")
     if standing.seccomp:
@@ -33,28 +34,42 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         yield _no("seccomp", text, "Move all of the job.")
     if any(task.name == DEPUTY for task in findings.tasks):
         text = f"{who} has processes below it that run elsewhere"
-        yield _no("parts_away", text, "Bring them home and wait until they have ended.")
+        yield _no("parts_away", text, "Move all of the job, or wait until they have ended.")
     for held in findings.sharers[:1]:
         text = f"{who} shares memory with {clean(held.owner, 40)}: {clean(held.thing, 80)}"
         yield _no("shared_memory", text, "Those that share memory stay together: move all of the job.")
     for held in findings.locks[:1]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 120)}"
         yield _no("lock", text, "Try again when it has released it.")
-    yield from _input(standing, who)
+    if standing.jobserver and _may_hold_tokens(findings):
+        text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
+        yield _no("jobserver", text, "Move the programs that it runs instead; balancing does.")
+    for file in standing.scratch_shared[:1]:
+        text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
+        yield _no("scratch_shared", text, "Keep that file on a disk that all nodes share.")
+    yield from _terminal(standing, who)
     yield from _descriptors(standing, who)
 
 
-def _input(standing: Standing, who: str) -> Iterator[Check]:
-    """Nobody's input is read ahead: a deputy reads only what nobody else could."""
+def shares_input(standing: Standing) -> bool:
+    """Test if others may read the process's standard input, too.  Its deputy then reads only what it waits for."""
     end = standing.ends[0]
-    reader = next((held for held in standing.outside.get(end.inode, ()) if held.reads), None)
-    if end.kind == "pipe" and reader is not None:
-        other = clean(f"{reader.name} {reader.pid}", 60)
-        text = f"Descriptor 0 of {who}, its input, is a pipe that {other} reads, too"
-        yield _no("input_shared", text, _OWN_INPUT)
-    elif end.kind == "tty" and standing.group != standing.pid:
-        text = f"Descriptor 0 of {who}, its input, is the terminal from which the rest of its job reads, too"
-        yield _no("input_shared", text, _OWN_INPUT)
+    return end.kind == "tty" or (end.kind == "pipe" and any(held.reads for held in standing.outside.get(end.inode, ())))
+
+
+def _terminal(standing: Standing, who: str) -> Iterator[Check]:
+    """A deputy passes on lines.  It neither changes the terminal's mode nor hands its foreground to others."""
+    if standing.takes_keys:
+        yield _no("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
+    elif standing.tty_group != standing.group and standing.tty_group in standing.pids:
+        yield _no("terminal", f"{who} has given its terminal to a process below it", "Move that process instead.")
+
+
+def _may_hold_tokens(findings: Findings) -> bool:
+    """Test if a tree may have taken tokens from make's jobserver: only work done side by side needs one."""
+    tasks = findings.tasks
+    side_by_side = len({task.parent for task in tasks}) < len(tasks) or any(task.threads > 1 for task in tasks)
+    return side_by_side or any(task.name in ("make", "gmake", "ninja", "lto-wrapper") for task in tasks)
 
 
 def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
@@ -76,7 +91,7 @@ def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
         yield _no("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)
     carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
     for inode, holders in standing.outside.items():
-        if inode not in carried:
+        if inode not in carried and inode != standing.jobserver:
             far = next((held for held in holders if held.reads), holders[0])  # whoever reads is the one in the way
             other = clean(f"{far.name} {far.pid}", 60)
             place = clean(standing.places.get(inode, who), 80)

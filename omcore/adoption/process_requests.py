@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from omcore.adoption.adopt import Adoptions
-from omcore.adoption.deputy_registry import DeputyRegistry
-from omcore.adoption.parts import Parts
+from omcore.adoption.deputy_registry import DeputyRegistry, part_behind
 from omcore.jobs.registry import Jobs
 from omcore.linux.proc import stat, tree
 from omcore.migration.to_home import ToHome
@@ -19,14 +18,11 @@ from omcore.users.rules import Deed
 class ProcessRequests:
     """Finds out whether a process is a job's, or its deputy, and if not, whose it is."""
 
-    def __init__(
-        self, jobs: Jobs, deputies: DeputyRegistry, adopting: Adoptions, parts: Parts, to_home: ToHome
-    ) -> None:
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, adopting: Adoptions, to_home: ToHome) -> None:
         self._jobs = jobs
         self._permissions = jobs.permissions
         self._deputies = deputies
         self._adopting = adopting
-        self._parts = parts
         self._to_home = to_home
 
     def handlers(self) -> Handlers:
@@ -36,7 +32,7 @@ class ProcessRequests:
         """Adopt a process; one of a job's goes alone, and the job moves where its root or its deputy is meant."""
         pid, asker = request.pid, caller.channel.pid
         job = await self._job_of(pid)
-        if job is not None and self._parts.is_part(pid):
+        if job is not None and self._is_part(pid):
             return await self._to_home.say(requests.MovePart(job, pid, request.to, request.files), caller.actor)
         if job is not None:
             return await self._to_home.say(requests.Migrate(job, request.to, "", request.files), caller.actor)
@@ -49,7 +45,7 @@ class ProcessRequests:
         """The plan of the job that a process belongs to; of a process that is no job, what adopting it would do."""
         pid, asker = request.pid, caller.channel.pid
         job = await self._job_of(pid)
-        if job is not None and self._parts.is_part(pid):
+        if job is not None and self._is_part(pid):
             return await self._to_home.say(requests.AskPart(job, pid), caller.actor)
         if job is not None:
             return await self._to_home.say(requests.AskPlan(job), caller.actor)
@@ -62,11 +58,15 @@ class ProcessRequests:
         await self._permissions.may(caller.actor, Deed.EXAMINE, pid, start)
         return plan
 
+    def _is_part(self, pid: int) -> bool:
+        """Test if a process of a job could leave it: it is neither the job's root nor a deputy."""
+        return not (self._deputies.job_of(pid) or part_behind(pid) or pid in self._jobs.roots())
+
     async def _job_of(self, pid: int) -> JobId | None:
         """The job here whose tree has this process, or whose deputy it is."""
         if (job := self._deputies.job_of(pid)) is not None:
             return job
         for root, job in self._jobs.roots().items():
             if pid in await asyncio.to_thread(tree, root):
-                return job
+                return part_behind(pid) or job
         return None

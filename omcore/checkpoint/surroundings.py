@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import resource
 import select
 import stat as st
-from collections.abc import Iterable, Mapping
+import termios
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
+from omcore.shim.scratch_files import place_of
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -79,6 +82,13 @@ class Standing(msgspec.Struct):
     group_path: str = ""  # of its control group
     limits: tuple[tuple[str, int], ...] = ()  # soft limits of memory, where there are any
     unreadable: bool = False
+    takes_keys: bool = False  # it is in the foreground of its input, a terminal that is not in line mode
+    jobserver: int = 0  # inode of the pipe, named or not, with make's tokens, if others hold it too
+    scratch_shared: tuple[Turns, ...] = ()  # files in /tmp and its like that a process outside has open; one writes
+    traffic_bytes: int = 0  # read and written so far, in the directions in which it has streams to be carried
+    nice: int = 0
+    sockets: bool = False  # the tree has one open
+    stays: bool = False  # OMVIEW_STAY is set in its environment
 
     @property
     def tty_fds(self) -> tuple[int, ...]:
@@ -104,10 +114,11 @@ def machine_spaces() -> dict[str, str]:
     return found
 
 
-def look_at(pid: int, machine: Mapping[str, str] | None = None) -> Standing:
+def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = False) -> Standing:
     """Look at a process; blocking, some ms. Never raises for one that ends meanwhile.
 
     `machine`: what `machine_spaces` says to who may know it; a service is not always where the machine's programs are.
+    `part`: it is to leave its job, so only the processes of that job count as others.
     """
     found = Standing(pid)
     now = stat(pid)
@@ -117,7 +128,8 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None) -> Standing:
         _who(found, now)
         if not found.kernel:
             _where(found, machine or {})
-            _pipes(found)
+            _pipes(found, part)
+            _habits(found)
     except (FileNotFoundError, ProcessLookupError):
         found.alive = False
     except PermissionError:
@@ -129,7 +141,7 @@ def _who(found: Standing, now: Stat) -> None:
     pid = found.pid
     found.alive = now.state not in "ZX"
     found.name, found.start, found.state = now.comm, now.start, now.state
-    found.ppid, found.session = now.ppid, now.session
+    found.ppid, found.session, found.nice = now.ppid, now.session, now.nice
     found.kernel = bool(now.flags & KERNEL_THREAD)
     fields = (read_bytes(f"/proc/{pid}/stat", 1024) or b"").rpartition(b")")[2].split()
     found.group, found.tty_group = int(fields[2]), int(fields[5])
@@ -197,7 +209,32 @@ def has_ended(pid: int) -> bool:
         os.close(fd)
 
 
-def _pipes(found: Standing) -> None:
+def _habits(found: Standing) -> None:
+    """Find what decides whether it should be taken away unasked, and whether make counts on it."""
+    pid = found.pid
+    environment = (read_bytes(f"/proc/{pid}/environ", 1 << 20) or b"").split(b"\0")
+    found.stays = b"OMVIEW_STAY=1" in environment
+    flags = next((word for word in environment if word.startswith(b"MAKEFLAGS=")), b"")
+    if named := re.findall(rb"--jobserver-(?:auth|fds)=(?:(\d+),(\d+)|fifo:(\S+))", flags):
+        first, second, fifo = map(os.fsdecode, named[-1])
+        with contextlib.suppress(OSError):  # make closes them for recipes that are no make
+            if fifo in dict(found.fifos):
+                found.jobserver = os.stat(f"/proc/{pid}/root{fifo}").st_ino
+            elif not fifo and os.path.samefile(path := f"/proc/{pid}/fd/{first}", f"/proc/{pid}/fd/{second}"):
+                found.jobserver = inode if (inode := os.stat(path).st_ino) in found.outside else 0
+    words = (read_bytes(f"/proc/{pid}/io", 256) or b"").split()
+    if len(words) > 3:
+        carried = {*found.pipe_fds, *found.tty_fds}
+        fed = found.ends[0].kind == "pipe" and not any(one.reads for one in found.outside.get(found.ends[0].inode, ()))
+        found.traffic_bytes = (int(words[1]) if fed else 0) + (int(words[3]) if 1 in carried else 0)
+    if 0 in found.tty_fds and found.tty_group == found.group:
+        with contextlib.suppress(OSError, termios.error):
+            fd = os.open(f"/proc/{pid}/fd/0", os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK)
+            with open(fd, "rb", buffering=0) as terminal:
+                found.takes_keys = not termios.tcgetattr(terminal)[3] & termios.ICANON
+
+
+def _pipes(found: Standing, part: bool) -> None:
     """What leads out of the tree: pipes, named ones, terminals of others, files that it writes in turns with others."""
     own: dict[int, set[bool]] = {}
     terminals: list[str] = []
@@ -209,6 +246,8 @@ def _pipes(found: Standing) -> None:
                 inode = int(path[6:-1])
                 own.setdefault(inode, set()).add(_reads(pid, fd))
                 found.places.setdefault(inode, f"Descriptor {fd} of {_name(pid)} {pid}")
+            elif path.startswith("socket:["):
+                found.sockets = True
             elif path.startswith(("/dev/pts/", "/dev/tty")):
                 device = os.stat(f"/proc/{pid}/fd/{fd}").st_rdev
                 if device not in (found.tty, _TTY_ALIAS) and path not in terminals:
@@ -221,14 +260,35 @@ def _pipes(found: Standing) -> None:
     stdio = {end.inode for end in found.ends if end.kind == "pipe"}
     found.both = tuple(inode for inode in stdio if len(own.get(inode, ())) > 1)
     common = [file for file in files if not file.reads or (file.fd == 0 and not file.at_end)]
+    others = _in_pod(found.pid) if part else list(visible_pids())
     if own or fifos or common:
-        found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids)
-        _outputs(found, files, turns)
+        found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids, others)
+        _outputs(found, files, turns, part)
+    if part:
+        outputs = {end.path for end in found.ends if end.kind == "output"}
+        copied = [file for file in files if (file.unlinked or place_of(file.path)) and file.path not in outputs]
+        found.scratch_shared = tuple(_open_elsewhere(copied, set(others) - set(found.pids)))
 
 
-def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...]) -> None:
+def _in_pod(pid: int) -> list[int]:
+    """Return all processes of the pod that this one is in, but for those that send parts off."""
+    while (now := stat(pid)) is not None and now.ppid and _status(pid).get("NSpid", "1").split()[-1] != "1":
+        pid = now.ppid
+    return [one for one in tree(pid) if _name(one) != "omview-part"]
+
+
+def _open_elsewhere(files: list[Position], others: Iterable[int]) -> Iterator[Turns]:
+    """Yield the files that one of `others` has open, too, where either side writes."""
+    for pid in others if files else ():
+        with contextlib.suppress(OSError):
+            for fd, path in _descriptors(pid):
+                if any(file.path == path and not (file.reads and _reads(pid, fd)) for file in files):
+                    yield Turns(path, f"{_name(pid)} {pid}", False)
+
+
+def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], part: bool) -> None:
     """Tell streams that a deputy can write for it from files in which two copies would overwrite each other."""
-    shared = {one.path for one in turns}
+    shared = {one.path for one in turns} | {file.path for file in files if part and (file.appends or file.unlinked)}
     mine = (file for file in files if file.pid == found.pid and file.fd in (1, 2) and file.path in shared)
     carried = {file.fd: file for file in mine if is_carried(file, files)}
     ends = [
@@ -241,14 +301,14 @@ def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...]) -
 
 
 def _holders(
-    inodes: Iterable[int], fifos: list[str], files: list[Position], own: tuple[int, ...]
+    inodes: Iterable[int], fifos: list[str], files: list[Position], own: tuple[int, ...], others: Iterable[int]
 ) -> tuple[dict[int, list[Holder]], tuple[tuple[str, str], ...], tuple[Turns, ...]]:
     """Who else holds these pipes, these named ones, and these open files."""
     wanted, mine = set(inodes), {*own, os.getpid()}
     found: dict[int, list[Holder]] = {}
     named: dict[str, str] = {}
     turns: dict[str, Turns] = {}
-    for pid in visible_pids():
+    for pid in others:
         if pid in mine:
             continue
         try:

@@ -217,7 +217,7 @@ class Parts(ABC):
             self.alerts,
             to_home,
             self.attach,
-            ProcessRequests(jobs.jobs, jobs.deputies, jobs.adopting, jobs.parting, to_home),
+            ProcessRequests(jobs.jobs, jobs.deputies, jobs.adopting, to_home),
             *jobs.parts(),
         )
 
@@ -227,7 +227,17 @@ class Parts(ABC):
         context, jobs = self.context, self.jobs
         self.placement = Placement(context, random.Random(self.rng.getrandbits(64)), jobs.job_settings)
         rng = random.Random(self.rng.getrandbits(64))
-        self.balancer = Balancing(context, rng, jobs.jobs, jobs.moving, jobs.parting, self.overview, self.node_settings)
+        self.balancer = Balancing(
+            context,
+            rng,
+            jobs.jobs,
+            jobs.moving,
+            jobs.parting,
+            jobs.part_runner,
+            jobs.adopting,
+            self.overview,
+            self.node_settings,
+        )
         self.processes = ProcessSensor(number)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)
         self.lists.everybody = self.permissions.eye(None)

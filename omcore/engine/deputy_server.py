@@ -1,7 +1,7 @@
 """The door for deputies in place: each is seated at its job's terminal as any other deputy, in frames of its own.
 
 Who may come is known beforehand: the very process that was written down when its program was adopted, which the
-kernel vouches for.
+kernel vouches for.  The deputy of a part comes through a tunnel, and the runner of its job vouches for it.
 """
 
 from __future__ import annotations
@@ -10,23 +10,27 @@ import asyncio
 import contextlib
 import logging
 import os
+import signal
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 from omcore.adoption import deputy_frames as wire
-from omcore.adoption import parts
 from omcore.adoption.deputy_registry import DeputyRegistry
-from omcore.errors import PodError, RemoteProtocolError
+from omcore.errors import RemoteProtocolError
 from omcore.jobs.attach import Attach
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.jobs.store import valid_job_id
+from omcore.parts.deputy_watch import DeputyWatch
+from omcore.parts.tunnel import Tunnels
 from omcore.protocol import frames, requests
 from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import MOST_PARTS, DeputyBytes
 from omcore.runtime.control_socket import peer_pid
-from omcore.types import JobId
+from omcore.types import JobId, NodeId
 
 log = logging.getLogger(__name__)
 
@@ -38,15 +42,15 @@ READ = 65536
 class Deputies:
     """Listens for deputies as long as the engine lives."""
 
-    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, attach: Attach) -> None:
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, watch: DeputyWatch, attach: Attach) -> None:
         self._jobs = jobs
         self._deputies = deputies
         self._attach = attach
         self._path: Path = deputies.socket
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
-        self._doors: dict[int, asyncio.Server] = {}  # in pods, by their mount namespace
-        deputies.open_door = self._open_door
+        self._watch = watch
+        self.tunnels = Tunnels(jobs.context, to_home=False)
 
     async def start(self) -> None:
         """Bind the socket; the engine's lock says that nobody else is there."""
@@ -58,25 +62,20 @@ class Deputies:
         finally:
             os.umask(mask)
         self._server = await asyncio.start_unix_server(self._serve, sock=sock)
-        for pid in self._deputies.in_pods():
-            try:
-                await self._open_door(pid)
-            except PodError as error:  # it has just ended, and its part with it
-                log.warning("no door for the deputy pid=%d error=%s", pid, error.text)
 
-    async def _open_door(self, pid: int) -> None:
-        """Listen in the pod where this process is, which sees nothing of ours; raises PodError."""
-        try:
-            pod = parts.pod_of(pid)
-            if pod not in self._doors:
-                self._doors[pod] = await asyncio.start_unix_server(self._serve, sock=parts.door_of(pid))
-        except OSError as error:
-            raise PodError(f"its pod takes no door for a deputy: {error.strerror}") from error
+    def tunnelled(self, sender: NodeId, piece: DeputyBytes) -> None:
+        """Take a piece of the connection of a part's deputy; the first one comes from the runner of its job only."""
+        whole = self._jobs.homes.get(piece.job)
+        new = piece.number == 0 and not piece.last and (sender, piece.line) not in self.tunnels.open
+        if new and whole is not None and whole.owner == sender and len(self.tunnels.of(whole.id)) < MOST_PARTS:
+            ours, theirs = socket.socketpair()
+            self.tunnels.add(theirs, sender, whole.id, piece.line)
+            self._jobs.context.spawn(self._serve_part(ours, whole.id))
+        self.tunnels.received(sender, piece)
 
     async def close(self) -> None:
         """Hang up: deputies wait for the next engine."""
-        for door in self._doors.values():
-            door.close()
+        self.tunnels.close()
         if self._server:
             self._server.close()
             self._path.unlink(missing_ok=True)
@@ -90,34 +89,38 @@ class Deputies:
             return
         self._writers.add(writer)
         try:
-            await self._seat(reader, writer)
-        except (ConnectionError, TimeoutError, asyncio.CancelledError):
-            pass
-        except (RemoteProtocolError, ValueError, KeyError, TypeError, IndexError, struct.error) as error:
-            log.warning("deputy nonsense pid=%d error=%s", peer_pid(writer.get_extra_info("socket")), error)
+            with _serving(writer):
+                line = _Line(reader, writer)
+                job, offsets = await line.greeting()
+                home = self._jobs.homes.get(job)
+                if home is not None and self._deputies.job_of(line.pid) == job:
+                    line.muted = lambda: self._deputies.stopped_itself(job)
+                    await self._stand(home, line, offsets)
         finally:
             self._writers.discard(writer)
-            writer.close()
 
-    async def _seat(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        line = _Line(reader, writer)
-        async with asyncio.timeout(GREET_S):
-            kind, payload = await line.next()
-        if kind != wire.K_HELLO:
-            raise RemoteProtocolError("no greeting")
-        hello = frames.unpack(payload)
-        job, offsets = JobId(hello["job"]), tuple(map(int, hello["offsets"]))
-        pid = peer_pid(writer.get_extra_info("socket"))
-        home = self._jobs.homes.get(job)
-        if home is None or len(offsets) != len(STREAMS) or self._deputies.job_of(pid) != job:
-            return
-        writer.write(frames.frame(wire.K_ATTACHED, frames.pack({"typed": home.terminal.next_typed})))
-        await self._stand(home, line, (offsets[0], offsets[1], offsets[2]))
+    async def _serve_part(self, sock: socket.socket, whole: JobId) -> None:
+        """Serve a deputy that stands in the job `whole`, wherever that runs."""
+        reader, writer = await asyncio.open_unix_connection(sock=sock)
+        with _serving(writer):
+            line = _PartLine(reader, writer)
+            job, offsets = await line.greeting()
+            home = self._jobs.homes.get(job)
+            if home is not None and home.meta.part_of == whole:
+                line.part = home
+                await self._stand(home, line, offsets)
+            elif self._jobs.is_stored(job):
+                return
+            else:  # its part had another home, which is gone: the parent must not wait for ever
+                line.write(requests.JobEnded(None, ""))
+            while True:  # the deputy hangs up when it has read all
+                await line.next()
+        self._watch.ask_soon(whole)
 
     async def _stand(self, home: HomeJob, line: _Line, offsets: tuple[int, int, int]) -> None:
-        line.muted = lambda: self._deputies.stopped_itself(home.id)
-        hearing = asyncio.create_task(line.hear())
+        line.write(requests.Attached(home.id, home.terminal.next_typed, home.meta.tty, home.meta.name))
         seated = asyncio.create_task(self._attach.sit(home, line, offsets, 0))
+        hearing = asyncio.create_task(line.hear())
         try:
             await asyncio.wait({hearing, seated}, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -127,6 +130,19 @@ class Deputies:
         for result in results:
             if isinstance(result, Exception):
                 raise result
+
+
+@contextlib.contextmanager
+def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
+    """Hang up on a deputy afterwards, however its connection ends."""
+    try:
+        yield
+    except (ConnectionError, TimeoutError, asyncio.CancelledError):
+        pass
+    except (RemoteProtocolError, ValueError, KeyError, TypeError, IndexError, struct.error) as error:
+        log.warning("deputy nonsense error=%s", error)
+    finally:
+        writer.close()
 
 
 class _Line:
@@ -154,6 +170,15 @@ class _Line:
             self._ready = list(self._splitter.feed(data))
         return self._ready.pop(0)
 
+    async def greeting(self) -> tuple[JobId, tuple[int, int, int]]:
+        """Return the job that the deputy stands for, and how much of its output it has."""
+        async with asyncio.timeout(GREET_S):
+            kind, payload = await self.next()
+        if kind != wire.K_HELLO or not valid_job_id((hello := frames.unpack(payload))["job"]):
+            raise RemoteProtocolError("no greeting")
+        out, err, tty = map(int, hello["offsets"])
+        return JobId(hello["job"]), (out, err, tty)
+
     async def hear(self) -> None:
         """Put what the deputy says where `receive` finds it."""
         while True:
@@ -174,6 +199,36 @@ class _Line:
         self.write(message)
         with contextlib.suppress(ConnectionError):
             await self._writer.drain()
+
+
+class _PartLine(_Line):
+    """The connection of a part's deputy.  It breaks with every move of the job, so signals are numbered."""
+
+    part: HomeJob
+
+    @property
+    def pid(self) -> int:
+        return 0
+
+    async def hear(self) -> None:
+        while True:
+            kind, payload = await self.next()
+            if kind != wire.K_SIGNALLED:
+                await self._inbox.put(_request(kind, payload))
+                continue
+            number, signum = frames.SIGNAL.unpack(payload)
+            if number != self.part.deputy_signals and self.part.end is None and 1 <= signum <= 64:
+                self.part.deputy_signals = number
+                self.part.signal(signum)
+            self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
+            await self._writer.drain()
+
+    def write(self, message: object) -> None:
+        if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # the deputy was stopped first
+            return
+        super().write(message)
+        if isinstance(message, requests.InputState) and message.typed >= 0:
+            self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))
 
 
 def _request(kind: int, payload: bytes) -> object:
@@ -199,6 +254,8 @@ def _request(kind: int, payload: bytes) -> object:
 def _said(message: object) -> bytes:
     """The frame for what a job's terminal tells its deputies."""
     match message:
+        case requests.Attached():
+            return frames.frame(wire.K_ATTACHED, frames.pack({"typed": message.typed}))
         case requests.Output():
             head = frames.OUT.pack(STREAMS.index(message.stream), message.offset)
             return frames.frame(wire.K_PRINTED, head, message.data)

@@ -12,7 +12,6 @@ from typing import Any
 from omcore import faults
 from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry
-from omcore.adoption.parts import Parts
 from omcore.checkpoint.criu import Criu
 from omcore.errors import RemoteProtocolError
 from omcore.handoff import messages as handoff
@@ -39,6 +38,9 @@ from omcore.migration.resolve import Resolver
 from omcore.migration.scratch_home import ScratchHome
 from omcore.migration.stopped_copies import StoppedCopies
 from omcore.migration.takeover import Takeovers
+from omcore.parts import leaver
+from omcore.parts.home import Parts
+from omcore.parts.runner import PartRunner
 from omcore.pod import limits
 from omcore.pod.pod import Scratch
 from omcore.protocol.messages import (
@@ -100,7 +102,8 @@ class JobManager:
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
         self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
-        self.parting = Parts(jobs, self.deputies, self.examining, self.moving, self.adopting)
+        self.parting = Parts(jobs, self.moving)
+        self.part_runner = PartRunner(jobs, self.examining)
         self.at_home = AtHome(jobs, self.job_settings, self.moving, self.deciding, self.heirs, self.parting)
 
     # -- life
@@ -108,7 +111,7 @@ class JobManager:
     async def start(self) -> None:
         """Find the jobs that went on without an engine, and finish or undo what was open."""
         await self.deputies.recover()
-        records = list(self.records.load())
+        records = await asyncio.to_thread(lambda: [leaver.recovered(self.records, one) for one in self.records.load()])
         self.jobs.grants.sweep()
         limits.sweep()
         self.records.sweep_images({record.job for record in records})
@@ -152,7 +155,7 @@ class JobManager:
     async def close(self) -> None:
         """The engine ends; shims and jobs go on."""
         await self.adopting.settle()
-        await self.parting.settle()
+        await self.part_runner.close()
         self.jobs.addresses.close()
         self.deputies.close()
         for held in self.held.values():
@@ -180,6 +183,8 @@ class JobManager:
             except Exception:  # one job's trouble is not that of the others
                 log.exception("tick failed job=%s", job.id[:8])
         self.deputies.tick()
+        self.parting.watch.tick()
+        self.part_runner.tick(now)
         self.job_settings.tick(now)
         self.examining.tick(now)
         self.jobs.pod_fork_server.reap()
@@ -226,7 +231,15 @@ class JobManager:
 
     def parts(self) -> tuple[Part, ...]:
         """Those that answer other nodes or front ends."""
-        return self.starting, self.examining, self.shipping, self.parking, self.scratch_home, self.stopped
+        return (
+            self.starting,
+            self.examining,
+            self.shipping,
+            self.parking,
+            self.scratch_home,
+            self.stopped,
+            self.part_runner,
+        )
 
     # -- what jobs report, see `JobEvents`
 
@@ -257,6 +270,9 @@ class JobManager:
     def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
         return self.examining.leaving(job, terms)
 
+    async def clear_pod(self, job: JobId) -> None:
+        await self.part_runner.clear(job)
+
     async def bring_home(self, job: JobId, epoch: Epoch) -> None:
         await self.scratch_home.bring(self.held[job], epoch)
 
@@ -269,6 +285,7 @@ class JobManager:
     def runs(self, job: JobId) -> None:
         if job in self.held:
             self.examining.measure(job, self._context.now())
+            self.part_runner.doors.follow(job)
 
     def may_hear(self, job: JobId, message: handoff.Message) -> bool:
         return self.parking.may_hear(self.held[job], message)

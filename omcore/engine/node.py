@@ -123,7 +123,7 @@ class Node(Parts):
         front_ends = FrontEnds(self.context, self.permissions, self.answers)
         self.control = ControlServer(self.places.socket, front_ends.handle, everybody=self.permissions.system)
         await self.control.start()
-        self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.attach)
+        self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
         await self.deputies.start()
         for work in (
             self.packets.receive(),
@@ -329,6 +329,10 @@ class Node(Parts):
                     self.context.spawn(self.lists.begin(sender, self.now()))
             case messages.Processes():
                 self.lists.page(sender, message)
+            case messages.DeputyBytes(to_home=True):
+                self.deputies.tunnelled(sender, message)
+            case messages.DeputyBytes():
+                self.jobs.part_runner.doors.tunnels.received(sender, message)
             case _:
                 self.jobs.received(sender, message)
 
@@ -360,6 +364,7 @@ class Node(Parts):
             numbers[number]: sample.speed for number, sample in heard if sample and number in numbers
         }
         self._record(now)
+        self.deputies.tunnels.tick(now)
         self.peers.tick(now)
         self.greeting.tick(now)
         self.roster_news.tick()

@@ -14,7 +14,8 @@ from omcore.handoff.outputs import (
     KillPod,
 )
 from omcore.handoff.participant_core import ParticipantCore
-from omcore.handoff.records import CopyState
+from omcore.handoff.records import CopyState, Record
+from omcore.types import replace
 
 
 def restart_running(p: ParticipantCore, facts: Facts) -> None:
@@ -64,3 +65,8 @@ def restart_quiet(p: ParticipantCore, facts: Facts) -> None:
         p.emit(DeleteImages(p.job, facts.images))
     if r.state is CopyState.GONE:
         p._arm(Timer.FORGET, p.timing.forget_s)
+
+
+def part_record(record: Record) -> Record:
+    """Return the record of a part whose process has become its deputy: an undo that was open must use its images."""
+    return replace(record, rebuild=True) if record.state is CopyState.RUNNING and not record.resumed else record

@@ -76,6 +76,10 @@ class JobEvents(Protocol):
         """How its files in /tmp and its like leave, as home says and this node sees."""
         ...
 
+    async def clear_pod(self, job: JobId) -> None:
+        """It is about to be dumped: no process may be leaving it, and no deputy in it be connected."""
+        ...
+
     async def bring_home(self, job: JobId, epoch: Epoch) -> None:
         """It has ended, and its files in /tmp and its like belong home; returns when they are there."""
         ...

@@ -54,6 +54,9 @@ class JobSettings:
             raise PodError(f"That cannot be written down: {error.strerror}.", "Is the disk full?") from error
         home.meta = meta
         self.tell(home)
+        for part in self._jobs.family(job)[1:]:
+            part.write_down(replace(part.meta, wishes=wishes))
+            self.tell(part)
         self._context.changed()
         text = f"{meta.name}: {', '.join(wishes.words) or 'nothing is wished, it goes where there is room'}"
         number = self._context.cluster.number(home.owner)
@@ -112,13 +115,13 @@ class JobSettings:
                 moves_left=-1 if left is None else left,
                 hint=wishes.hint,
                 cpu_s=home.meta.cpu_s,
+                spreads=not (wishes.together or home.meta.ties.own_net or self._jobs.locker(home)),
             ),
         )
 
     def tick(self, now: float) -> None:
         """What was told may have been lost, and who is called so in a list may change."""
+        self._told = {job: when for job, when in self._told.items() if job in self._jobs.homes}
         for job, home in self._jobs.homes.items():
-            if home.end is not None:
-                self._told.pop(job, None)
-            elif (home.meta.wishes.words or home.meta.cpu_s) and now - self._told.get(job, 0.0) > AGAIN_S:
+            if home.end is None and now - self._told.get(job, 0.0) > AGAIN_S:
                 self.tell(home)

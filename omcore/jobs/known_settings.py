@@ -22,6 +22,7 @@ class Known(msgspec.Struct, frozen=True):
     moves_left: int | None = None
     hint: str = ""
     cpu_s: float = 0.0  # CPU time that it used before it came here
+    spreads: bool = False  # its processes may leave one by one
 
 
 NOTHING = Known()
@@ -52,6 +53,7 @@ class KnownSettings:
             None if message.moves_left < 0 else message.moves_left,
             message.hint,
             message.cpu_s,
+            message.spreads,
         )
 
     def of(self, job: JobId) -> Known:

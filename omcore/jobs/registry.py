@@ -16,6 +16,7 @@ from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import choose_first, limit, share
+from omcore.pod.pod import Pod
 from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.runtime.context import Context
 from omcore.sensors.host import HostSensor
@@ -52,9 +53,35 @@ class Jobs(JobContext):
             raise UsageError("That job is not known here.", "See: omview jobs")
         return home
 
+    def is_stored(self, job: JobId) -> bool:
+        """Test if this home has anything of a job, even if it cannot read it."""
+        return job in self.homes or (self.homes_store.root / job).exists()
+
+    def forget_home(self, home: HomeJob) -> None:
+        """Remove a job from its home, with its kept output."""
+        home.close()
+        self.homes.pop(home.id, None)
+        self.homes_store.forget(home.id)
+
     def parts_of(self, job: JobId) -> list[HomeJob]:
-        """What left a job of this home and has not ended, near or far; not what left those in turn."""
-        return [home for home in self.homes.values() if home.meta.part_of == job and home.end is None]
+        """Return the parts whose deputies stand in this job."""
+        return [home for home in self.homes.values() if home.meta.part_of == job and home.terminal.awaited]
+
+    def family(self, job: JobId) -> list[HomeJob]:
+        """Return the job, its running parts, and theirs."""
+        found = [self.home_of(job)]
+        for one in found:  # grows
+            found += [part for part in self.parts_of(one.id) if part.listed]
+        return found
+
+    def ancestry(self, home: HomeJob) -> list[HomeJob]:
+        """Return this job, the one of which it is a part, and so on up to the one that somebody started."""
+        whole = self.homes.get(home.meta.part_of)
+        return [home] if whole is None else [home, *self.ancestry(whole)]
+
+    def locker(self, home: HomeJob) -> str | None:
+        """Return the name of the job whose lock holds this one: its own, or one of which it is a part."""
+        return next((one.meta.name for one in self.ancestry(home) if one.meta.locked), None)
 
     def free_name(self, program: str) -> str:
         """A name after a program that no running job of this home has."""
@@ -66,11 +93,12 @@ class Jobs(JobContext):
 
     def home_views(self) -> tuple[JobView, ...]:
         """The jobs whose home is here."""
-        return tuple(job.view() for job in self.homes.values())
+        return tuple(job.view() for job in self.homes.values() if job.listed)
 
     def views_for_peers(self) -> tuple[JobView, ...]:
         """The same in the space of one message: where there are too many, those that ended longest ago stay here."""
-        ordered = sorted(self.homes.values(), key=lambda job: (job.ended.is_set(), -job.meta.ended))
+        listed = (job for job in self.homes.values() if job.listed)
+        ordered = sorted(listed, key=lambda job: (job.ended.is_set(), -job.meta.ended))
         room, views = MAX_VIEWS_BYTES, []
         for job in ordered:
             view = job.view()
@@ -85,6 +113,7 @@ class Jobs(JobContext):
         home = self.home_of(job)
         home.meta = replace(home.meta, locked=locked)
         self.homes_store.save(home.meta)
+        self.events.tell_settings(job)
         self.context.changed()
 
     # -- here
@@ -98,6 +127,12 @@ class Jobs(JobContext):
         taken = (*visible_pids(), *roots, *self._begun)
         self._begun.append(choose_first(taken, ours, Random()))
         return self._begun[-1]
+
+    def running_pod(self, job: JobId) -> Pod | None:
+        """Return the pod in which a job runs here; None while it moves, or if it is not here."""
+        held = self.held.get(job)
+        pod = held.pod if held is not None and held.machine.state is CopyState.RUNNING else None
+        return pod if pod is not None and pod.phase == "running" else None
 
     def busy(self) -> bool:
         """Whether a job is on its way from here or to here."""
@@ -116,7 +151,7 @@ class Jobs(JobContext):
         own: list[int] = []
         guests: list[int] = []
         for held in self.held.values():
-            if (pid := held.root_pid()) and held.record:
+            if (pid := held.root_pid()) and held.record and held.part is None:  # else it counts in its job
                 (own if held.record.authority == self.context.me else guests).append(pid)
         return own, guests
 

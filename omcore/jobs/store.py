@@ -68,6 +68,7 @@ class Meta(msgspec.Struct, frozen=True):
     vault: str = ""  # the lost job whose parked images it began with
     part_of: JobId = JobId("")  # it was a process of that job, and its deputy there has its PID
     lent: tuple[str, int] = ("", 0)  # the node that sent it away as it was emptied, and `moves` just after that
+    deputy: int = 0  # of a part: that PID
 
 
 class PodFiles(msgspec.Struct, frozen=True):

@@ -1,6 +1,7 @@
 """The words of `omview job JOB ...`, by which an owner says where a job may run and how important it is.  Pure.
 
 only gpu[1-4]   only any   not birch   not none   priority 5   max-moves 2   max-moves any   hint cpu|io|none
+together on|off
 """
 
 from __future__ import annotations
@@ -12,12 +13,12 @@ from omcore.language.hostlist import expand
 from omcore.text import clean
 from omcore.types import JobWishes, replace
 
-NAMES = ("only", "not", "priority", "max-moves", "hint")
+NAMES = ("only", "not", "priority", "max-moves", "hint", "together")
 HINTS = ("cpu", "io")
 PRIORITY_MOST = 9
 MOVES_MOST = 1000
 MOST_WORDS = 20
-HINT = "only LIST|any, not LIST|none, priority -9..9, max-moves N|any, hint cpu|io|none"
+HINT = "only LIST|any, not LIST|none, priority -9..9, max-moves N|any, hint cpu|io|none, together on|off"
 
 
 def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -> JobWishes:
@@ -64,6 +65,10 @@ def _with(wishes: JobWishes, name: str, value: str, nodes: Mapping[str, int]) ->
             return replace(wishes, priority=_number(value, "priority", -PRIORITY_MOST, PRIORITY_MOST))
         case "max-moves":
             return replace(wishes, moves_hour=-1 if value == "any" else _number(value, "max-moves", 0, MOVES_MOST))
+        case "together":
+            if value not in ("on", "off"):
+                raise UsageError(f"together is on or off, not {ascii(clean(value, 40))}.")
+            return replace(wishes, together=value == "on")
     if value not in (*HINTS, "none"):
         raise UsageError(f"A hint is cpu, io or none, not {ascii(clean(value, 40))}.")
     return replace(wishes, hint="" if value == "none" else value)

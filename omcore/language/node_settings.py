@@ -1,6 +1,6 @@
 """The words of `omview node NODE ...`: what each changes, and which contradict each other.  Pure.
 
-    balance on   spread on   stay on   lstay off   block on   quiet off
+    balance on   together on   stay on   lstay off   block on   quiet off
     speed 1.5   speed auto   max-guests 3   max-guests auto
 
 The old words `nostay`, `nolstay`, `noblock` and `noquiet` mean the same as `... off`.
@@ -15,11 +15,11 @@ from omcore.errors import UsageError
 from omcore.text import clean
 from omcore.types import NodeSettings, replace
 
-FLAGS = ("balance", "spread", "stay", "lstay", "block", "quiet")
+FLAGS = ("balance", "together", "stay", "lstay", "block", "quiet")
 SPEED_LEAST, SPEED_MOST = 0.01, 1000.0
 GUESTS_MOST = 4096
 MOST_WORDS, MOST_CHARS = 32, 64
-HINT = "balance|spread|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto"
+HINT = "balance|together|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto"
 
 
 def changed(settings: NodeSettings, words: Sequence[str]) -> NodeSettings:
@@ -81,8 +81,8 @@ def _with(settings: NodeSettings, name: str, value: str) -> NodeSettings:
     match name:
         case "balance":
             return replace(settings, balance=on)
-        case "spread":
-            return replace(settings, spread=on)
+        case "together":
+            return replace(settings, together=on)
         case "stay":
             return replace(settings, stay=on)
         case "lstay":

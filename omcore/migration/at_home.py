@@ -18,7 +18,7 @@ from omcore.types import Actor, Files, JobId, MovePlan, MoveResult
 
 
 class Parts(Protocol):
-    """Who has processes leave their job; see `adoption/parts.py`."""
+    """Who has processes leave their job; see `parts/home.py`."""
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """What would happen."""

@@ -124,6 +124,7 @@ class Migrator:
                         self._policy(home, view, choice.files),
                         self._settings.why_not(home, view.id),
                         lazy,
+                        self._parted(home),
                     )
                     for view in views
                 )
@@ -141,24 +142,28 @@ class Migrator:
     def _own_checks(self, home: HomeJob) -> Iterator[Check]:
         """What home itself has against a move just now."""
         name = home.meta.name
-        if home.meta.locked:
-            yield Check(False, True, "locked", f"{name} is locked", f"omview unlock {name}")
+        if (locked := self._jobs.locker(home)) is not None:
+            yield Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
         if home.moving:
             yield Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
-        if why := self._why_together(home):
-            yield Check(False, True, "parts_away", why, f"omview migrate {name} home, and wait until they have ended.")
 
-    def _why_together(self, home: HomeJob) -> str:
-        """Why a job cannot move as a whole; "" where nothing is against it."""
-        parts = len(self._jobs.parts_of(home.id))
-        return f"{parts} of its processes left it, and their deputies cannot move" if parts else ""
-
-    async def forecast_from_here(self, examined: Examined) -> tuple[Forecast, ...]:
-        """Where a process of this machine could go that is no job yet, and what would happen."""
+    async def forecast_process(self, examined: Examined, whole: HomeJob | None = None) -> tuple[Forecast, ...]:
+        """Return where a process could go that is no job yet: one of this machine, or one of the job `whole`."""
         views = node_views(self._context)
-        source = next((view for view in views if view.me), None)
-        targets = await asyncio.gather(*(self._target(examined, "", view, source) for view in views))
-        return plan_targets(list(targets))
+        source = next((view for view in views if view.id == (whole.owner if whole else self._context.me)), None)
+        examined, _ = _steady(examined, None)
+
+        async def target(view: NodeView) -> Target:
+            if whole is None:
+                return await self._target(examined, "", view, source)
+            files, unwished = self._policy(whole, view, None), self._settings.why_not(whole, view.id)
+            return await self._target(examined, "", view, source, None, files, unwished, parted=True)
+
+        return plan_targets(await asyncio.gather(*map(target, views)))
+
+    def _parted(self, home: HomeJob) -> bool:
+        """Test if a job is a part, or has some."""
+        return bool(home.meta.part_of or self._jobs.parts_of(home.id))
 
     async def _examine(self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0) -> Examined:
         name = self._context.cluster.name(home.owner)
@@ -184,6 +189,7 @@ class Migrator:
         files: Files = "check",
         unwished: str = "",
         lazy: bool = False,
+        parted: bool = False,
     ) -> Target:
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
@@ -208,7 +214,7 @@ class Migrator:
                     self._context.ask(view.id, question, NeedsChecked, patience),
                     self._closed_home(view.id, files),
                 )
-                checks = (*closed, *answer.checks, *_stays(examined, answer, view.name))
+                checks = (*closed, *answer.checks, *_stays(examined, answer, view.name, parted))
                 if parcels is not None and answer.lacking and not any(check.fatal for check in checks):
                     parcel = await parcels.look(view.id, answer.lacking)
             except OmError as error:
@@ -352,15 +358,10 @@ class Migrator:
             raise Refused(f"{name} cannot move: {unheard.text}.", hint)
         if dest == home.owner:
             raise Refused(f"{name} already runs on {self._context.cluster.name(dest)}.")
-        if home.meta.locked:
-            raise Refused(f"{name} is locked.", f"Unlock it first: omview unlock {name}")
+        if (locked := self._jobs.locker(home)) is not None:
+            raise Refused(f"{locked} is locked.", f"Unlock it first: omview unlock {locked}")
         if home.moving:
             raise Refused(f"{name} is moving already.", "Wait until that move has ended.")
-        if why := self._why_together(home):
-            raise Refused(f"{name} cannot move: {why}.", "Wait until they have ended. Its parts move by their names.")
-        whole = self._jobs.homes.get(home.meta.part_of)
-        if whole is not None and whole.meta.locked:
-            raise Refused(f"{whole.meta.name} is locked, and its parts.", f"Unlock it: omview unlock {whole.meta.name}")
         self._settings.refuse_unwished(home, dest, by in BY_ITSELF)
         info = self._context.cluster.infos.get(dest)
         if info is not None and info.settings.guests_why_not and dest != self._context.me:
@@ -388,12 +389,15 @@ class Migrator:
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
             places = await self._places(examined)
+            if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
+                places |= dict.fromkeys(examined.apart or (), "")
             question = CheckNeeds(examined.needs, terms.ties.address, files, terms.lazy, home.owner, places)
             answer, closed = await asyncio.gather(
                 self._context.ask(dest, question, NeedsChecked, ASK_S),
                 self._closed_home(dest, files, home.owner if terms.park else None),
             )
-            fatal = next((check for check in (*closed, *answer.checks) if check.fatal), None)
+            checks = (*closed, *answer.checks, *_stays(examined, answer, name, self._parted(home)))
+            fatal = next((check for check in checks if check.fatal), None)
             if fatal is None or fatal.code not in PASSING:
                 break  # else: it may have been renamed or deleted between the looks
         if fatal is not None:
@@ -418,7 +422,7 @@ class Migrator:
                 return Taken()
             text = f"{name} has an older omview, which takes no files in {examined.apart[0]} along"
             raise Refused(f"{home.meta.name} cannot move there: {text}.", f"Update omview on {name}.")
-        how = Scratch(answer.apart, int(home.meta.started * 1e9))
+        how = Scratch(answer.apart, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
         if not (answer.apart or examined.apart):
             return Taken(how)
         size = (await self._examine(home, terms.tcp, terms.lazy, how.since)).scratch_bytes
@@ -434,8 +438,12 @@ def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
     return replace(examined, needs=pack(still(before, now))), now
 
 
-def _stays(examined: Examined, answer: NeedsChecked, name: str) -> Iterator[Check]:
+def _stays(examined: Examined, answer: NeedsChecked, name: str, parted: bool) -> Iterator[Check]:
     """What an older engine at the destination does not take along."""
+    if parted and answer.apart is None:
+        yield Check(
+            False, True, "parts", f"{name} has an older omview, which knows no parts", f"Update omview on {name}."
+        )
     if examined.apart is not None and answer.apart is None and unpack(examined.needs, Needs).run_files:
         text = f"its files in /run stay behind: {name} has an older omview"
         yield Check(False, False, "run_private", text, f"Update omview on {name}.", loss=True)

@@ -118,7 +118,7 @@ class Preflight:
                 raise NotMovable("The job does not run here.")
             owner = self._jobs.records.owner(job)
             if held is not None and held.part is not None:
-                looked = self.answered(await held.part.look(await self.question(pid)))
+                looked = self.answered(held.part.seen())
             else:
                 tcp_fate = tcp or self._jobs.records.ties(job).tcp
                 looked = await self.look(pid, await self._system_v(held), tcp_fate, owner)

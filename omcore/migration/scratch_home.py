@@ -1,6 +1,7 @@
 """A job that ends away from home: what it kept in /tmp and its like comes home before anybody hears of the end.
 
-`omview run` returns only then, so that the next command finds the results.
+`omview run` returns only then, so that the next command finds the results.  The files of a part go to the
+job that it left instead, wherever that runs, before its parent hears of the end.
 """
 
 from __future__ import annotations
@@ -15,11 +16,10 @@ from omcore.errors import NotMovable, OmError, Refused
 from omcore.files import scratch
 from omcore.files.as_user import as_owner
 from omcore.handoff.records import Epoch
-from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.store import GONE
+from omcore.jobs.store import GONE, valid_job_id
 from omcore.protocol import requests
 from omcore.protocol.messages import BringFiles, ParkDoor
 from omcore.runtime.handlers import Handlers
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 ASK_S = 20.0
 WAIT_S = 5.0
 """How long home's answer waits for its disk before it says "not yet"."""
-AGAIN_S = 2.0
+AGAIN_S, MOVING_S = 2.0, 0.2
 
 
 class ScratchHome:
@@ -42,7 +42,7 @@ class ScratchHome:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._taking: dict[JobId, asyncio.Task[None]] = {}
+        self._taking: dict[tuple[JobId, JobId], asyncio.Task[None]] = {}
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={BringFiles: self._answer})
@@ -94,25 +94,43 @@ class ScratchHome:
 
     async def _answer(self, sender: NodeId, question: BringFiles) -> ParkDoor:
         """Take the files of a job from the node where it ended; raises `NotMovable` or `Refused`."""
+        if question.into:
+            held = self._jobs.held.get(question.into)
+            if held is None or held.home() != sender or not valid_job_id(question.job):
+                raise NotMovable("That job does not run here.")
+            return await self._receive(question, question.source or sender, self._jobs.records.owner(question.into))
         home = self._jobs.homes.get(question.job)
         if home is None or home.owner != sender:
             raise NotMovable("That job does not run there.")
-        task = self._taking.get(home.id)
+        whole = self._jobs.homes.get(home.meta.part_of)
+        if whole is None or whole.given_up:
+            account = account_for(self._jobs, self._context.me, Actor(home.meta.uid, home.meta.user), home.id)
+            return await self._receive(question, sender, account)
+        if whole.moving:
+            await asyncio.sleep(MOVING_S)
+            return ParkDoor()
+        return await self._context.ask(
+            whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S
+        )
+
+    async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
+        key = question.job, question.into
+        task = self._taking.get(key)
         if task is None:
-            return await self._open(home, sender, question.size)
+            return await self._open(question, source, account)
         await asyncio.wait({task}, timeout=WAIT_S)
         if not task.done():
             return ParkDoor()
-        del self._taking[home.id]
+        self._taking.pop(key, None)
         if (error := task.exception()) is not None:
             raise error
         return ParkDoor(done=True)
 
-    async def _open(self, home: HomeJob, source: NodeId, size: int) -> ParkDoor:
+    async def _open(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
+        size = question.size
         if not 0 <= size <= self._jobs.room():
             raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of files.")
-        account = account_for(self._jobs, self._context.me, Actor(home.meta.uid, home.meta.user), home.id)
-        directory = self._jobs.records.image_root / f"{home.id}-scratch"
+        directory = self._jobs.records.image_root / f"{question.job}-scratch{question.into}"
         self._put_away(directory)
         if account is None:
             directory.mkdir(mode=0o700)
@@ -134,20 +152,32 @@ class ScratchHome:
         except BaseException:
             await receiver.close()
             raise
-        self._taking[home.id] = self._context.spawn(self._take(home, receiver, directory, account))
+        self._taking[question.job, question.into] = self._context.spawn(
+            self._take(question, receiver, directory, account)
+        )
         return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
 
-    async def _take(self, home: HomeJob, receiver: BulkReceiver, directory: Path, account: Account | None) -> None:
+    async def _take(
+        self, question: BringFiles, receiver: BulkReceiver, directory: Path, account: Account | None
+    ) -> None:
         try:
             await receiver.connected()
             await receiver.sealed()
-            looker = self._jobs.permissions.looker
-            told = await asyncio.to_thread(as_owner, looker, account, scratch.settle, str(directory), tuple[str, ...])
+            told = await self._settle(question.into, directory, account)
         finally:
             with contextlib.suppress(OmError):
                 await receiver.close()
             self._put_away(directory)
-        self.tell(home.id, told)
+        self.tell(question.into or question.job, told)
+
+    async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
+        """Put the files in their places: on this machine, or in the pod of the job `into`."""
+        if not into:
+            looker = self._jobs.permissions.looker
+            return await asyncio.to_thread(as_owner, looker, account, scratch.settle, str(directory), tuple[str, ...])
+        if (pod := self._jobs.running_pod(into)) is None:
+            raise Refused("its job is moving")
+        return await pod.merge(directory)
 
     def _put_away(self, directory: Path) -> None:
         """Out of sight at once, for the next attempt takes the same name."""

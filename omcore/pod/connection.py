@@ -58,6 +58,7 @@ class Counters(msgspec.Struct):
     taken: int = 0
     signals_taken: int = 0
     began: dict[str, int] = {}  # `made` when this copy began to run
+    wanted: tuple[int, int] = (0, 0)  # see `shim/input_demand.py`
 
 
 class _Link(asyncio.Protocol):
@@ -99,6 +100,7 @@ class PodConnection:
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
         self.fetching = False  # it was restored lazily, and its memory is not all here
+        self.has_deputies = False  # a process has left its job
         self.criu = criu
         self._on_event = on_event
         self._link = _Link(self)
@@ -289,6 +291,9 @@ class PodConnection:
         elif kind == frames.K_TAKEN:
             (self.counters.taken,) = frames.IN.unpack(payload)
             self._on_event(Taken(self.counters.taken))
+        elif kind == frames.K_WANTED:
+            self.counters.wanted = frames.WANTED.unpack(payload)
+            self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_SIGNAL_TAKEN:
             self.counters.signals_taken, _ = frames.SIGNAL.unpack(payload)
             self._on_event(SignalTaken(self.counters.signals_taken))
@@ -313,6 +318,7 @@ class PodConnection:
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
+        self.has_deputies = state.get("deputies", False)
         self.tty = tuple(state["tty"])
         for name, (made, acked, _) in state["streams"].items():
             self.counters.made[name] = made

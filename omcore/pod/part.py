@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+import msgspec
 
 from omcore.checkpoint.criu import Criu, dump_argv, explain, last_errors
 from omcore.errors import CheckpointFailed, PodError
+from omcore.pod.pod import Pod, Scratch
 from omcore.pod.spawn import PAGES, short_name
 from omcore.protocol import frames
-
-if TYPE_CHECKING:
-    from omcore.pod.pod import Pod
 
 _REPLACE_S = 30.0
 
 
-class Streams:
+class Streams(msgspec.Struct, frozen=True):
     """What becomes of the part's standard streams."""
 
-    def __init__(self, tty: tuple[int, ...], key: str, names: tuple[int | str, ...]) -> None:
-        self.tty = tty  # which of them are the terminal, and what CRIU calls that
-        self.key = key
-        self.names = names  # what CRIU calls those that go through pipes; 0: none does
+    tty: tuple[int, ...]  # which of them are the terminal
+    key: str  # what CRIU calls the terminal
+    names: tuple[int | str, ...]  # what CRIU calls those that go through pipes; 0: that one does not
+    shared: bool  # others read its input, too
 
 
 class Departure:
@@ -56,20 +55,23 @@ class Departure:
         reader, writer = await asyncio.open_unix_connection(sock=sock)
         return cls(reader, writer, inner, pod.userns)
 
-    async def save(self, criu: Criu, images: Path, streams: Streams, timeout: float) -> dict[str, int]:
-        """Stop the part and write its images; raises CheckpointFailed or PodError, and then it runs on."""
-        argv = dump_argv(criu, self.inner, streams.key, self._userns)
-        call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout))}
-        streams_of = {"tty": streams.tty, "key": streams.key, "names": streams.names}
-        return await self._ask(timeout + _REPLACE_S, op="save", **call, **streams_of)
+    async def save(
+        self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
+    ) -> dict[str, int]:
+        """Stop the part and write its images; raises CheckpointFailed or PodError, and then it runs on.
 
-    async def replace(self, path: str, argv: list[str], program: bytes = b"") -> None:
-        """Put a deputy in its place: a program of the host's or, with `program`, these bytes in the file `path`.
-
-        Raises CheckpointFailed where it is as it was, stopped, and PodError where nobody said so.
+        `first`: where the processes that it starts from now on begin to count.
         """
-        words = [os.fsencode(word) for word in argv]
-        await self._ask(_REPLACE_S, op="replace", path=os.fsencode(path), argv=words, program=program)
+        argv = dump_argv(criu, self.inner, streams.key, self._userns)
+        call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
+        files = msgspec.structs.asdict(scratch or Scratch())
+        return await self._ask(
+            timeout + _REPLACE_S, op="save", scratch=files, **call, **msgspec.structs.asdict(streams)
+        )
+
+    async def replace(self, program: bytes, words: list[str]) -> None:
+        """Put this program in its place as its deputy; raises CheckpointFailed, or PodError if nobody answers."""
+        await self._ask(_REPLACE_S, op="replace", program=program, words=words)
 
     async def _ask(self, within_s: float, **call: Any) -> dict[str, int]:
         answer: dict[str, Any] = {}
@@ -92,8 +94,10 @@ class Departure:
 
     async def close(self) -> None:
         """Hang up, and wait until that was heard: what is not replaced runs on then."""
-        self._writer.write_eof()
+        if self._writer.is_closing():
+            return
         try:
+            self._writer.write_eof()
             async with asyncio.timeout(_REPLACE_S):
                 while await self._reader.read(frames.MAX_DATA):
                     continue

@@ -174,6 +174,14 @@ class Pod(PodConnection):
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
 
+    async def deputies(self, pids: list[int]) -> str:
+        """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError."""
+        return str((await self._simple("deputies", pids=pids))["states"])
+
+    async def merge(self, images: Path) -> tuple[str, ...]:
+        """Give the running job the scratch files of a part that has ended; returns what people must hear."""
+        return tuple((await self._simple("merge", images=str(images)))["told"])
+
     @property
     def userns(self) -> bool:
         """Whether its job is an ordinary user's, in a user namespace."""
@@ -215,10 +223,11 @@ class Pod(PodConnection):
         """Let the restored job go on.  Raises CheckpointFailed when it is not restored."""
         await self._simple("resume")
 
-    async def _simple(self, operation: str) -> None:
-        answer = await self._call(operation)
+    async def _simple(self, operation: str, **arguments: Any) -> dict[str, Any]:
+        answer = await self._call(operation, **arguments)
         if not answer["ok"]:
             raise _checkpoint_error(answer)
+        return answer
 
     def _need_criu(self) -> Criu:
         if self.criu is None:

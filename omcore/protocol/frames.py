@@ -27,6 +27,7 @@ HEAD = struct.Struct("<IB")
 OUT = struct.Struct("<BQ")  # stream, offset
 IN = struct.Struct("<Q")  # offset
 SIGNAL = struct.Struct("<QB")  # sequence number, signal
+WANTED = struct.Struct("<QI")  # offset, at most so many bytes
 SIZE = struct.Struct("<HH")  # rows, columns
 
 # engine -> shim
@@ -47,6 +48,7 @@ K_SIGNAL_TAKEN = 21  # SIGNAL
 K_STOPPED = 22  # one byte: the signal; 0: goes on
 K_ENDED = 23  # packed {"status", "totals", "lost"}
 K_WHOLE = 24  # no payload: all pages of a lazy restore are here
+K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
 
 IMAGES_FD = 20
 """Descriptor of the images directory in criu."""

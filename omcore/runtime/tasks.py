@@ -16,7 +16,7 @@ class Tasks:
     """Holds the engine's tasks: asyncio itself keeps only weak references, and may drop one that runs."""
 
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work` as long as the engine lives; what it did not foresee is logged, not swallowed."""
@@ -25,7 +25,7 @@ class Tasks:
         task.add_done_callback(_log_failure)
         return task
 
-    def keep(self, task: asyncio.Task[None]) -> None:
+    def keep(self, task: asyncio.Task[Any]) -> None:
         """Let a task live as long as the engine; its failure is somebody else's matter."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

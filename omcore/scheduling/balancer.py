@@ -15,7 +15,7 @@ from random import Random
 
 import msgspec
 
-from omcore.adoption.parts import Parts
+from omcore.adoption.adopt import Adoptions
 from omcore.balance import (
     Answer,
     Ask,
@@ -37,10 +37,12 @@ from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
 from omcore.monitor.overview import Overview
+from omcore.parts.home import Parts
+from omcore.parts.runner import PartRunner
 from omcore.protocol import messages
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
-from omcore.scheduling.busy_parts import Units
+from omcore.scheduling.busy_processes import BusyProcesses, Process
 from omcore.scheduling.node_settings import NodeSettingsStore
 from omcore.scheduling.seen_nodes import seen_nodes
 from omcore.types import Actor, DecisionView, JobId, Movable, NodeId, Step, replace
@@ -77,6 +79,8 @@ class Balancing:
         jobs: Jobs,
         moving: Migrator,
         parts: Parts,
+        runner: PartRunner,
+        adoptions: Adoptions,
         overview: Overview,
         settings: NodeSettingsStore,
     ) -> None:
@@ -87,7 +91,8 @@ class Balancing:
         self._settings = settings
         self._balancer = Balancer(context.info.number, BalanceConfig(), rng)
         self._since: dict[JobId, float] = {}  # when each job here was first seen here
-        self._units = Units(jobs, parts, self._balancer.forget)
+        self._parts = parts
+        self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
         self._kept: deque[Kept] = deque(maxlen=KEPT)
         self._free_bytes = 0
         self._falling_bps = 0.0
@@ -157,6 +162,10 @@ class Balancing:
         if home.owner != sender:
             raise Refused(f"{home.meta.name} does not run on {self._context.cluster.name(sender)}.")
         by = question.why if question.why in BESIDES else "balancer"
+        if question.part is not None:
+            name, pid = question.part
+            await self._parts.part(question.job, pid, question.dest, by=by, name=name)
+            return
         choice = question.choice
         await self._moving.migrate(
             question.job,
@@ -198,6 +207,8 @@ class Balancing:
             record, figures = held.record, jobs.measuring.of(job)
             if record is None or record.state is not CopyState.RUNNING or figures is None or figures.stopped:
                 continue
+            if held.part is not None:
+                continue  # it counts as a process of its job
             since = self._since.setdefault(job, now)
             pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else ""
             load, known = self._jobs.host.runnable(figures.pid), jobs.settings.of(job)
@@ -222,7 +233,7 @@ class Balancing:
         for job in [job for job in self._since if job not in jobs.held]:
             del self._since[job]
             self._balancer.forget(job)
-        return self._units.beside(found) if self._settings.settings.spread else found
+        return self._processes.beside(found, now) if self._settings.balances else found
 
     # -- deeds
 
@@ -243,7 +254,10 @@ class Balancing:
         about = self._jobs.records.about  # of a guest its home may not have told us lately
 
         def name_of(job: JobId) -> str:
-            return names.get(job) or self._units.name(job) or about(job).name or job[:8]
+            if (process := self._processes.get(job)) is not None:
+                own = process.name or str(process.unit.pid)
+                return f"{name_of(process.job)}/{own}" if process.job else own
+            return names.get(job) or about(job).name or job[:8]
 
         weighed = tuple(replace(one, name=name_of(one.job)) for one in decision.weighed)
         name = name_of(decision.job) if decision.job else ""
@@ -273,7 +287,10 @@ class Balancing:
 
     def _whose(self, job: JobId) -> tuple[NodeId | None, Actor | None]:
         """Home and owner of a job that runs here."""
-        job = self._units.whole(job)
+        if (process := self._processes.get(job)) is not None:
+            if process.job is None:
+                return self._context.me, self._jobs.permissions.actor(process.uid)
+            job = process.job
         jobs, held = self._jobs, self._jobs.held.get(job)
         if held is None or held.record is None:
             return None, None
@@ -281,23 +298,29 @@ class Balancing:
         return held.record.authority, self._jobs.permissions.actor(os.getuid() if account is None else account.uid)
 
     async def _move(self, job: JobId, dest: int) -> None:
-        held, key = self._jobs.held.get(job), self._context.cluster.numbers.get(dest)
-        outcome = "the job has ended"
-        if key is not None and self._units.whole(job) != job:
-            try:
-                await self._units.move(job, self._context.cluster.name(key))
-                outcome = Step.DONE.value
-            except OmError as error:
-                outcome = error.text
-        elif held is not None and held.record is not None and key is not None:
-            home = held.record.authority
-            try:
-                question = messages.AskMove(job, key)
-                await self._context.ask(home, question, messages.Nothing, MOVE_S)
-                outcome = Step.DONE.value
-            except OmError as error:
-                outcome = error.text
+        key = self._context.cluster.numbers.get(dest)
+        process, outcome = self._processes.get(job), Step.DONE.value
+        home, _ = self._whose(job)
+        try:
+            if home is None or key is None:
+                outcome = "the job has ended"
+            elif process is None:
+                await self._context.ask(home, messages.AskMove(job, key), messages.Nothing, MOVE_S)
+            else:
+                await self._move_process(process, home, key)
+        except OmError as error:
+            outcome = error.text
         self._ended(job, dest, outcome)
+        if process is not None:
+            self._processes.ended(process, outcome)
+
+    async def _move_process(self, process: Process, home: NodeId, dest: NodeId) -> None:
+        process.leaving = True
+        if process.job is None:
+            await self._processes.adopt(process, dest)
+        else:
+            question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid))
+            await self._context.ask(home, question, messages.Nothing, MOVE_S)
 
     def _ended(self, job: JobId, dest: int, outcome: str) -> None:
         moved = outcome == Step.DONE.value

@@ -1,6 +1,7 @@
 """Which processes of a job are busy beside each other, and so could be so on several nodes.
 
-Pure: the last readings come in.  A script that waits for four busy programs has four; a pipeline of them is one.
+Pure: the last readings come in.  A script that waits for four busy programs has four.  Shells and makes around
+them are not counted in: they hold what the processes of a job share, and are best left together.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ class Reading(Protocol):
     reaped_s: float
     rss_bytes: int
     rate: float
+    run_wait_ns: int
 
 
 class Unit(msgspec.Struct, frozen=True):
@@ -33,30 +35,27 @@ class Unit(msgspec.Struct, frozen=True):
     load: float
     cpu_s: float
     rss_bytes: int
+    busy_s: float  # for so long it has run or waited for a processor
 
 
 def units(readings: Mapping[int, Reading], root: int) -> tuple[Unit, ...]:
-    """From the job's `root` down as long as just one child is busy, then each busy child; none where all is one."""
+    """Return each busy process below `root` that has no busy one below it; none where the job has just one."""
     paths = {pid: path for pid in readings if (path := _path(readings, root, pid))}
-    busy = [path for pid, path in paths.items() if readings[pid].rate >= BUSY]
+    busy = [pid for pid in paths if readings[pid].rate >= BUSY]
     if len(busy) < 2:
         return ()
-    depth = 1
-    while all(len(path) > depth and path[depth] == busy[0][depth] for path in busy):
-        depth += 1
-    found = []
-    for top in dict.fromkeys(path[depth] for path in busy if len(path) > depth):
-        tree = [readings[pid] for pid, path in paths.items() if len(path) > depth and path[depth] == top]
-        found.append(
-            Unit(
-                top,
-                readings[top].start,
-                sum(one.rate for one in tree),
-                sum(one.own_s + one.reaped_s for one in tree),
-                sum(one.rss_bytes for one in tree),
-            )
-        )
-    return tuple(found)
+    above = {one for pid in busy for one in paths[pid][:-1]}
+    trees: dict[int, list[Reading]] = {pid: [] for pid in busy if pid not in above}
+    for pid, path in paths.items():
+        for top in trees.keys() & path:
+            trees[top].append(readings[pid])
+    return tuple(unit(top, readings[top], tree) for top, tree in trees.items())
+
+
+def unit(pid: int, top: Reading, tree: list[Reading]) -> Unit:
+    """Add up the readings of a process and all below it."""
+    load, cpu_s = sum(one.rate for one in tree), sum(one.own_s + one.reaped_s for one in tree)
+    return Unit(pid, top.start, load, cpu_s, sum(one.rss_bytes for one in tree), top.run_wait_ns / 1e9)
 
 
 def _path(readings: Mapping[int, Reading], root: int, pid: int) -> list[int]:

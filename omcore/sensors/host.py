@@ -143,6 +143,10 @@ class HostSensor:
         """The processes of a job that are busy beside each other."""
         return units(self._meter.readings, root)
 
+    def runnable_below(self, pid: int) -> float:
+        """Return the average of runnable tasks of one process of a job, with all below it."""
+        return self._meter.runnable(tree(pid))
+
     def runnable(self, root: int) -> float:
         """Return the average of runnable tasks of a job at the last sample: the CPU it wants, not what it gets.
 

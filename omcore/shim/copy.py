@@ -17,10 +17,11 @@ import os
 import termios
 import time
 
-from omcore.shim import exec, network, part, processes
+from omcore.shim import exec, network, part, processes, scratch
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
 from omcore.shim.restore import Restoring
+from omcore.shim.scratch_files import DEPUTY
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
@@ -34,6 +35,8 @@ _NEEDED = {
     "probe": "empty",
     "dump": "running",
     "part": "running",
+    "deputies": "running",
+    "merge": "running",
     "undo": "frozen",
     "restore": "empty",
     "resume": "restored",
@@ -98,8 +101,24 @@ class Copy(Dumping, Restoring):
         if self.hardening.home:
             raise Refused("it works on its home's files", "Move all of the job.")
         self._fetch_kdat()
-        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.own_time)
+        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.own_time, self.usual)
         self._answer(call, ok=True)
+
+    def _deputies(self, call: dict[str, Any]) -> None:
+        self._answer(call, ok=True, states="".join(map(part.deputy_state, call["pids"])))
+
+    def _merge(self, call: dict[str, Any]) -> None:
+        """Put the scratch files of a part that has ended where this job sees them."""
+        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            self._answer(call, ok=True, told=scratch.bring(images))
+        except (ValueError, KeyError, TypeError) as error:
+            raise Refused(f"its files came damaged: {error}") from error
+        finally:
+            os.close(images)
+
+    def state(self) -> dict[str, Any]:
+        return {**super().state(), "deputies": os.path.exists(DEPUTY)}
 
     def pages_ready(self) -> None:
         """The criu that sends pages has written the images; or the one that fetches them can be asked for some."""

@@ -23,6 +23,7 @@ class Link:
         self._told_taken = -1
         self._told_signals = -1
         self._told_stop = 0
+        self._told_wanted = (0, 0)
         self._told_end = False
 
     def read(self) -> bytes:
@@ -91,6 +92,9 @@ class Link:
         if relay and relay.signals_taken != self._told_signals:
             self._told_signals = relay.signals_taken
             self._waiting += frames.frame(frames.K_SIGNAL_TAKEN, frames.SIGNAL.pack(self._told_signals, 0))
+        if relay and relay.input.wanted != self._told_wanted:
+            self._told_wanted = relay.input.wanted
+            self._waiting += frames.frame(frames.K_WANTED, frames.WANTED.pack(*self._told_wanted))
         if stopped != self._told_stop:
             self._told_stop = stopped
             self._waiting += frames.frame(frames.K_STOPPED, bytes((stopped,)))

@@ -15,6 +15,7 @@ from omcore.linux import syscalls
 from omcore.protocol import frames
 from omcore.shim.copy import Copy
 from omcore.shim.engine_link import Link
+from omcore.shim.input_demand import Demand
 from omcore.shim.namespaces import Hardening, Host, enter, lock
 
 TYPE_CHECKING = False
@@ -38,6 +39,7 @@ class Pod(Copy):
         self.children = syscalls.watch_children()
         self.poll = select.poll()
         self.watched: dict[int, int] = {}
+        self.demand = Demand()
         self.blocked = False
         self.all_ends = False
         self.last = 0.0  # 0: it was not asked to end yet
@@ -47,11 +49,12 @@ class Pod(Copy):
     def run(self) -> None:
         """Serve until killed; returns only from an empty pod that nobody wants."""
         while True:
+            look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
             self._push()
             self._watch()
             alone = self.link is None and self.phase == "empty"
             stands = self.phase == "restored" and not self.hold.threads
-            timeout = _ALONE_MS if alone else _STANDS_MS if stands else None
+            timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
             if self.criu:
                 timeout = max(0, int((self.criu.deadline - time.monotonic()) * 1000)) + 1
             if self.all_ends and self.link is None:

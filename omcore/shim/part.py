@@ -21,8 +21,10 @@ from omcore.linux.seizure import Seizure
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import anonymous_memory, clocks, inotify, interrupted_calls, stops, timers
+from omcore.shim.carried import anonymous_memory, clocks, inotify, interrupted_calls, settings, stops, timers
 from omcore.shim.namespaces import Hardening, Host
+from omcore.shim.scratch import Scratch
+from omcore.shim.scratch_files import DEPUTY, Wanted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,7 +51,7 @@ class Refused(Exception):
         self.log = log
 
 
-def send_off(root: int, line: int, host: Host, hardening: Hardening, own_time: int) -> None:
+def send_off(root: int, line: int, host: Host, hardening: Hardening, own_time: int, usual: settings.Settings) -> None:
     """Let a fork of this process do what an engine asks on `line` for the process `root`; returns in PID 1 only."""
     if os.fork():
         os.close(line)
@@ -57,9 +59,19 @@ def send_off(root: int, line: int, host: Host, hardening: Hardening, own_time: i
     try:
         _keep_only(line, host.root)
         syscalls.set_name(b"omview-part")
-        Departure(root, line, host, hardening, own_time).serve()
+        Departure(root, line, host, hardening, own_time, usual).serve()
     finally:
         os._exit(0)
+
+
+def deputy_state(pid: int) -> str:
+    """Return the state letter of the deputy with this PID; "X" only where there certainly is none."""
+    try:
+        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
+            task = processes.Task(pid, file.read())
+    except (FileNotFoundError, ProcessLookupError):
+        return "X"
+    return task.state if task.name == os.path.basename(DEPUTY) and task.state != "Z" else "X"
 
 
 def _keep_only(*wanted: int) -> None:
@@ -137,8 +149,12 @@ class Held:
 class Departure:
     """One part on its way out."""
 
-    def __init__(self, root: int, line: int, host: Host, hardening: Hardening, own_time: int) -> None:
+    def __init__(
+        self, root: int, line: int, host: Host, hardening: Hardening, own_time: int, usual: settings.Settings
+    ) -> None:
         self.root = root
+        self.usual = usual
+        self.settings: dict[int, settings.Settings] = {}
         self.clock = clocks.Clock(own_time, root)
         self.host = host
         self.hardening = hardening
@@ -212,7 +228,7 @@ class Departure:
         found = self._found()
         pids = [task.pid for task in found]
         self.waits, self.asleep = interrupted_calls.Waits(pids, self.clock), processes.stopped_by_user(found)
-        self.timers = timers.find(pids)
+        self.timers, self.settings = timers.find(pids), settings.of_tree(pids, self.usual)
         if self.hardening.userns and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
         script = f"/run/omview-part-{os.getpid()}"
@@ -270,20 +286,26 @@ class Departure:
         if self.hardening.userns:
             anonymous_memory.join(images)
         tty = call["tty"]
-        pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=0 not in tty) if tty else None
+        pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=True) if tty else None
+        wanted = Wanted(**call["scratch"])
+        if self.hardening.apart:  # these places hold the job's files only, and home's clock says nothing of them
+            wanted = Wanted(wanted.elsewhere, 0, call["scratch"]["others"])
+        wanted.look(self.pids)
+        Scratch([]).save(images, wanted)
         state = {
             "version": 1,
             "root": self.root,
             "pids": processes.numbers(found),
-            "last": processes.last_number(),
+            "last": call["first"],
             "asleep": self.asleep,
             "stopped": 0,
             "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
             "papers": processes.papers(found),
-            "relay": outsider.streams_at_rest(tty, call["names"], pty),
+            "relay": {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]},
             "tcp": "",
             "lazy": False,
             "timers": timers.look(self.timers, self.clock),
+            "settings": {str(thread): own for thread, own in self.settings.items()},
             "waits": self.waits.save(timed),
             "connections": [],
         }
@@ -299,11 +321,12 @@ class Departure:
             raise Refused(f"this kind of processor is not known: {os.uname().machine}")
         if not self.held.threads:
             raise Refused("it has not been saved")
-        if call["program"] and not os.path.exists(call["path"]):
-            _lay_down(call["path"], call["program"])
+        if not os.path.exists(DEPUTY):
+            _lay_down(DEPUTY.encode(), call["program"])
         seizure = Seizure(self.root, self.pids, os.getuid())
         seizure.held = set(self.held.threads)
-        seizure.replace(call["path"], call["argv"], [b"LC_ALL=C.UTF-8", b"PATH=/usr/bin:/bin"], machine)
+        words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
+        seizure.replace(DEPUTY.encode(), words, [], machine)
         self.gone = True
         seizure.kill_others()
         seizure.leave()

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"
 """Each pod has its own, at home too."""
-_NOT_ITS = ("/run/criu.kdat", "/run/omview")
+DEPUTY, DOOR = "/run/omview-deputy", "/run/omview-deputies"
+"""The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
+_NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
 """How names begin of what no program must take to another machine unless it uses it: keys, and doors of this one."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]

@@ -82,6 +82,8 @@ class Input:
         self.taken = 0
         self.queue = bytearray()
         self.eof_at = -1
+        self.shared = False  # with the job of which this one is a part: see `input_demand.py`
+        self.wanted = (0, 0)
         self.unread = b""  # pulled back: to be re-sent before anything else
         # a name for the pipe that keeps neither end open: what is unread can be pulled back after the end, too
         self.handle = os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)
@@ -251,6 +253,7 @@ class Relay:
             "taken": self.input.taken,
             "queue": bytes(self.input.queue),
             "unread": self.input.unread,
+            "shared": self.input.shared,
             "eof_at": self.input.eof_at,
             "signals": self.signals_taken,
             "pty": [pty.key, pty.pack(), *pty.size(), pty.foreground()] if pty else None,
@@ -268,6 +271,7 @@ class Relay:
                 stream.close()
         entry = relay.input
         entry.taken, entry.eof_at, entry.unread = saved["taken"], saved["eof_at"], saved["unread"]
+        entry.shared = saved.get("shared") is True
         entry.queue += saved["queue"]
         relay.signals_taken = saved["signals"]
         if relay.pty and saved["pty"]:

@@ -64,6 +64,7 @@ class JobWishes(msgspec.Struct, frozen=True):
     priority: int = 0  # -9 to 9: who has more chooses first where several could go, and leaves last for want of memory
     moves_hour: int = -1  # how often an hour it may be moved by itself; -1: any number
     hint: str = ""  # "cpu": it will always compute; "io": it should stay near its files; "": by what is measured
+    together: bool = False  # balancing takes no single processes out of it
 
     @property
     def words(self) -> tuple[str, ...]:
@@ -72,7 +73,8 @@ class JobWishes(msgspec.Struct, frozen=True):
         never = (f"not {self.never}",) if self.never else ()
         priority = (f"priority {self.priority}",) if self.priority else ()
         most = (f"max-moves {self.moves_hour}",) if self.moves_hour >= 0 else ()
-        return (*only, *never, *priority, *most, *((f"hint {self.hint}",) if self.hint else ()))
+        hint = (f"hint {self.hint}",) if self.hint else ()
+        return (*only, *never, *priority, *most, *hint, *(("together on",) if self.together else ()))
 
 
 class JobView(msgspec.Struct, frozen=True):

@@ -82,7 +82,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     guests_most: int = -1  # set by hand; -1: as its config.toml says
     drain: bool = False  # it is to be empty: all jobs leave, none come or start
     isolated: bool = False  # on its own for now: guests left, its own jobs came home
-    spread: bool = False  # where it balances, busy processes of its jobs leave one by one, too
+    together: bool = False  # balancing takes no single processes out of the jobs that run on it
 
     @property
     def takes_part(self) -> bool:
@@ -103,7 +103,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     @property
     def words(self) -> tuple[str, ...]:
         """What is set, in the words that set it."""
-        names = ("spread", "drain", "isolated", "stay", "lstay", "block", "quiet")
+        names = ("drain", "isolated", "stay", "lstay", "block", "quiet", "together")
         flags = tuple(name for name in names if getattr(self, name))
         speed = (f"speed {self.speed:g}",) if self.speed else ()
         return flags + speed + ((f"max-guests {self.guests_most}",) if self.guests_most >= 0 else ())

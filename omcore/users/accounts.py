@@ -48,6 +48,11 @@ def known(actor: Actor) -> Known:
     return Known(uid, name, shell, _shells(), least, most)
 
 
+def is_ordinary(uid: int) -> bool:
+    """Test if a uid is a person's, and neither root's nor a system account's."""
+    return _limits()[0] <= uid <= _limits()[1]
+
+
 @cache
 def _limits() -> tuple[int, int]:
     """Return the range of uids for people, as opposed to services."""

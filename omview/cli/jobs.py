@@ -82,6 +82,7 @@ def settings(job: str, words: tuple[str, ...]) -> None:
     priority -9..9      jobs with more move first to a better node, and last where memory is short
     max-moves N|any     so often an hour it may be moved by itself; by hand it may more
     hint cpu|io|none    it will always compute; or it should stay near its files
+    together on|off     balancing moves it whole, not process by process
 
     A job stays where it runs now, whatever is set. `omview lock` forbids all moves.
     """

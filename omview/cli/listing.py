@@ -212,7 +212,7 @@ def settings_fields(node: NodeView) -> Json:
         "isolated": settings.isolated,
         "speed": settings.speed or None,
         "max_guests": settings.guests_most if settings.guests_most >= 0 else None,
-        **({"spread": True} if settings.spread else {}),  # programs compare the rest as a whole
+        **({"together": True} if settings.together else {}),  # programs compare the rest as a whole
     }
 
 
@@ -237,6 +237,7 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
             "priority": job.wishes.priority,
             "max_moves": job.wishes.moves_hour if job.wishes.moves_hour >= 0 else None,
             "hint": job.wishes.hint or None,
+            **({"together": True} if job.wishes.together else {}),
         },
         "part_of": job.part_of or None,
     }

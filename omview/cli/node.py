@@ -18,11 +18,11 @@ from omview.json_text import Json
 
 ABOUT = (
     ("balance", "jobs leave it by themselves when it is loaded"),
-    ("spread", "busy processes of its jobs leave one by one, too, where it balances"),
     ("stay", "nothing leaves it by itself"),
     ("lstay", "its own jobs do not leave by themselves, guests may"),
     ("block", "no guests come, neither by themselves nor by hand"),
     ("quiet", "no part in balancing: nothing comes or leaves by itself"),
+    ("together", "balancing sends its jobs away whole, not process by process"),
 )
 
 ALONE = ("expel", "bring", "isolate", "rejoin")
@@ -39,7 +39,7 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
 
     \b
     balance on|off     jobs leave it by themselves when it is loaded
-    spread on|off      busy processes of its jobs leave one by one, too, where it balances
+    together on|off    balancing sends its jobs away whole, not process by process
     stay on|off        nothing leaves it by itself; by hand it may
     lstay on|off       its own jobs do not leave by themselves, guests may
     block on|off       no guests come, neither by themselves nor by hand

@@ -31,6 +31,7 @@ from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_
 @click.option("--priority", type=int, metavar="N", help="-9 to 9, see omview job --help.")
 @click.option("--max-moves", type=int, metavar="N", help="So often an hour it may be moved by itself.")
 @click.option("--hint", type=click.Choice(["cpu", "io"]), help="It will always compute, or it stays near its files.")
+@click.option("--together", is_flag=True, help="Balancing moves it whole, not process by process.")
 @click.option("--mem", callback=size, metavar="SIZE", help="Memory it will need (2G): --on best looks for it.")
 @click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), on the best node each.")
 @click.option("-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: N at a time.")
@@ -76,6 +77,7 @@ def run(
     priority: int | None,
     max_moves: int | None,
     hint: str | None,
+    together: bool,
     mem: int,
     each: str | None,
     at_once: int | None,
@@ -92,6 +94,7 @@ def run(
     """
     fill_standard_fds()
     given = {"only": only, "not": never, "priority": priority, "max-moves": max_moves, "hint": hint}
+    given["together"] = "on" if together else None
     settings = tuple(str(word) for name, value in given.items() if value is not None for word in (name, value))
 
     def with_all(spec: RunSpec) -> RunSpec:

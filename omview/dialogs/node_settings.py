@@ -19,11 +19,11 @@ FLAGS = {
     "lstay": "its own jobs do not leave by themselves",
     "block": "no guests come, not by hand either",
     "quiet": "no part in balancing",
-    "spread": "busy processes of its jobs leave one by one, too",
+    "together": "its jobs leave whole, not process by process",
 }
 SPEEDS = (0.0, 0.1, 0.2, 0.5, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 8.0)
 GUESTS = (-1, 0, 1, 2, 3, 4, 6, 8, 12, 16, 32, 64, 128)
-NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "spread")
+NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "together")
 """A new setting comes last: people reach the others by a number of keys."""
 
 
@@ -123,8 +123,8 @@ def changed(settings: NodeSettings, name: str, step: int) -> NodeSettings:
     match name:
         case "balance":
             return replace(settings, balance=not settings.balance)
-        case "spread":
-            return replace(settings, spread=not settings.spread)
+        case "together":
+            return replace(settings, together=not settings.together)
         case "stay":
             return replace(settings, stay=not settings.stay)
         case "lstay":

@@ -16,9 +16,9 @@ def test_busy_children_of_a_script_are_units() -> None:
     assert [(unit.pid, unit.load, unit.cpu_s, unit.start) for unit in found] == [(3, 1.0, 3.0, 30), (4, 1.0, 4.0, 40)]
 
 
-def test_a_unit_is_a_child_with_all_below_it() -> None:
-    found = units(tasks((2, 1, 0.0), (3, 2, 0.0), (4, 3, 1.0), (5, 3, 0.5), (6, 2, 1.0)), 2)
-    assert [(unit.pid, unit.load, unit.rss_bytes) for unit in found] == [(3, 1.5, 3000), (6, 1.0, 1000)]
+def test_a_unit_is_the_busy_process_with_all_below_it_and_not_the_shell_around_it() -> None:
+    found = units(tasks((2, 1, 0.0), (3, 2, 0.0), (4, 3, 1.0), (5, 4, 0.25), (6, 2, 1.0)), 2)
+    assert [(unit.pid, unit.load, unit.rss_bytes) for unit in found] == [(4, 1.25, 2000), (6, 1.0, 1000)]
 
 
 def test_what_only_wraps_them_is_passed() -> None:

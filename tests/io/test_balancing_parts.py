@@ -8,7 +8,7 @@ import pytest
 
 from omcore.linux.proc import tree
 from omcore.protocol import requests
-from omcore.scheduling import busy_parts
+from omcore.scheduling import busy_processes
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, root, spec, until
 from tests.io.test_balancing import balanced
 
@@ -27,9 +27,8 @@ for job in 1 2 3 4; do wait %$job; echo "status $?"; done
 async def test_four_busy_children_of_a_script_use_three_nodes(
     root: Path, ash: Engine, birch: Engine, cedar: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(busy_parts, "LEAST_CPU_S", 0.5)  # on a busy machine two seconds take a minute
+    monkeypatch.setattr(busy_processes, "LEAST_CPU_S", 0.3)  # on a busy machine a second of it takes long
     await meet(ash, birch, cedar)
-    await ash.client.set_node("ash", ("spread", "on"))
     (root / "run.sh").write_text(SCRIPT)
     stream = ash.client.run(spec("bash", str(root / "run.sh"), str(root)))
     job = await attached(stream)

@@ -11,23 +11,25 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 
-from omcore.adoption.deputy_program import SMALL
+from omcore.checkpoint.preflight import DEPUTY
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.linux.proc import tree
-from omcore.pod.part import Departure
+from omcore.parts.tunnel import Tunnels
+from omcore.pod.part import Departure, inner_pid
 from omcore.pod.pod import Pod
 from omcore.protocol import requests
 from omcore.types import JobId
 from tests.io.adoptkit import parent_of, pss_bytes
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, seen, spec, until
+from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
 from tests.io.userkit import as_nobody
 
-__all__ = ["ash", "birch", "root"]
+__all__ = ["ash", "birch", "cedar", "root"]
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
 
@@ -109,6 +111,10 @@ class Job:
         before = self.said.count(f"\n{word} ".encode())
         await until(lambda: self.said.count(f"\n{word} ".encode()) > before + 20)
 
+    async def send(self, name: str, to: str) -> None:
+        """Move a child of `SCRIPT` by the number that the script has for it."""
+        await self.engine.client.move_part(self.id, int((self.place / f"{name}.pid").read_text()), to)
+
     def end(self) -> None:
         (self.place / "stop").touch()
 
@@ -128,11 +134,12 @@ async def job(engine: Engine, place: Path, script: str = SCRIPT) -> AsyncIterato
     listening = asyncio.create_task(made.listen())
     yield made
     made.end()
-    await listening
+    async with asyncio.timeout(60):
+        await listening
 
 
 def deputy_of(pid: int) -> bool:
-    return Path(f"/proc/{pid}/comm").read_text().strip() == SMALL
+    return Path(f"/proc/{pid}/comm").read_text().strip() == DEPUTY
 
 
 def nothing_runs(engine: Engine) -> bool:
@@ -156,14 +163,87 @@ async def test_a_child_goes_on_elsewhere_and_comes_home(root: Path, ash: Engine,
         await made.goes_on("bb")
         os.kill(pid, signal.SIGUSR1)
         await until(lambda: b"bb heard" in made.said)
-        with pytest.raises(Refused, match="1 of its processes left it"):
-            await ash.client.migrate(made.id, "birch")
         assert (await ash.client.migrate(made.id, "home")).dest == "ash"
         assert the_part(ash).owner == ash.node.me
         await made.goes_on("bb")
         assert (await ash.client.adopt(pid, "birch")).ok  # its deputy's PID means it, too
         await made.goes_on("bb")
     assert made.complete("a", "bb", "ccc") == ["bb heard", "status 1", "status 2", "status 3"]
+
+
+async def test_the_rest_moves_while_parts_are_away(root: Path, ash: Engine, birch: Engine, cedar: Engine) -> None:
+    await meet(ash, birch, cedar)
+    async with job(ash, root) as made:
+        await made.works("bb")
+        await made.works("ccc")
+        await made.send("bb", "birch")
+        await ash.client.migrate(made.id, "cedar")
+        await made.goes_on("bb")
+        await made.send("ccc", "birch")  # out of a guest
+        for to in ("birch", "ash", "cedar"):
+            await ash.client.migrate(made.id, to)
+            await made.goes_on("ccc")
+        await cedar.revive()
+        await made.goes_on("bb")
+        await ash.client.migrate(made.id, "home")
+        assert [home.owner for home in ash.node.jobs.homes.values()] == [ash.node.me] * 3
+        await ash.client.migrate(made.id, "birch")
+    assert made.complete("a", "bb", "ccc") == ["status 1", "status 2", "status 3"]
+    await until(lambda: list(ash.node.jobs.homes) == [made.id])
+
+
+async def test_parts_have_parts_and_the_lock_of_the_job_holds_them(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    async with job(ash, root, FAMILY) as made:
+        pid = await made.works("bb")
+        inner = inner_pid(pid)
+        shell = await ash.client.adopt(parent_of(pid), "birch")
+        child = await ash.client.move_part(shell.job, inner, "ash")
+        await made.goes_on("bb")
+        await ash.client.lock(made.id, True)
+        with pytest.raises(Refused, match="bash is locked"):
+            await ash.client.migrate(child.job, "birch")
+    assert made.complete("bb") == ["inner 2", "status 43"]
+
+
+async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    script = f"cd $1; {sys.executable} -c 'import subprocess as s, sys; print(\"status\", s.call(sys.argv[1:]))' "
+    async with job(ash, root, f"{script} {sys.executable} works.py bb; true") as made:
+        await ash.client.adopt(tree(await made.works("bb"))[-1], "birch")
+        await birch.reboot()
+        await until(lambda: b"status" in made.said)
+    assert made.said.endswith(b"status -9\n")
+
+
+async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    async with job(ash, root) as made:
+        pid = await made.works("bb")
+        await made.send("bb", "birch")
+        os.kill(pid, signal.SIGSTOP)
+        await until(lambda: the_part(ash).streams.stopped)
+        await ash.client.migrate(made.id, "birch")
+        await made.goes_on("a")
+        assert the_part(ash).streams.stopped
+        await ash.client.signal(made.id, signal.SIGCONT)
+        await until(lambda: not the_part(ash).streams.stopped)
+        await made.goes_on("bb")
+    assert made.complete("a", "bb", "ccc") == ["status 1", "status 2", "status 3"]
+
+
+async def test_lost_pieces_lose_no_line_and_no_signal(root: Path, ash: Engine, birch: Engine, monkeypatch: Any) -> None:
+    await pair(ash, birch)
+    dice, received = Random(1), Tunnels.received
+    monkeypatch.setattr(Tunnels, "received", lambda *all: dice.random() < 0.1 or received(*all))
+    monkeypatch.setattr("omcore.parts.tunnel.ALIVE_S", 0.0)
+    async with job(ash, root) as made:
+        pid = await made.works("bb")
+        await made.send("bb", "birch")
+        for count in range(1, 16):
+            os.kill(pid, signal.SIGUSR1)
+            await until(lambda count=count: made.said.count(b"bb heard") == count)  # type: ignore[misc]
+    assert made.complete("a", "bb", "ccc") == [*["bb heard"] * 15, "status 1", "status 2", "status 3"]
 
 
 async def test_a_child_goes_with_all_below_it(root: Path, ash: Engine, birch: Engine) -> None:
@@ -198,7 +278,7 @@ async def test_what_is_shared_stays_and_says_why(root: Path, ash: Engine, birch:
     async with job(ash, root, f"cd $1; {sys.executable} pool.py") as made:
         await until(lambda: len(tree(ash.node.jobs.held[made.id].root_pid())) > 3)
         worker = tree(ash.node.jobs.held[made.id].root_pid())[-1]
-        with pytest.raises(NotMovable, match=r"cannot leave bash: .*(shares memory with|is a pipe to) ") as refused:
+        with pytest.raises(NotMovable, match=r"cannot leave its job: .*(shares memory with|is a pipe to) ") as refused:
             await ash.client.adopt(worker, "birch")
         assert refused.value.hint
     assert made.said == b"sum 20000100000\n"
@@ -225,8 +305,9 @@ async def test_who_stays_was_not_touched(root: Path, ash: Engine, birch: Engine,
                 with pytest.raises(OmError, match="a test forbids it"):
                     await ash.client.adopt(pid, "birch")
             assert not deputy_of(pid)
-            assert list(ash.node.jobs.homes) == [made.id]
-            assert list(ash.node.jobs.held) == [made.id]
+            assert [view.id for view in (await ash.client.snapshot()).jobs] == [made.id]
+            await until(lambda: list(ash.node.jobs.homes) == [made.id])
+            assert list(ash.node.jobs.jobs.roots().values()) == [made.id]
             await made.goes_on("bb")
         await seen(birch, lambda: nothing_runs(birch))
         assert (await ash.client.adopt(pid, "birch")).ok
@@ -247,7 +328,7 @@ async def test_a_destination_that_fails_gives_it_back(root: Path, ash: Engine, b
 
         with monkeypatch.context() as patch:
             patch.setattr(Pod, "restore", refuse)
-            with pytest.raises(OmError, match="goes on on this node, behind its deputy"):
+            with pytest.raises(OmError, match="stays on ash: a test forbids it"):
                 await ash.client.adopt(pid, "birch")
         assert deputy_of(pid)
         await made.goes_on("bb")
@@ -278,7 +359,7 @@ async def test_it_outlives_the_engine_of_its_home(root: Path, ash: Engine, birch
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
 def test_an_ordinary_user_needs_no_privilege() -> None:
-    place, which = Path(__file__).parents[2], "elsewhere_and_comes_home"
+    place, which = Path(__file__).parents[2], "elsewhere_and_comes_home or the_rest_moves"
     words = [sys.executable, "-m", "pytest", "-n", "0", "-q", "-p", "no:cacheprovider", __file__, "-k", which]
     done = as_nobody(words, place, 300)
     assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-2000:]

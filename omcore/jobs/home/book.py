@@ -34,6 +34,8 @@ class HomeBook(ABC):
         directory = jobs.homes_store.directory(meta.id)
         self._file = JournalFile(directory / JOURNAL)
         self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
+        self.terminal.awaited = bool(meta.part_of)
+        self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on
         self.owner: NodeId = journal.owner
         self.epoch: Epoch = journal.epoch
         self.end: End | None = journal.end
@@ -57,6 +59,11 @@ class HomeBook(ABC):
     def id(self) -> JobId:
         """The job."""
         return self.meta.id
+
+    @property
+    def listed(self) -> bool:
+        """Whether people see it.  A part is listed only while it runs: its end is a matter of its job."""
+        return not self.meta.part_of or (self.meta.deputy > 0 and self.terminal.awaited and self.end is None)
 
     @property
     def hopeful(self) -> bool:

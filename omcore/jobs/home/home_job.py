@@ -226,6 +226,7 @@ class HomeJob(HomeBook):
         recent = time.time() - self.meta.ended < TELL_S
         return (
             self.terminal.attached
+            or self.terminal.awaited
             or self.lost_and_parked
             or attested
             or any(
@@ -375,7 +376,7 @@ class HomeJob(HomeBook):
         elif end.how is How.SUPERSEDED:
             self.note = self.farewell
             self.context.cluster.event("home", self.meta.name, self.note)
-        else:
+        elif not self.meta.part_of:
             self.note = end.text
             self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {end.text}" if end.text else ""))
         self.context.changed()

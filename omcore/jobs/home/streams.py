@@ -43,6 +43,7 @@ class HomeStreams:
         terminal.on_signal = lambda seq, signum: self.tell_owner(StreamSignal(home.id, seq, signum))
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the owner has said that it runs
+        self.older_runner = False  # its engine knows no parts
         self.heard = 0.0
         self._asked = 0.0
         self._urgent = False  # to ask
@@ -103,6 +104,8 @@ class HomeStreams:
         self.started = True
         self.terminal.took_input(message.taken)
         self.terminal.took_signals(message.sig_taken)
+        self.older_runner = message.wanted is None
+        self.terminal.want(*message.wanted or (0, 0))
         if message.stopped != self.stopped:
             self.stopped = message.stopped
             if message.stopped:

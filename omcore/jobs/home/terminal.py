@@ -162,6 +162,8 @@ class Terminal:
         self._early: list[int] | None = [signum for seq, signum in kept if not seq]
         self.window: tuple[int, int] | None = None
         self.moving = False
+        self.awaited = False  # a part's deputy wants every byte, also while it is not connected
+        self._wanted = (0, 0)
         self.on_ack: Callable[[str, int], None] = lambda stream, offset: None
         self.on_input: Callable[[int, bytes, bool], None] = lambda offset, data, eof: None
         self.on_signal: Callable[[int, int], None] = lambda seq, signum: None
@@ -229,14 +231,15 @@ class Terminal:
 
     def _acknowledge(self, stream: str, again: bool = False) -> None:
         log = self.logs[stream]
-        slowest = min((seat.consumed[stream] for seat in self._seats.values()), default=log.end)
+        nobody = self._seen[stream] if self.awaited else log.end
+        slowest = min((seat.consumed[stream] for seat in self._seats.values()), default=nobody)
         offset = min(self.safe(stream), slowest + WINDOW)
         if offset < log.end and not self._seats:
             self.on_unsynced()
         if offset > self._acked[stream] or again:
             self._acked[stream] = max(offset, self._acked[stream])
             self.on_ack(stream, self._acked[stream])
-        log.trim(slowest)
+        log.trim(slowest - 4 * WINDOW if self.awaited else slowest)  # after a restart `_seen` is ahead of the deputy
 
     def safe(self, stream: str) -> int:
         """What need not be sent again: all that was written, as long as somebody reads it; else what is on the disk."""
@@ -304,6 +307,11 @@ class Terminal:
             for name in STREAMS:
                 self._acknowledge(name)
 
+    def abandon(self) -> None:
+        """Stop waiting for a part's deputy: it has died."""
+        self.awaited = False
+        self.acknowledge_all()
+
     def consumed(self, viewer: Viewer, stream: str, offset: int) -> None:
         """The deputy has written everything before `offset`."""
         seat = self._seats.get(viewer)
@@ -349,7 +357,15 @@ class Terminal:
 
     def input_state(self, again: bool = False) -> requests.InputState:
         """What deputies must know of their typed bytes."""
-        return requests.InputState(self.next_typed, self.taken, again)
+        offset, size = self._wanted
+        return requests.InputState(self.next_typed, self.taken, again, size if offset == self.typed else 0)
+
+    def want(self, offset: int, size: int) -> None:
+        """Note that a part waits for up to `size` bytes of an input that it shares, having got all before `offset`."""
+        wanted = offset, max(0, min(size, CHUNK))
+        if wanted != self._wanted:
+            self._wanted = wanted
+            self.tell(self.input_state())
 
     def took_input(self, offset: int) -> None:
         """The owner has everything typed before `offset`, under its current epoch; kept while a move is open."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Protocol
 
-from omcore.checkpoint.as_user import Look, Seen
+from omcore.checkpoint.as_user import Seen
 from omcore.handoff import inputs
 from omcore.handoff.participant import Participant
 from omcore.handoff.records import Epoch, Record
@@ -17,22 +17,22 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.linux import freezer
 from omcore.pod import limits
-from omcore.pod.pod import DumpReport, Pod, PodEvent
+from omcore.pod.pod import DumpReport, Pod, PodEvent, Scratch
 from omcore.pod.spawn import PodForkServer, is_alive
 from omcore.protocol.messages import Progressed
 from omcore.types import JobId, NodeId, Step
 
 
 class Part(Protocol):
-    """A job that is still a process in the pod of another one, until its first move: see `adoption/parts.py`."""
+    """A job that is still a process in the pod of another one, until its first move: see `parts/leaver.py`."""
 
     pid: int
     gone: bool  # a deputy has its place, and the images are the job
 
-    async def look(self, question: Look) -> Seen:
-        """Can it leave its job, and what does it need elsewhere?"""
+    def seen(self) -> Seen:
+        """Return what it needs elsewhere."""
 
-    async def save(self, images: Path, timeout: float) -> DumpReport:
+    async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
         """As the dump of a pod; raises CheckpointFailed, and then it runs on."""
 
     async def replace(self) -> None:
@@ -127,7 +127,6 @@ class CopyPods(ABC):
         """Its process has become a deputy: as with a stopped copy that was killed, the images are all of it here."""
         self.part = None
         self.feed(inputs.CopyDied(epoch, untouched=True))
-        self.kill(epoch)
 
     async def buried(self) -> None:
         """Wait until the copies that were killed are dead: what they hold on to is free only then."""

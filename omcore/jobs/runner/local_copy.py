@@ -130,7 +130,7 @@ class LocalCopy(CopyPods):
         await self.let_go(record.pod, "restored")
 
     def begin_as_part(self, record: Record, part: Part) -> None:
-        """Begin a job here that is still a process in another one's pod; its own pod waits, empty.  Raises OSError."""
+        """Begin a job here that is still a process in another one's pod, and has none of its own.  Raises OSError."""
         self.part = part
         self._jobs.records.write(record)
         self.beginning = False
@@ -175,7 +175,7 @@ class LocalCopy(CopyPods):
                 if pod.phase == "restored":  # or between a deputy's taking its place and this
                     await self.let_go(record.pod, "restored")
             elif pod.phase == "empty":
-                self.kill(record.pod)  # of a part of another job, which has become images
+                self.kill(record.pod)  # nothing was restored into it
         self._recovered = True
         self.streams.say_hello()
 

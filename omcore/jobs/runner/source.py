@@ -17,10 +17,10 @@ from omcore.errors import CheckpointFailed, OmError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.jobs.context import JobContext
-from omcore.jobs.network_options import terms_of
+from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.linux import freezer
-from omcore.pod.pod import Pod
+from omcore.pod.pod import DumpReport, Pod
 from omcore.transfer.stream import BulkSender, Ticket
 from omcore.types import Step
 
@@ -87,11 +87,14 @@ class Source:
         pod = self._held.pods.get(action.pod)
         sender: BulkSender | None = None
         try:
-            if pod is None:
+            part = self._held.part
+            if pod is None and part is None:
                 raise CheckpointFailed("its pod is gone")
             terms = terms_of(action.spec)
             self._jobs.records.write_parks(self._held.id, action.epoch if terms.park else None)
-            tcp = "" if self._held.part else await self._tcp(pod, terms.tcp)
+            if part is not None and terms.lazy:
+                raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
+            tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
             if not self._freezes(action.epoch):
                 return
             await self._open_stream(action)
@@ -102,31 +105,13 @@ class Source:
             size = 0 if terms.lazy else self._jobs.measuring.rss_bytes(self._held.id)
             # A third of what home allows: the rest is for the freeze itself.
             await self._jobs.freeze_slots.enter(self._held.id, size, self._held.machine.max_freeze_s / 3)
+            await self._jobs.events.clear_pod(self._held.id)
             if not self._freezes(action.epoch):
                 self._jobs.freeze_slots.leave(self._held.id)
                 return
             self._frozen_at = self._context.now()
             self._held.report(action.epoch, Step.FREEZE)
-            async with self._held.voice:
-                await self._held.address(pod, self._jobs.addresses.silence)
-            images = self._jobs.records.images(self._held.id, action.epoch)
-            cgroup = ""
-            if terms.lazy:
-                self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
-                cgroup = str(self._held.cgroup)
-            assert self._sender is not None
-            await self._sender.watch()
-            within_s = DUMP_S * self._context.patience()
-            if self._held.part:
-                report = await self._held.part.save(images, within_s)
-            else:
-                scratch = self._jobs.events.scratch(self._held.id, terms.scratch)
-                report = await pod.dump(images, within_s, tcp, cgroup, scratch)
-            if self._held.cgroup is not None and terms.lazy:
-                await asyncio.to_thread(freezer.hold, self._held.cgroup)
-            if terms.lazy and holds_what_others_wait_for(images):
-                text = "it holds file locks or has bytes in a named pipe, which stay until its memory has come"
-                raise CheckpointFailed(text, "Move it without --lazy.")
+            report = await self._save(pod, self._jobs.records.images(self._held.id, action.epoch), terms, tcp)
             self._frozen_at = self._context.now() - report.criu_s - report.cut_s
         except (OmError, OSError, AssertionError) as error:
             self._jobs.criu_logs.note(self._held.id, self._held.home(), error)
@@ -137,6 +122,27 @@ class Source:
         finally:
             if sender is not None and sender is not self._sender:
                 self._context.spawn(sender.close())  # dropped while it was being started: there was nothing to end yet
+
+    async def _save(self, pod: Pod | None, images: Path, terms: MoveTerms, tcp: str) -> DumpReport:
+        """Stop the job and write its images; a job without a pod is a process that leaves another one."""
+        assert self._sender is not None
+        await self._sender.watch()
+        within_s = DUMP_S * self._context.patience()
+        scratch = self._jobs.events.scratch(self._held.id, terms.scratch)
+        if pod is None:
+            assert self._held.part is not None
+            return await self._held.part.save(images, within_s, scratch)
+        async with self._held.voice:
+            await self._held.address(pod, self._jobs.addresses.silence)
+        if not terms.lazy:
+            return await pod.dump(images, within_s, tcp, "", scratch)
+        cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
+        report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
+        await asyncio.to_thread(freezer.hold, cgroup)
+        if holds_what_others_wait_for(images):
+            text = "it holds file locks or has bytes in a named pipe, which stay until its memory has come"
+            raise CheckpointFailed(text, "Move it without --lazy.")
+        return report
 
     def _freezes(self, move: Epoch) -> bool:
         """Whether the job is still to be frozen for this move; else it was taken back, or has ended."""
@@ -188,9 +194,9 @@ class Source:
         if self.dumping is not None:
             # CRIU must have let go of the tree; whatever it came to, what counts is the phase it left.
             await asyncio.wait({self.dumping})
-        if self._held.part:
-            await self._held.part.let_go()
-            if self._held.part.gone:
+        if (part := self._held.part) is not None:
+            await part.let_go()
+            if part.gone:
                 self._held.only_images(action.pod)
             else:
                 self._held.feed(inputs.ResumeDone(action.pod))

@@ -1,6 +1,6 @@
 """The streams of a job as the node that runs it sees them: what the pod prints and takes, joined with its home.
 
-The other end is `home_streams.py`.
+The other end is `jobs/home/streams.py`.
 """
 
 from __future__ import annotations
@@ -86,7 +86,9 @@ class RunnerStreams:
         taken, signals = pod.counters.taken, pod.counters.signals_taken
         began = pod.counters.began
         cut = (began.get("out", 0), began.get("err", 0), began.get("tty", 0))
-        said = Owner(self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut)
+        said = Owner(
+            self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, pod.counters.wanted
+        )
         self._context.post(record.authority, said)
 
     def say_hello(self) -> None:

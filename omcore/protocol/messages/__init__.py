@@ -13,12 +13,13 @@ import msgspec
 
 from omcore.handoff import messages as handoff
 from omcore.protocol.codec import MAX_PEER_BYTES, Codec
-from omcore.protocol.messages import calls, jobs, members, moves, nodes, processes, terminal, views
+from omcore.protocol.messages import calls, jobs, members, moves, nodes, parts, processes, terminal, views
 from omcore.protocol.messages.calls import *
 from omcore.protocol.messages.jobs import *
 from omcore.protocol.messages.members import *
 from omcore.protocol.messages.moves import *
 from omcore.protocol.messages.nodes import *
+from omcore.protocol.messages.parts import *
 from omcore.protocol.messages.processes import *
 from omcore.protocol.messages.terminal import *
 from omcore.protocol.messages.views import *
@@ -135,6 +136,14 @@ TABLE = (
     Row(216, moves.AskCriuLog, WORK, LIST),  # answered to the job's home only
     Row(217, moves.CriuLog, WORK, TALK),
     *(Row(64 + at, kind, WORK, JOB, begins=kind is handoff.Prepare) for at, kind in handoff.KINDS.items()),
+    # parts of a job: between its home and its runner only
+    Row(218, parts.ExaminePart, WORK, TALK),
+    Row(219, parts.PartExamined, WORK, TALK),
+    Row(220, parts.BeginPart, WORK, ORDER, begins=True),
+    Row(221, parts.PartBegun, WORK, TALK),
+    Row(222, parts.AskDeputies, WORK, JOB),
+    Row(223, parts.DeputyStates, WORK, TALK),
+    Row(224, parts.DeputyBytes, WORK, JOB),
     # streams of a job
     Row(32, terminal.StreamOut, WORK, JOB),
     Row(33, terminal.StreamAck, WORK, JOB),

@@ -78,3 +78,4 @@ class Wished(msgspec.Struct, frozen=True):
     moves_left: int  # by itself, in this hour; -1: any number
     hint: str
     cpu_s: float  # CPU time that it used before it came to its node
+    spreads: bool = False  # its processes may leave one by one

@@ -162,10 +162,15 @@ class ParkDoor(msgspec.Struct, frozen=True):
 
 
 class BringFiles(msgspec.Struct, frozen=True):
-    """To a job's home, from where it has ended: its scratch files.  Asked until done; answered by a `ParkDoor`."""
+    """To a job's home, from where it has ended: its scratch files.  Asked until done; answered by a `ParkDoor`.
+
+    For a part, home passes the question on to the runner of the job that it left: `into` that job, from `source`.
+    """
 
     job: JobId
     size: int
+    into: JobId = JobId("")
+    source: NodeId | None = None
 
 
 class AskRoom(msgspec.Struct, frozen=True):
@@ -206,6 +211,7 @@ class AskMove(msgspec.Struct, frozen=True):
     why: str = ""
     choice: MoveChoice = NO_CHOICE
     max_freeze_s: float = 0.0
+    part: tuple[JobId, int] | None = None  # only this process of the job is to go: the id that it gets, its PID
 
 
 class AskDecisions(msgspec.Struct, frozen=True):

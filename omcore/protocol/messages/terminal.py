@@ -71,6 +71,7 @@ class Owner(msgspec.Struct, frozen=True):
     hello: bool = False  # I am new or was restarted: tell me where you stand
     acked: tuple[int, int, int] = (0, 0, 0)  # with hello: output before this I have forgotten, for you had it
     began: tuple[int, int, int] = (0, 0, 0)  # with hello: where the streams stood when this copy began to run
+    wanted: tuple[int, int] | None = None  # offset and size of the input that a part waits for; None: an older engine
 
 
 class Welcome(msgspec.Struct, frozen=True):

@@ -78,6 +78,7 @@ class InputState(msgspec.Struct, frozen=True):
     typed: int
     taken: int
     again: bool = False
+    wanted: int = 0  # bytes that a part waits for, of an input that it shares with its job
 
 
 class CloseOutput(msgspec.Struct, frozen=True):

@@ -2,10 +2,11 @@
 
 It has that one's PID, parent, process group and descriptors 0, 1, 2.  What the part prints goes out at 1 and 2, what
 comes in at 0 goes to it, signals are passed on, and it ends as the part ends.  It speaks the frames of
-omcore/adoption/deputy_frames.py, as its big brother deputy.py does, which also minds terminals.
+omcore/adoption/deputy_frames.py, as deputy.py does for adopted programs.  It moves with its job, and dials again there.
 
 Without a C library it is some KiB, of which a waiting one touches a few pages.  `make deputy` builds it.
-Words: its name, the job, the streams that are a terminal and those that are pipes or files, as in "12".          */
+Words: its name, the part, the streams that are a terminal and those that are pipes or files, as in "12", and whether
+the input is its "own" or "shared".  Of a shared input it reads only what the part waits for.  */
 
 typedef long L;
 typedef unsigned long U;
@@ -13,7 +14,8 @@ typedef unsigned char B;
 
 #if defined(__x86_64__)
 enum { READ = 0, WRITE = 1, CLOSE = 3, LSEEK = 8, SIGACTION = 13, SIGMASK = 14, GETPID = 39, SOCKET = 41, CONNECT = 42,
-       WAIT = 61, KILL = 62, CHDIR = 80, CLOCK = 228, EXIT = 231, OPEN = 257, POLL = 271, SIGNALFD = 289, PRLIMIT = 302 };
+       WAIT = 61, KILL = 62, CHDIR = 80, CLOCK = 228, EXIT = 231, OPEN = 257, POLL = 271, SIGNALFD = 289, PRLIMIT = 302,
+       IOCTL = 16 };
 static L call(L n, L a, L b, L c, L d, L e) {
     register L r10 __asm__("r10") = d;
     register L r8 __asm__("r8") = e;
@@ -25,7 +27,7 @@ __asm__(".globl _start\n_start: mov %rsp,%rdi\n and $-16,%rsp\n call begin\n");
 #elif defined(__aarch64__)
 enum { READ = 63, WRITE = 64, CLOSE = 57, LSEEK = 62, SIGACTION = 134, SIGMASK = 135, GETPID = 172, SOCKET = 198,
        CONNECT = 203, WAIT = 260, KILL = 129, CHDIR = 49, CLOCK = 113, EXIT = 94, OPEN = 56, POLL = 73, SIGNALFD = 74,
-       PRLIMIT = 261 };
+       PRLIMIT = 261, IOCTL = 29 };
 static L call(L n, L a, L b, L c, L d, L e) {
     register L x8 __asm__("x8") = n;
     register L x0 __asm__("x0") = a;
@@ -39,20 +41,23 @@ static L call(L n, L a, L b, L c, L d, L e) {
 __asm__(".globl _start\n_start: mov x0,sp\n and sp,x0,#-16\n bl begin\n");
 #endif
 enum { CLOSE_RANGE = 436 };
-enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, BROKEN = 38 };
-enum { ATTACHED = 48, PRINTED = 49, REWOUND = 50, INPUT = 51, STOPPED = 52, NOTICE = 53, ENDED = 54 };
+enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, WINDOW = 37, BROKEN = 38 };
+enum { ATTACHED = 48, PRINTED = 49, REWOUND = 50, INPUT = 51, STOPPED = 52, ENDED = 54, SIGNAL_TAKEN = 55, WANTED = 56 };
 enum { SIGKILL_ = 9, SIGPIPE_ = 13, SIGCHLD_ = 17, SIGCONT_ = 18, SIGSTOP_ = 19, SIGTSTP_ = 20, SIGWINCH_ = 28 };
-enum { EAGAIN_ = 11, EINTR_ = 4, ENOSPC_ = 28, EDQUOT_ = 122 };
-enum { IN = 1, OUT = 4, GONE = 8 | 16, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 2000 };
+enum { EAGAIN_ = 11, EINTR_ = 4, EIO_ = 5, ENOSPC_ = 28, EDQUOT_ = 122 };
+enum { IN = 1, OUT = 4, GONE = 8 | 16, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 500 };
+enum { PIPE_BUF_ = 4096, TIOCGWINSZ_ = 0x5413, END_KEY = 4 };
+enum { ROOM = 5 * FRAME };  /* all that home sends ahead: a full pipe must not hold up what else it has to say */
 
 struct poll { int fd; short wanted, came; };
-struct stream { int fd; B used, file, broken; U received, later; L size; B data[2 * FRAME]; };
+struct stream { int fd; B used, file, broken; U received, later; L size; B data[ROOM + FRAME]; };
 
 static struct stream out[3];              /* out, err, terminal: as numbered in frames */
 static B frame[FRAME + 64], kept[FRAME];  /* kept: read at 0, and not yet taken by the part for good */
-static U kept_at;
-static L kept_size, sent, line = -1, input = -1, signals;
-static B ever, numbered, at_end, told_to_stop;
+static U kept_at, wanted_at, read_at, pause = PAUSE_MS;
+static struct __attribute__((packed)) { U number; B signal; } passing;  /* signal 0: home has taken the last one */
+static L kept_size, sent, wanted, line = -1, input = -1, signals;
+static B ever, numbered, at_end, told_to_stop, shared, typed_in, goes_on, over;
 static const char *job;
 
 void *memmove(void *to, const void *from, U size) {
@@ -78,6 +83,7 @@ static U now(void) {
 static void hang_up(void) {
     if (line >= 0) call(CLOSE, line, 0, 0, 0, 0);
     line = -1;
+    wanted = 0;
 }
 
 static int get(void *to, L size) {
@@ -129,8 +135,9 @@ static void dial(void) {
     line = call(SOCKET, 1, 02000001, 0, 0, 0);
     if (line < 0 || call(CONNECT, line, (L)&door, sizeof door, 0, 0) < 0) { hang_up(); return; }
     at = text(text(text(at, "d2;s3;jobs32;"), job), "s7;offsetsl3;");
-    for (int i = 0; i < 3; i++) at = number(at, ever && out[i].used ? (L)out[i].received : -1);
+    for (int i = 0; i < 3; i++) at = number(at, out[i].used ? (L)out[i].received : -1);
     say(HELLO, 0, 0, frame, at - frame);
+    if (passing.signal) say(SIGNALLED, &passing, 9, 0, 0);
 }
 
 /* ---- output */
@@ -142,27 +149,27 @@ static void wrote(int i) {
     say(WROTE, where, 9, 0, 0);
 }
 
-static void print(int i) {  /* others write into the same file between two of our writes: it gets whole lines */
+static void print(int i) {  /* others write between two of our writes, so each is whole lines, and atomic in a pipe */
     struct stream *s = &out[i];
-    L whole = s->size, n;
-    if (s->file) {
-        while (whole && s->data[whole - 1] != '\n') whole--;
-        if (!whole) whole = s->size;
+    L done = 0;
+    s->later = 0;
+    while (done < s->size) {
+        L left = s->size - done, most = s->file || left < PIPE_BUF_ ? left : PIPE_BUF_, whole = most;
+        while (whole && s->data[done + whole - 1] != '\n') whole--;
+        if (!whole && most == left && (done || (line < 0 && !over))) { s->later = now() + LINE_MS; break; }
+        L n = call(WRITE, s->fd, (L)(s->data + done), whole ? whole : most, 0, 0);
+        if (n == -EAGAIN_ || n == -EINTR_) break;
+        if (n == -ENOSPC_ || n == -EDQUOT_) { s->later = now() + FULL_MS; break; }
+        if (n < 0) {
+            B which = (B)i;
+            s->broken = 1;
+            if (i < 2) say(BROKEN, &which, 1, 0, 0);
+        }
+        done += n < 0 ? left : n;
     }
-    n = call(WRITE, s->fd, (L)s->data, whole, 0, 0);
-    if (n == -EAGAIN_ || n == -EINTR_) return;
-    if (n == -ENOSPC_ || n == -EDQUOT_) { s->later = now() + FULL_MS; return; }
-    if (n < 0) {
-        B which = (B)i;
-        s->broken = 1;
-        s->size = 0;
-        if (i < 2) say(BROKEN, &which, 1, 0, 0);
-    } else {
-        s->size -= n;
-        memmove(s->data, s->data + n, (U)s->size);
-        s->later = s->file && s->size && n == whole ? now() + LINE_MS : 0;
-    }
-    wrote(i);
+    s->size -= done;
+    memmove(s->data, s->data + done, (U)s->size);
+    if (done) wrote(i);
 }
 
 static void printed(L size) {
@@ -198,9 +205,17 @@ static void push(void) {
     if (at_end) say(TYPED_EOF, &at, 8, 0, 0);
 }
 
+static L to_read(void) {
+    L room = FRAME - kept_size;
+    if (!ever || at_end || (shared && wanted_at != kept_at + (U)kept_size)) return 0;
+    return shared && wanted < room && !(typed_in && wanted) ? wanted : room;  /* a terminal gives one line */
+}
+
 static void read_input(void) {
-    L n = call(READ, input, (L)(kept + kept_size), FRAME - kept_size, 0, 0);
+    L n = to_read() ? call(READ, input, (L)(kept + kept_size), to_read(), 0, 0) : -EAGAIN_;
     if (n == -EAGAIN_ || n == -EINTR_) return;
+    if (typed_in && n == -EIO_) { read_at = now() + MOST_PAUSE_MS; return; }  /* in the background */
+    if (typed_in && n == 0) kept[kept_size + n++] = END_KEY;
     if (n <= 0) at_end = 1;
     else kept_size += n;
     push();
@@ -243,23 +258,25 @@ static void usual(int signal, int blocked) {  /* with its usual effect from now 
 }
 
 static void stop(int signal) {
-    B on = SIGCONT_;
-    if (!out[2].used && !told_to_stop) return;
+    if (goes_on || (!out[2].used && !told_to_stop)) return;
     told_to_stop = 0;
-    if (signal == SIGSTOP_) signal = SIGTSTP_;
     usual(signal, 0);
     call(KILL, call(GETPID, 0, 0, 0, 0, 0), signal, 0, 0, 0);
     usual(signal, 1);
-    say(SIGNALLED, &on, 1, 0, 0);
+    call(KILL, call(GETPID, 0, 0, 0, 0, 0), SIGCONT_, 0, 0, 0);  /* passed on, also where the kernel did not stop us */
+    goes_on = 1;
 }
 
 static void signalled(void) {
     B what[128];
     if (call(READ, signals, (L)what, 128, 0, 0) != 128) return;
     B n = what[0];
+    if (n == SIGWINCH_ && out[2].used && !call(IOCTL, out[2].fd, TIOCGWINSZ_, (L)what, 0, 0)) say(WINDOW, what, 4, 0, 0);
     if (n == SIGPIPE_ || n == SIGCHLD_ || n == SIGWINCH_ || n == 21 || n == 22) return;
     told_to_stop = n == SIGTSTP_ || (told_to_stop && n != SIGCONT_);
-    say(SIGNALLED, &n, 1, 0, 0);
+    passing.number++;
+    passing.signal = n;
+    say(SIGNALLED, &passing, 9, 0, 0);
 }
 
 static L value(L size, const char *word, int *none) {  /* what `pack` wrote behind this key */
@@ -292,15 +309,16 @@ static __attribute__((noreturn)) void end(L status) {
 static void finish(L size) {
     int none;
     L status = value(size, "s6;status", &none);
+    over = 1;
     hang_up();
     for (int i = 0; i < 3; i++)
         while (out[i].size && !out[i].broken) {
             struct poll p = {out[i].fd, OUT, 0};
-            L wait = (L)(out[i].later - now()), pause[2] = {0, 1000000L * (wait > 999 ? 999 : wait)};
-            if (out[i].later && wait > 0) call(POLL, 0, 0, (L)pause, 0, 0);
+            L wait = (L)(out[i].later - now()), rest[2] = {0, 1000000L * (wait > 999 ? 999 : wait)};
+            if (out[i].later && wait > 0) call(POLL, 0, 0, (L)rest, 0, 0);
             else if (out[i].file || call(POLL, (L)&p, 1, 0, 0, 0) == 1) print(i);
         }
-    end(none ? 255 : status);
+    end(none ? -SIGKILL_ : status);  /* none: it was lost with its node */
 }
 
 static void hear(void) {
@@ -317,6 +335,7 @@ static void hear(void) {
         L typed = value(size, "s5;typed", &none);
         if (none) typed = -1;
         ever = 1;
+        pause = PAUSE_MS;
         if (!numbered) from_here(typed);
         else {
             sent = typed < (L)kept_at ? 0 : typed - (L)kept_at > kept_size ? kept_size : typed - (L)kept_at;
@@ -328,7 +347,12 @@ static void hear(void) {
         memcpy(&offset, frame + 1, 8);
         if (offset < out[frame[0]].received) out[frame[0]].received = offset;
         out[frame[0]].size = 0;
-    } else if (head[4] == STOPPED && size == 1) stop(frame[0]);
+    } else if (head[4] == WANTED && size == 12) {
+        memcpy(&wanted_at, frame, 8);
+        memcpy(&size, frame + 8, 4);
+        wanted = size;
+    } else if (head[4] == SIGNAL_TAKEN) passing.signal = goes_on = 0;
+    else if (head[4] == STOPPED && size == 1) stop(frame[0]);
     else if (head[4] == ENDED) finish(size);
 }
 
@@ -344,12 +368,12 @@ static int own(int fd, int flags) {  /* through a description of our own, which 
 static void begin_stream(int i, int fd) {
     out[i].used = 1;
     out[i].file = call(LSEEK, fd, 0, 1, 0, 0) >= 0;  /* a file only as it was inherited: its position is shared */
-    out[i].fd = out[i].file ? fd : own(fd, 1);
+    out[i].fd = out[i].file || i == 2 ? fd : own(fd, 1);  /* CRIU would give a terminal's O_NONBLOCK to the whole job */
 }
 
 __attribute__((noreturn, used)) void begin(L *stack) {
     char **words = (char **)(stack + 1);
-    U all = ~0UL, pause = PAUSE_MS, dial_at = 0;
+    U all = ~0UL, dial_at = 0;
     L ignore[4] = {1, 0, 0, 0};
     call(SIGMASK, 2, (L)&all, 0, 8, 0);
     call(SIGACTION, SIGCHLD_, (L)ignore, 0, 8, 0);
@@ -357,13 +381,16 @@ __attribute__((noreturn, used)) void begin(L *stack) {
     call(CLOSE_RANGE, 3, 0xffffffff, 0, 0, 0);
     call(CHDIR, (L) "/", 0, 0, 0, 0);
     signals = call(SIGNALFD, -1, (L)&all, 8, 02004000, 0);
-    if (stack[0] < 4) end(255);
+    if (stack[0] < 5) end(255);
     job = words[1];
     for (const char *c = words[3]; *c; c++) {
         if (*c == '0') input = own(0, 0);
         else begin_stream(*c - '1', *c - '0');
     }
-    if (*words[2]) begin_stream(2, words[2][0] - '0');
+    for (const char *c = words[2]; *c; c++) begin_stream(2, *c - '0');
+    typed_in = *words[2] == '0';
+    if (typed_in) input = 0;
+    shared = *words[4] == 's';
     at_end = input < 0;
     for (;;) {
         struct poll p[6] = {{(int)signals, IN, 0}};
@@ -373,17 +400,19 @@ __attribute__((noreturn, used)) void begin(L *stack) {
         if (line < 0 && t >= dial_at) {
             dial();
             dial_at = t + pause;
-            pause = line >= 0 ? PAUSE_MS : pause * 2 > MOST_PAUSE_MS ? MOST_PAUSE_MS : pause * 2;
+            pause = pause * 2 > MOST_PAUSE_MS ? MOST_PAUSE_MS : pause * 2;
         }
-        if (line < 0) { wait = (L)(dial_at - t); p[0].fd = -1; }  /* signals wait until somebody can take them */
+        if (line < 0) wait = (L)(dial_at - t);
+        else if (read_at > t) wait = (L)(read_at - t);
+        if (passing.signal) p[0].fd = -1;  /* the kernel keeps the next ones */
         for (int i = 0; i < 3; i++) {
-            if (out[i].size > FRAME) room = 0;
+            if (out[i].size > ROOM) room = 0;
             if (!out[i].size) continue;
             if (out[i].later > t) { if (wait < 0 || (L)(out[i].later - t) < wait) wait = (L)(out[i].later - t); }
             else { from[n] = i; p[n++] = (struct poll){out[i].fd, OUT, 0}; }
         }
         L outputs = n;
-        if (ever && !at_end && kept_size < FRAME) p[n++] = (struct poll){(int)input, IN, 0};
+        if (to_read() && read_at <= t) p[n++] = (struct poll){(int)input, IN, 0};
         L inputs = n;
         if (line >= 0) p[n++] = (struct poll){(int)line, room ? IN : 0, 0};
         L time[2] = {wait / 1000, wait % 1000 * 1000000 + 1000};

@@ -1,0 +1,49 @@
+"""May balancing take this process away although nobody asked for it?  Pure: facts in, a reason out.
+
+A person may move what loses something by it.  Balancing takes only what will not notice.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+from omcore.adoption.part_rules import shares_input
+from omcore.checkpoint.surroundings import Standing
+from omcore.config import Config
+from omcore.types import Check
+
+MOST_BYTES_A_SECOND = 4 << 20
+"""Through its deputy, for each second of CPU time.  Carrying more takes the engines what the move would gain."""
+_BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
+
+
+def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
+    """Return what keeps a process where it is, in a job or outside of one; "" if nothing does."""
+    if against := next((check.text for check in checks if check.fatal or check.loss), ""):
+        return against
+    if standing.stays:
+        return "OMVIEW_STAY=1 is in its environment"
+    if standing.traffic_bytes > MOST_BYTES_A_SECOND * max(1.0, cpu_s):
+        return "it reads and writes more than it computes"
+    return ""
+
+
+def why_not_adopted(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
+    """Return what else keeps a program that is no job; `ordinary`: its `user` is a person, and not root."""
+    if not (user in config.adopt_users if config.adopt_users else ordinary):
+        return f"programs of {user} are not adopted (adopt_users)"
+    if config.adopt_programs and not {standing.name, os.path.basename(standing.exe)} & set(config.adopt_programs):
+        return "it is not among adopt_programs"
+    groups = standing.group_path.split("/")
+    if "system.slice" in groups or any(one.endswith(".service") and not one.startswith("user@") for one in groups):
+        return "it belongs to a service"
+    if any(one.removeprefix("ht").startswith(_BATCH) for one in groups):
+        return "it belongs to a batch system"
+    if standing.nice < 0:
+        return "somebody has raised its priority"
+    if standing.sockets:
+        return "it has a socket open"
+    if standing.tty_group == standing.group if 0 in standing.tty_fds else shares_input(standing):
+        return "it is in the foreground of a terminal, or shares its input"
+    return ""

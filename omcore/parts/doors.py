@@ -1,0 +1,111 @@
+"""Where deputies find their engine: a socket in the private /run of their pod, with the same name in every pod.
+
+CRIU cannot save a connection that leads out of a pod.  So a door is open only while its job runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import socket
+
+from omcore.jobs.registry import Jobs
+from omcore.linux import syscalls
+from omcore.parts.tunnel import Tunnels
+from omcore.pod.pod import Pod
+from omcore.protocol.messages import MOST_PARTS
+from omcore.shim.scratch_files import DOOR
+from omcore.types import Account, JobId
+
+log = logging.getLogger(__name__)
+
+
+class Doors:
+    """The doors of the pods on this node.  Whoever comes in is connected to the home of that pod's job."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._doors: dict[JobId, tuple[Pod, socket.socket]] = {}
+        self.tunnels = Tunnels(jobs.context, to_home=True)
+
+    def open(self, job: JobId, pod: Pod) -> None:
+        """Listen in this pod, unless we do already; raises OSError."""
+        if job in self._doors and self._doors[job][0] is pod:
+            return
+        self.shut(job)
+        door = _listen(pod.root_pid, self._jobs.records.owner(job))
+        self._doors[job] = pod, door
+        asyncio.get_running_loop().add_reader(door, self._accept, job, door)
+
+    def shut(self, job: JobId) -> None:
+        """Close a job's door and hang up on its deputies.  They dial until it is open again, here or elsewhere."""
+        if job in self._doors:
+            _, door = self._doors.pop(job)
+            asyncio.get_running_loop().remove_reader(door)
+            door.close()
+            for tunnel in self.tunnels.of(job):
+                tunnel.close()
+
+    def follow(self, job: JobId) -> None:
+        """Have the job's door open if it runs here with deputies, and shut if it does not run."""
+        pod = self._jobs.running_pod(job)
+        if pod is None:
+            self.shut(job)
+        elif pod.has_deputies:
+            try:
+                self.open(job, pod)
+            except OSError as error:  # it has just ended; else the next tick tries again
+                log.info("no door for deputies job=%s error=%s", job[:8], error)
+
+    def _accept(self, job: JobId, door: socket.socket) -> None:
+        try:
+            sock, _ = door.accept()
+        except OSError:
+            self.shut(job)  # out of descriptors: the next tick opens it again
+            return
+        home = self._jobs.held[job].home() if job in self._jobs.held else None
+        if home is None or len(self.tunnels.of(job)) >= MOST_PARTS:
+            sock.close()
+            return
+        self.tunnels.add(sock, home, job, secrets.randbits(62))
+        # A job may dial as fast as it likes, and must not get its node cut off for that.
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(door)
+        loop.call_at(self.tunnels.next_turn(), self._accept_again, job, door)
+
+    def _accept_again(self, job: JobId, door: socket.socket) -> None:
+        if door.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(door, self._accept, job, door)
+
+    def tick(self, now: float) -> None:
+        """Once a second."""
+        for job in {*self._doors, *self._jobs.held}:
+            self.follow(job)
+        self.tunnels.tick(now)
+
+    def close(self) -> None:
+        """Shut all doors: the engine ends."""
+        for job in tuple(self._doors):
+            self.shut(job)
+
+
+def _listen(pid: int, account: Account | None) -> socket.socket:
+    """Make the door in the pod of this process, as the job's owner: root is nobody there.  Raises OSError."""
+    with contextlib.ExitStack() as stack:
+        place = os.open(f"/proc/{pid}/root{os.path.dirname(DOOR)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+        stack.callback(os.close, place)
+        if account is not None:
+            syscalls.files_as(account.uid, account.gid)
+            stack.callback(syscalls.files_as, os.geteuid(), os.getegid())
+        path = f"/proc/self/fd/{place}/{os.path.basename(DOOR)}"
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        door = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        os.fchmod(door.fileno(), 0o600)
+        door.bind(path)
+        door.listen(MOST_PARTS)
+        door.setblocking(False)
+        return door.dup()

@@ -1,0 +1,192 @@
+"""What the runner of a job does for its parts: look at a process, let it leave, and tell whether its deputy stands."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+
+from omcore.adoption.as_user import Stood, stand_as
+from omcore.checkpoint.as_user import Look
+from omcore.errors import NotMovable, PodError, Refused, UsageError
+from omcore.handoff.records import FIRST, first_record
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import valid_job_id
+from omcore.linux.proc import tree
+from omcore.migration.preflight import Preflight
+from omcore.parts.doors import Doors
+from omcore.parts.leaver import Leaver
+from omcore.pod.part import Departure, inner_pid
+from omcore.pod.pod import Pod
+from omcore.protocol.codec import pack
+from omcore.protocol.messages import (
+    AskDeputies,
+    BeginPart,
+    DeputyStates,
+    Examined,
+    ExaminePart,
+    PartBegun,
+    PartExamined,
+)
+from omcore.runtime.handlers import Handlers
+from omcore.text import clean
+from omcore.types import Check, JobId, NodeId, replace
+
+UNMOVED_S = 600.0
+"""A process whose move has not begun after so long stays: its home has died over it."""
+
+
+class PartRunner:
+    """The processes that leave jobs on this node."""
+
+    def __init__(self, jobs: Jobs, preflight: Preflight) -> None:
+        self._jobs = jobs
+        self._preflight = preflight
+        self._context = jobs.context
+        self._leavers: dict[JobId, Leaver] = {}
+        self._beginning = asyncio.Lock()  # a pod takes one line at a time
+        self.doors = Doors(jobs)
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={ExaminePart: self._examine, BeginPart: self._begin, AskDeputies: self._deputies})
+
+    # -- looking
+
+    async def look(self, job: JobId, pid: int) -> Stood:
+        """Return how a process of a job here stands, with all checks; raises UsageError if it has ended."""
+        account = self._jobs.records.owner(job)
+        stood = await asyncio.to_thread(stand_as, self._jobs.permissions.looker, account, await self._question(pid))
+        if stood.seen is None:
+            raise UsageError(f"Process {pid} has ended.")
+        checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]
+        if stood.standing.users != (account.uid if account else os.getuid(),):
+            checks.append(Check(False, True, "user", "it runs as another user than its job", "Move all of the job."))
+        if self._jobs.records.files(job).home:
+            text = "its job works on home's files from another node"
+            checks.append(Check(False, True, "home_files", text, "Bring the job home first: omview migrate JOB home"))
+        return replace(stood, checks=tuple(checks))
+
+    async def _question(self, pid: int) -> Look:
+        return replace(await self._preflight.question(pid), part=True)
+
+    def _pod(self, job: JobId, asker: NodeId) -> Pod:
+        """Return the pod in which a job of that home runs; raises Refused."""
+        pod = self._jobs.running_pod(job)
+        if pod is None or self._jobs.held[job].home() != asker:
+            raise Refused("The job is moving, or has ended.", "Try again in a moment.")
+        return pod
+
+    async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
+        pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
+        stood = await self.look(question.job, pid)
+        seen = stood.seen
+        assert seen is not None
+        load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
+        apart = self._jobs.records.files(question.job).apart
+        examined = Examined(seen.movable, stood.checks, pack(seen.needs), seen.rss_bytes, load, seen.tasks, apart=apart)
+        return PartExamined(examined, stood.standing.name, pid)
+
+    # -- leaving
+
+    async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
+        pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
+        stood = await self.look(order.job, pid)
+        standing, question = stood.standing, await self._question(pid)
+        for check in stood.checks:
+            if check.fatal:
+                raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
+        about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))
+        async with self._beginning:
+            pod = self._pod(order.job, sender)
+            if not valid_job_id(order.part) or order.part in self._jobs.held:
+                raise UsageError("That part cannot be begun twice.")
+            for other in self._leavers.values():
+                if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
+                    raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
+            line = await Departure.begin(pod, pid)
+            try:
+                self.doors.open(order.job, pod)  # or nobody would hear its deputy
+                self._hold(sender, order, Leaver(self._jobs, order.part, order.job, question, stood, line))
+            except OSError as error:
+                self._jobs.events.dropped(order.part)
+                await line.close()
+                raise PodError(f"Process {pid} cannot leave its job: {error.strerror}.", "It runs on.") from error
+        return PartBegun(line.inner, pack(about))
+
+    def _hold(self, home: NodeId, order: BeginPart, leaver: Leaver) -> None:
+        """Write the process down as a job that runs here; raises OSError."""
+        records = self._jobs.records
+        records.write_ties(order.part, records.ties(order.job))
+        records.write_owner(order.part, records.owner(order.job))
+        records.write_files(order.part, records.files(order.job))
+        leaver.write_down()
+        copy = self._jobs.held[order.part] = LocalCopy(self._jobs, order.part)
+        copy.begin_as_part(first_record(order.part, home, order.token), leaver)
+        self._leavers[order.part] = leaver
+        self._jobs.events.runs(order.part)
+
+    async def _finish(self, part: JobId) -> None:
+        """Let a process stay if it has not left by now, and end the job that it was to be."""
+        if (leaver := self._leavers.get(part)) is None:
+            return
+        await leaver.let_go()
+        copy = self._jobs.held.get(part)
+        if copy is not None and not leaver.gone:
+            if self._moves(part):
+                return  # its move fails now, and a later tick comes back here
+            copy.only_images(FIRST)  # there are none, so that is its end
+        self._leavers.pop(part, None)
+
+    def _moves(self, part: JobId) -> bool:
+        """Test if this part is in the middle of leaving its job."""
+        copy = self._jobs.held.get(part)
+        return copy is not None and copy.part is not None and copy.record is not None and copy.record.move is not None
+
+    async def clear(self, job: JobId) -> None:
+        """Make a job's pod fit for a dump: no process is leaving it, and no deputy is connected."""
+        async with self._beginning:
+            leaving = [part for part, leaver in self._leavers.items() if leaver.whole == job]
+        for part in leaving:
+            await self._finish(part)
+        self.doors.shut(job)
+
+    # -- deputies
+
+    async def _deputies(self, sender: NodeId, question: AskDeputies) -> DeputyStates:
+        self._pod(question.job, sender)
+        for part, _ in question.parts:
+            if part in self._leavers and self._leavers[part].whole == question.job:
+                await self._finish(part)
+        return DeputyStates(await self._pod(question.job, sender).deputies([pid for _, pid in question.parts]))
+
+    def tick(self, now: float) -> None:
+        """Once a second."""
+        self.doors.tick(now)
+        for part, leaver in self._leavers.items():
+            unwanted = now - leaver.began > UNMOVED_S or self._jobs.running_pod(leaver.whole) is None
+            if (leaver.over or unwanted) and not self._moves(part):
+                self._context.spawn(self._finish(part))
+
+    async def close(self) -> None:
+        """The engine ends: what has not left yet stays."""
+        self.doors.close()
+        for leaver in tuple(self._leavers.values()):
+            await leaver.let_go()
+
+
+def _find(root: int, pid: int) -> int:
+    """Return the PID here of a process below `root`, named by that or by its number in the job; raises UsageError."""
+    pids = tree(root)
+    for one in pids:
+        with contextlib.suppress(PodError):
+            if inner_pid(one) == pid:
+                pid = one
+                break
+    if pid not in pids:
+        hint = "It is the number that the job itself has for it ($!), or ps on its node."
+        raise UsageError(f"The job has no process {pid}.", hint)
+    if pid == root:
+        raise UsageError(f"Process {pid} is the job itself.", "omview migrate JOB NODE")
+    return pid

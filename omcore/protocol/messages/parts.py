@@ -1,0 +1,69 @@
+"""Between a job's home and its runner: processes that leave the job, and their deputies."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from omcore.protocol.messages.moves import Examined
+from omcore.types import JobId
+
+MOST_PARTS = 500
+"""Parts of one job at a time.  A question about all of them must fit a message."""
+Pid = Annotated[int, msgspec.Meta(ge=1, le=1 << 31)]
+
+
+class ExaminePart(msgspec.Struct, frozen=True):
+    """Could this process leave its job?  `pid` is its number in the job, or on the runner."""
+
+    job: JobId
+    pid: Pid
+
+
+class PartExamined(msgspec.Struct, frozen=True):
+    """Answer to `ExaminePart`; `pid` is the number on the runner."""
+
+    examined: Examined
+    name: str
+    pid: Pid
+
+
+class BeginPart(msgspec.Struct, frozen=True):
+    """Hold this process of `job` as the job `part`, so that it can be moved.  It runs on meanwhile."""
+
+    job: JobId
+    pid: Pid
+    part: JobId
+    token: bytes
+
+
+class PartBegun(msgspec.Struct, frozen=True):
+    """Answer to `BeginPart`; `pid` is the number in the job, `about` a packed `omcore.jobs.info.About`."""
+
+    pid: Pid
+    about: bytes
+
+
+class AskDeputies(msgspec.Struct, frozen=True):
+    """Do the deputies of these parts stand in this job?  A part that has not left by now stays for good."""
+
+    job: JobId
+    parts: Annotated[tuple[tuple[JobId, int], ...], msgspec.Meta(max_length=MOST_PARTS)]
+
+
+class DeputyStates(msgspec.Struct, frozen=True):
+    """Answer to `AskDeputies`: for each part the state letter of its deputy, as in /proc; "X" where there is none."""
+
+    states: str
+
+
+class DeputyBytes(msgspec.Struct, frozen=True):
+    """A piece of the connection between a deputy in `job` and the job's home; see `omcore/parts/tunnel.py`."""
+
+    job: JobId
+    line: int
+    to_home: bool
+    number: int
+    data: bytes = b""
+    last: bool = False

@@ -1,0 +1,176 @@
+"""The ways in which people start many programs.  Children go to node2, the rest to node3, and all ends as without."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.kit import SECONDS, Cluster, Screen, finish
+from tests.io.enginekit import until
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+
+WORK = r"""#!/usr/bin/python3 -S
+# work NAME [COMMAND...]: print, say the PID, wait for the file `go`, print more, and become the command
+import os, signal, sys, time
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+name, command = sys.argv[1], sys.argv[2:] or ["true"]
+os.write(1, f"{name} begins\n".encode())
+os.symlink(str(os.getpid()), f"{name}.pid")
+while not os.path.exists("go"):
+    time.sleep(0.02)
+for number in range(2000):
+    os.write(1, f"{name} {number}\n".encode())
+os.execvp(command[0], command)
+"""
+FILES = {
+    "work": WORK,
+    "Makefile": "all: a sub\nsub:\n\t@$(MAKE) -s b c\na:\n\t+@./work a\nb c:\n\t@./work $@\n",
+    "popen.py": """
+import subprocess
+a = subprocess.Popen(["./work", "a", "sh", "-c", "kill -SEGV $$"], stdout=subprocess.PIPE)
+b = subprocess.Popen(["./work", "b", "sh", "-c", "exit 21"])
+print(len(a.communicate()[0]), a.returncode, b.wait(), input())
+""",
+    "fork.py": """
+import os, runpy, sys
+if not os.fork():
+    sys.argv = ["work", "a", "false"]
+    runpy.run_path("work")
+print(os.wait3(0)[1])
+""",
+    "build.ninja": """
+rule cxx
+  command = g++ -wrapper ./wrap,$name -D$name -c main.cc -o $out
+build a.o: cxx
+  name = a
+build b.o: cxx
+  name = b
+""",
+    "wrap": '#!/bin/sh\ncase $2 in *cc1plus) exec ./work "$@";; esac\nshift; exec "$@"\n',
+    "main.cc": "int f();\n#ifdef a\nint f() { return 42; }\n#else\nint main() { return f(); }\n#endif\n",
+    "Snakefile": """
+rule all:
+    input: "a.out", "b.out"
+rule one:
+    output: "{name}.out"
+    shell: "./work {wildcards.name} > {output}"
+""",
+}
+SELECTS = "import os, select; select.select([0], [], []); print(os.read(0, 99))"
+PATTERNS = {  # the first word is the program that it takes; then the script, and the children that leave
+    "bash into a log": ("{ ./work a false & ./work b & wait %1; echo $?; wait; } >log; cat log", "ab"),
+    "bash with own files": ("./work a >/tmp/a.$$ & ./work b >>log & wait; cat /tmp/a.$$ log; rm /tmp/a.$$", "ab"),
+    "bash pipeline": ("seq 500000 | ./work a cat | sha256sum; echo ${PIPESTATUS[*]}", "a"),
+    "bash reader ends": ("./work a yes | head -n 3000; echo ${PIPESTATUS[*]}", "a"),
+    "bash shares input": ("./work a bash -c 'read x; echo child $x'; read x; echo parent $x", "a"),
+    "bash child selects": (f"read x; ./work a /usr/bin/python3 -c '{SELECTS}'; echo $x", "a"),
+    "xargs": ("echo a b | xargs -n1 -P2 ./work", "ab"),
+    "parallel": ("parallel --will-cite -j2 ./work ::: a b", "ab"),
+    "make with a sub-make": ("make -j4", "abc"),
+    "python3 subprocess": ("/usr/bin/python3 popen.py", "ab"),
+    "python3 fork": ("/usr/bin/python3 fork.py", "a"),
+    "timeout": ("timeout 99 ./work a sh -c ':>late; exec sleep 99' & until [ -e late ]; do sleep .1; done"
+                "; kill -ALRM $!; wait $!; echo $?", "a"),
+    "ninja with g++": ("ninja -j2 >/dev/null && g++ a.o b.o && ./a.out; echo $?", "ab"),
+    "snakemake": ("snakemake -c2 >/dev/null 2>&1; echo $?; cat a.out b.out", "ab"),
+}  # fmt: skip
+TYPED = b"first\nsecond\n"
+
+
+def laid_out(cluster: Cluster) -> Path:
+    place = Path(tempfile.mkdtemp(dir=cluster.shared))
+    for name, text in FILES.items():
+        (place / name).write_text(text)
+        (place / name).chmod(0o755)
+    return place
+
+
+@pytest.fixture
+def place(cluster: Cluster) -> Iterator[Path]:
+    yield laid_out(cluster)
+    cluster.omview("node1", "kill", "-s", "KILL", "many")
+
+
+async def child(place: Path, name: str) -> str:
+    await until((place / f"{name}.pid").is_symlink)
+    return f"many/{(place / f'{name}.pid').readlink()}"
+
+
+def start(cluster: Cluster, place: Path, script: str) -> subprocess.Popen[bytes]:
+    job = cluster.start("node1", "--name", "many", "--", "bash", "-c", f"cd {place}; {script}", stdin=subprocess.PIPE)
+    assert job.stdin is not None
+    job.stdin.write(TYPED)
+    job.stdin.flush()
+    return job
+
+
+@pytest.mark.parametrize("pattern", PATTERNS)
+async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, pattern: str) -> None:
+    if not shutil.which(pattern.split()[0]):
+        pytest.skip("make test-kinds installs it")
+    script, names = PATTERNS[pattern]
+    beside = laid_out(cluster)
+    (beside / "go").touch()
+    plain = subprocess.run(
+        ["bash", "-c", script], cwd=beside, input=TYPED, capture_output=True, timeout=SECONDS, check=True
+    )
+    job = start(cluster, place, script)
+    first, *others = [await child(place, name) for name in names]
+    cluster.migrate(first, "node2")
+    cluster.migrate("many", "node3")
+    for other in others:
+        cluster.migrate(other, "node1")
+    (place / "go").touch()
+    status, out, err = finish(job)
+    assert (status, err) == (0, plain.stderr)
+    assert sorted(out.splitlines()) == sorted(plain.stdout.splitlines())
+
+
+async def test_a_sub_make_stays_with_its_tokens(cluster: Cluster, place: Path) -> None:
+    job = start(cluster, place, "make -j4")
+    await child(place, "c")
+    make = cluster.on("node1", "pgrep", "-f", "^make -s b c").stdout.strip()
+    assert "may hold tokens of make's jobserver" in cluster.omview("node1", "migrate", make, "node2").stderr
+    (place / "go").touch()
+    assert finish(job)[::2] == (0, b"")
+
+
+async def test_a_file_in_tmp_that_two_write_keeps_them_together(cluster: Cluster, place: Path) -> None:
+    job = start(cluster, place, "exec 5>>/tmp/both.$$; ./work a; rm /tmp/both.$$")
+    assert "both have /tmp/both." in cluster.omview("node1", "migrate", await child(place, "a"), "node2").stderr
+    (place / "go").touch()
+    assert finish(job)[::2] == (0, b"")
+
+
+async def test_job_control_of_an_interactive_shell(cluster: Cluster, place: Path) -> None:
+    words = cluster.words("node1", "omview", "run", "--name", "many", "--", "env", "PS1=$ ", "bash", "--norc", "-i")
+    screen = Screen(words, cwd=place)
+    try:
+        screen.wait(r"\$ ")
+        screen.type("./work a sh -c 'read x; echo got $x on $(uname -n); cat; exit 7'\n")
+        part = await child(place, "a")
+        cluster.migrate(part, "node2")
+        screen.type("\x1a")
+        screen.wait(r"Stopped")
+        cluster.until(part, state="stopped")
+        cluster.migrate("many", "node3")
+        screen.type("bg; jobs -l\n")
+        screen.wait(rf"{part.partition('/')[2]} Running")
+        cluster.until(part, state="running")
+        screen.type("touch go; fg\n")
+        screen.wait(r"a 1999\r\n")
+        screen.type("a line\n")
+        assert screen.wait("on node2").count("a line") == 2  # its echo, and the answer
+        screen.type("\x04")
+        screen.wait(r"\$ ")
+        screen.type("echo status $?; exit\n")
+        screen.wait("status 7")
+        assert screen.status() == 0
+    finally:
+        screen.close()
