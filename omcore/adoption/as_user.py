@@ -60,6 +60,7 @@ def stand(question: Look) -> Stood:
     outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
     if question.part and has_ended(question.pid):  # its copy has one that has ended, too
+        standing.outside.pop(standing.ends[0].inode, None)
         standing.ends = (End("null"), *standing.ends[1:])
     rules = may_leave(standing, findings, os.uname().machine) if question.part else replaceable(standing, findings)
     checks = tuple(rules) if findings.alive else ()

@@ -226,6 +226,8 @@ class _PartLine(_Line):
     def write(self, message: object) -> None:
         if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # the deputy was stopped first
             return
+        if isinstance(message, requests.JobEnded) and message.text:  # lost or given up: to its parent it was killed
+            message = requests.JobEnded(None, "")
         super().write(message)
         if isinstance(message, requests.InputState) and message.typed >= 0:
             self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))

@@ -8,6 +8,7 @@ import time
 from omcore.errors import EngineUnreachable, OmError
 from omcore.handoff.records import How
 from tests.chaos.hosts import IN_MEMORY, ChaosLab, Host
+from tests.chaos.parts import PartRun
 from tests.chaos.plan import Plan
 from tests.chaos.run import SETTLE_S, Result, Run
 
@@ -102,4 +103,4 @@ async def run_seed(lab: ChaosLab, plan: Plan, other: bool = False) -> Result:
 
     `other`: a doubt is answered with the other of its two choices.
     """
-    return await (HeirRun if plan.heir else Run)(lab, plan, other).go()
+    return await (HeirRun if plan.heir else PartRun if plan.part else Run)(lab, plan, other).go()

@@ -40,6 +40,11 @@ TAKEOVER = ("home.takeover.before_sync", "home.takeover.after_sync")
 HEIRS_FROM = 200_000
 """From this seed on every tenth run is one of a home that is gone for good."""
 
+PARTS_FROM = 1_000_000
+"""From this seed on a child of the job moves, and then the rest of the job."""
+
+PARTING = ("source.part.saved", "source.part.armed", "source.part.execed")
+
 TAIL = "dest.lazy.tail"
 """Reached by lazy moves alone: the job runs, its memory is still on its way."""
 
@@ -84,6 +89,7 @@ class Plan:
     lazy: bool
     chains: tuple[tuple[Fault, ...], ...]  # those of a chain one after the other
     heir: bool = False  # its home is gone for good, and who runs it takes it over
+    part: str = ""  # with a part: the faults strike as the "child" leaves, or as the "rest" follows
 
     @property
     def faults(self) -> tuple[Fault, ...]:
@@ -95,7 +101,7 @@ class Plan:
         """What is special about its job."""
         reboots = any(fault.action == "reboot" and self.host(fault.role) == self.home for fault in self.faults)
         named = (("terminal", self.terminal), ("lazy", self.lazy), ("home reboots", reboots), ("taken over", self.heir))
-        return tuple(word for word, so in named if so)
+        return tuple(word for word, so in (*named, ("with a part", self.part)) if so)
 
     def host(self, role: str) -> str:
         """The host in this role."""
@@ -108,6 +114,8 @@ class Plan:
 
 def draw(seed: int) -> Plan:
     """The plan of a seed; every point is the main one in turn."""
+    if seed >= PARTS_FROM:
+        return _part(seed)
     if seed % 10 == 9 and seed >= HEIRS_FROM:
         return _heir(seed)
     dice = Random(seed)
@@ -133,6 +141,26 @@ def draw(seed: int) -> Plan:
     return Plan(
         seed, home, source, dest, third, mib, children, status, back, terminal=terminal, lazy=lazy, chains=tuple(chains)
     )
+
+
+def _part(seed: int) -> Plan:
+    """Faults that must cost nothing, and the reboot of the part's node, which must cost only the part."""
+    dice = Random(f"part of {seed}")
+    a, b, c = dice.sample(("node1", "node2", "node3"), 3)
+    home, source, dest, third = dice.choice(((a, b, c, a), (a, a, b, c), (a, b, a, c)))
+    points = [point for point in POINTS if not point.startswith(("home.start", "source.reclaim"))]
+    point = PARTING[seed // 3 % 3] if seed % 3 == 0 else points[seed % len(points)]
+    of_pod = point.startswith(("source.dump", "source.drain", "source.undo.half"))
+    when = "rest" if of_pod or (point not in PARTING and dice.random() < 0.3) else "child"
+    actions = ["engine", "engine", "engine", "cut", "split", "worker"]
+    actions += ["departure"] * (point in PARTING) + ["reboot"] * (dest != home and when == "child")
+    action = dice.choice(actions)
+    role = {"reboot": "dest", "departure": "source"}.get(action) or dice.choice(
+        (point.partition(".")[0],) * 3 + ("home", "source", "dest")
+    )
+    cause = (Fault("dest.restore.start", "criu", "dest", 0),) if point.startswith((*_VOIDED, *_UNDONE)) else ()
+    chain = (*cause, Fault(point, action, role, dice.choice((0.1, 0.5, 2.0, 6.0))))
+    return Plan(seed, home, source, dest, third, 4, 0, 77, False, False, False, (chain,), part=when)
 
 
 def _heir(seed: int) -> Plan:

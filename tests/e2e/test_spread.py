@@ -102,6 +102,14 @@ async def child(place: Path, name: str) -> str:
     return f"many/{(place / f'{name}.pid').readlink()}"
 
 
+def plainly(cluster: Cluster, script: str) -> subprocess.CompletedProcess[bytes]:
+    beside = laid_out(cluster)
+    (beside / "go").touch()
+    return subprocess.run(
+        ["bash", "-c", script], cwd=beside, input=TYPED, capture_output=True, timeout=SECONDS, check=True
+    )
+
+
 def start(cluster: Cluster, place: Path, script: str) -> subprocess.Popen[bytes]:
     job = cluster.start("node1", "--name", "many", "--", "bash", "-c", f"cd {place}; {script}", stdin=subprocess.PIPE)
     assert job.stdin is not None
@@ -115,11 +123,7 @@ async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, patter
     if not shutil.which(pattern.split()[0]):
         pytest.skip("make test-kinds installs it")
     script, names = PATTERNS[pattern]
-    beside = laid_out(cluster)
-    (beside / "go").touch()
-    plain = subprocess.run(
-        ["bash", "-c", script], cwd=beside, input=TYPED, capture_output=True, timeout=SECONDS, check=True
-    )
+    plain = plainly(cluster, script)
     job = start(cluster, place, script)
     first, *others = [await child(place, name) for name in names]
     cluster.migrate(first, "node2")

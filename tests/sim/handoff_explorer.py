@@ -136,6 +136,7 @@ class Ghost(msgspec.Struct, frozen=True):
     rebooted: frozenset[str] = frozenset()  # went down since the freeze of the last move could begin
     voided: frozenset[bytes] = frozenset()  # sessions that a dest gave back
     took: frozenset[str] = frozenset()  # made themselves the home: more than a reboot must be sworn of them
+    process: str = ""  # what became of the process that a part was: "deputy", or it "stays"
 
 
 class Node(NamedTuple):
