@@ -13,6 +13,7 @@ from omcore.shim import images as podimages
 from omcore.shim.carried import (
     anonymous_memory,
     clocks,
+    inner_terminals,
     inotify,
     interrupted_calls,
     settings,
@@ -73,13 +74,17 @@ class Dumping(JobCopy):
         if self.hardening.userns and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
         more = self.pages.ends() if call["lazy"] else None
-        self.stood = not call["lazy"] and (self.waits.endangered(pids) or stops.parent_listens(found))
+        terminals = bool(inner_terminals.masters(pids))
+        self.stood = not call["lazy"] and (terminals or self.waits.endangered(pids) or stops.parent_listens(found))
         if self.stood:
             stops.stand_still()
             self.waits.confirm()
+        if terminals:
+            self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
             self.criu = CriuRun(call, exec.start_criu(self._argv(call), images, None, own_ipc, more), images)
         except OSError:
+            self._mend()
             self._take_back_stops()
             self._give_back_system_v()
             raise
@@ -176,6 +181,7 @@ class Dumping(JobCopy):
                 "system_v": [[list(row) for row in rows] for rows in self.system_v],
                 "timers": timers.look(work.timers, clocks.Clock(self.own_time, self.root)),
                 "settings": {str(thread): own for thread, own in work.settings.items()},
+                "terminals": [list(row) for row in self.unread],
                 "waits": self.waits.save(timed),
                 "connections": [[one.pid, one.fd, one.state] for one in kept],
             },

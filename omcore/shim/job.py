@@ -9,7 +9,7 @@ import time
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried import clocks, interrupted_calls, settings, system_v, tcp, timers, waking
+from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, settings, system_v, tcp, timers, waking
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -68,6 +68,7 @@ class JobCopy:
         self.began: dict[str, int] = {}  # what each output stream had made when this copy began to run
         self.asleep: list[int] = []  # tasks that the user had stopped before the cut
         self.owed: list[int] = []  # processes that had a SIGCONT pending before the cut
+        self.unread: list[inner_terminals.Unread] = []  # taken out of the job's own terminals
         self.own_time = clocks.offset()
         self.usual = settings.usual()
         self.missing = settings.Missing()
@@ -160,7 +161,9 @@ class JobCopy:
             print(f"System V memory stays a memory file: {error}", file=sys.stderr, flush=True)
 
     def _mend(self) -> None:
-        """Let connections speak again after a dump: before the first of the job's processes goes on."""
+        """Refill the job's terminals and let its connections speak again; call before any of its processes goes on."""
+        unread, self.unread = self.unread, []
+        inner_terminals.refill(unread)
         if self.silenced is not None:
             tcp.mend(processes.tasks(), self.silenced)
             self.silenced = None

@@ -7,6 +7,10 @@ import time
 
 from omcore.linux import syscalls
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
 SIGCHLD = 17
 SIGCONT = 18
 SIGSTOP = 19
@@ -263,6 +267,20 @@ def system_v(root: int) -> tuple[int, int, int]:
         with open(f"/proc/sysvipc/{kind}", encoding="utf-8") as file:
             counts.append(len(file.readlines()) - 1)  # the first line names the columns
     return counts[0], counts[1], counts[2]
+
+
+def descriptors(pids: Iterable[int]) -> Iterator[tuple[int, int, str]]:
+    """PID, number and link of all that these processes have open; what closes or ends meanwhile is left out."""
+    for pid in pids:
+        try:
+            names = os.listdir(f"/proc/{pid}/fd")
+        except OSError:
+            continue
+        for name in names:
+            try:
+                yield pid, int(name), os.readlink(f"/proc/{pid}/fd/{name}")
+            except OSError:
+                continue
 
 
 def borrow(pid: int, fd: int) -> int:

@@ -9,7 +9,7 @@ from omcore import faults
 from omcore.linux import ptrace
 from omcore.shim import exec, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import clocks, interrupted_calls, settings, tcp, timers
+from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, settings, tcp, timers
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.stdio import Relay
@@ -138,6 +138,7 @@ class Restoring(JobCopy):
         self.waits = interrupted_calls.Waits.load(waits, clocks.Clock(self.own_time, self.root))
         self.timers = podimages.rows(saved.get("timers", []), timers.SAVED)
         self.owed = [pid for (pid,) in podimages.rows(saved.get("owed", []), 1)]
+        self.unread = inner_terminals.load(saved.get("terminals", []))
         segments, places = saved.get("system_v") or ([], [])
         self.system_v = [tuple(row) for row in segments], [tuple(row) for row in places]
         self.phase = "restored"

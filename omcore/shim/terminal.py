@@ -8,6 +8,10 @@ import select
 import struct
 import termios
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 _WINSIZE = struct.Struct("HHHH")
 _QUIET_IN = termios.ICRNL | termios.INLCR | termios.IGNCR | termios.IXON | termios.ISTRIP
 _QUIET_LOCAL = termios.ECHO | termios.ECHONL | termios.ISIG | termios.IEXTEN
@@ -71,52 +75,61 @@ class Pty:
             return
 
     def pull_back(self) -> bytes:
-        """Read what was typed but not read by the job; all of the job must be stopped.
-
-        The reader must be in the foreground for that, and the line discipline out of the way.  An end-of-file
-        character waiting in the queue reads as NUL and is put back as what was typed.
-        """
+        """Read what was typed but not read by the job; all of the job must be stopped."""
         foreground = self.foreground()
-        self.set_foreground(os.getpgrp())
-        saved = termios.tcgetattr(self.slave)
-        plain = list(saved)
-        plain[0] &= ~_QUIET_IN
-        plain[3] &= ~(_QUIET_LOCAL | termios.ICANON)
-        plain[6] = list(saved[6])
-        plain[6][termios.VMIN], plain[6][termios.VTIME] = 0, 0
         reader = os.open(self.path, os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)
-        data = bytearray()
+        self.set_foreground(os.getpgrp())  # only the foreground may read from its controlling terminal
         try:
-            termios.tcsetattr(self.slave, termios.TCSANOW, plain)
-            while piece := _read(reader):
-                data += piece
+            return take_input(reader)
         finally:
-            termios.tcsetattr(self.slave, termios.TCSANOW, saved)
             os.close(reader)
             self.set_foreground(foreground)
-        end_code = saved[6][termios.VEOF]
-        if saved[3] & termios.ICANON and isinstance(end_code, bytes):
-            return bytes(data).replace(b"\0", end_code)
-        return bytes(data)
 
     def push_back(self, data: bytes) -> None:
-        """Type pulled-back input again, unseen: what was echoed once is not echoed twice."""
-        if not data:
-            return
-        saved = termios.tcgetattr(self.slave)
-        quiet = list(saved)
-        quiet[0] &= ~_QUIET_IN
-        quiet[3] &= ~_QUIET_LOCAL
-        termios.tcsetattr(self.slave, termios.TCSANOW, quiet)
-        try:
-            os.write(self.master, data)
-            watcher = select.poll()
-            watcher.register(self.slave, select.POLLIN)
-            # poll() flushes the kernel's queue into the line discipline (or finds that it has begun to), and
-            # tcsetattr waits for the line discipline to finish what it has begun
-            watcher.poll(0)
-        finally:
-            termios.tcsetattr(self.slave, termios.TCSANOW, saved)
+        """Type the input that `pull_back` took again."""
+        retype(self.master, self.slave, data)
+
+
+def take_input(slave: int) -> bytes:
+    """Read all unread input from a non-blocking slave, an unfinished line included.
+
+    An end-of-file character in the queue reads as NUL, and is returned as it was typed.
+    """
+    saved = termios.tcgetattr(slave)
+    plain = list(saved)
+    plain[0] &= ~_QUIET_IN
+    plain[3] &= ~(_QUIET_LOCAL | termios.ICANON)
+    plain[6] = list(saved[6])
+    plain[6][termios.VMIN], plain[6][termios.VTIME] = 0, 0
+    try:
+        termios.tcsetattr(slave, termios.TCSANOW, plain)
+        data = read_all(slave)
+    finally:
+        termios.tcsetattr(slave, termios.TCSANOW, saved)
+    end_code = saved[6][termios.VEOF]
+    if saved[3] & termios.ICANON and isinstance(end_code, bytes):
+        return data.replace(b"\0", end_code)
+    return data
+
+
+def retype(master: int, slave: int, data: bytes, write: Callable[[int, bytes], object] = os.write) -> None:
+    """Type input again that `take_input` took, without a second echo or a second translation."""
+    if not data:
+        return
+    saved = termios.tcgetattr(slave)
+    quiet = list(saved)
+    quiet[0] &= ~_QUIET_IN
+    quiet[3] &= ~_QUIET_LOCAL
+    termios.tcsetattr(slave, termios.TCSANOW, quiet)
+    try:
+        write(master, data)
+        watcher = select.poll()
+        watcher.register(slave, select.POLLIN)
+        # poll() flushes the kernel's queue into the line discipline (or finds that it has begun to), and
+        # tcsetattr waits for the line discipline to finish what it has begun
+        watcher.poll(0)
+    finally:
+        termios.tcsetattr(slave, termios.TCSANOW, saved)
 
 
 def pack_terminal(fd: int, raw: bool = False) -> bytes:
@@ -129,6 +142,11 @@ def pack_terminal(fd: int, raw: bool = False) -> bytes:
         oflag &= ~termios.OPOST
     codes = bytes(c[0] if isinstance(c, bytes) else int(c) & 0xFF for c in chars)
     return _TERM_FLAGS.pack(iflag, oflag, cflag, lflag) + codes
+
+
+def read_all(fd: int) -> bytes:
+    """Read a non-blocking end of a terminal until it is empty."""
+    return b"".join(iter(lambda: _read(fd), b""))
 
 
 def _read(fd: int) -> bytes:

@@ -302,6 +302,41 @@ async def unnoticed() -> None:
                 assert (said := await says(job, count)) == expected, (count, said)
 
 
+TERMINALS = """
+import fcntl, os, select, struct, sys, termios
+def read(fd):
+    return b"".join(iter(lambda: os.read(fd, 9999) if select.select([fd], [], [], 0)[0] else b"", b""))
+(master, slave), (reader, writer) = os.openpty(), os.openpty()
+fcntl.ioctl(master, termios.TIOCPKT, struct.pack("i", 1))
+os.set_blocking(writer, False)
+said = "up"
+while sys.stdin.readline():
+    if said != "up":
+        shown = read(master)
+        os.write(master, b"way\\n")
+        said = shown, read(slave), read(reader) == full.replace(b"\\n", b"\\r\\n")
+        read(master)
+    os.write(slave, b"out\\n")
+    os.write(master, b"in\\nhalf")
+    full = b""
+    while select.select([], [writer], [], 0.02)[1]:
+        line = b"%d\\n" % len(full)
+        full += line[: os.write(writer, line)]
+    print(said, flush=True)
+    said = ""
+"""
+"""Leaves bytes unread in a terminal in packet mode, in both directions, and fills another one to the brim."""
+
+
+async def terminals() -> None:
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", TERMINALS])
+        assert await says(job, 1) == "up"
+        for count, moves in enumerate((False, True, True), 2):
+            await (job.hop() if moves else undone(job))
+            assert (said := await says(job, count)) == str((b"\0out\r\nin\r\nhalf", b"in\nhalfway\n", True)), said
+
+
 def use(processors: set[int]) -> None:
     """Have all threads of this process, and what they start, on these alone."""
     for thread in os.listdir("/proc/self/task"):

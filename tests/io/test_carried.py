@@ -21,6 +21,7 @@ SCENES = {
     "settings": [],
     "elsewhere": [MANY],
     "unnoticed": [],
+    "terminals": [],
 }
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

@@ -29,16 +29,8 @@ Timer = list[int]
 
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:
-    """PID and descriptor of each; processes that end meanwhile are left out."""
-    found = []
-    for pid in pids:
-        try:
-            for name in os.listdir(f"/proc/{pid}/fd"):
-                if os.readlink(f"/proc/{pid}/fd/{name}") in _NAMES:
-                    found.append((pid, int(name)))
-        except OSError:
-            continue
-    return found
+    """PID and descriptor of every timerfd that these processes hold."""
+    return [(pid, fd) for pid, fd, target in processes.descriptors(pids) if target in _NAMES]
 
 
 def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
