@@ -8,7 +8,7 @@ import re
 import stat as st
 from collections.abc import Iterable
 
-from omcore.checkpoint import priorities, refused, unopened_paths
+from omcore.checkpoint import losses, priorities, refused, unopened_paths
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, Held, MappedFile, OpenFile, Task
 from omcore.checkpoint.refused import Refused
@@ -17,6 +17,7 @@ from omcore.linux import ptrace
 from omcore.linux.proc import PAGE_BYTES, Stat, parse_stat, read_bytes, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.sockets import Sock, SocketReader
+from omcore.shim.processes import MOUNTS_NOTE
 
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
 _NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -30,7 +31,7 @@ _DELETED = " (deleted)"
 _REHOUSED = os.uname().machine in ptrace.MACHINES  # a pod frees the job of them: `shim/carried/anonymous_memory.py`
 _CAP_SYS_RESOURCE = 24
 _EXITING = 0x4  # PF_EXITING of include/linux/sched.h
-_KDAT = "/run/criu.kdat"
+_OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 
 
 def examine(root_pid: int) -> Findings:
@@ -86,6 +87,9 @@ class _Examination:
         found.alive = any(task.pid == root for task in found.tasks)
         self._mapped_files()
         found.sockets = SocketReader(self._inodes, self._pids).read()
+        if any(sock.kind == "udp" for sock in found.sockets):
+            for pid, fd, who in self._inodes.values():
+                found.losses += [Refused("multicast", who, group) for group in losses.multicast_groups(pid, fd)]
         found.asked = priorities.of_tree(((task.pid, task.name) for task in found.tasks), root if found.in_pod else 0)
         unopened_paths.add_watched(found, pids)
         unopened_paths.add_places_of_sockets(found)
@@ -141,6 +145,8 @@ class _Examination:
         self._cgroup = read_bytes(f"/proc/{root}/cgroup", 1 << 16)
         if found.in_pod:
             found.private = private_files(root, _name(root), mounts)
+            if not found.rootless and b" omview-run " in mounts:
+                found.losses += [Refused("mount", _name(root), path) for path in losses.own_mounts(root, mounts)]
             ours: set[int] = set()  # what sends a part of the job off just now, and the CRIU below it
             for pid in tree(stat.ppid, skip=self._pids)[1:]:
                 data = read_bytes(f"/proc/{pid}/stat", 1024)
@@ -180,6 +186,8 @@ class _Examination:
             self._surroundings(pid, who)
             self._maps(pid, who)
             self._descriptors(pid, who)
+            if losses.locks_all_memory(pid, status):
+                found.losses.append(Refused("memory_lock", who))
             parent = stat.ppid if stat.ppid in self._pids else 0
             found.refused += [Refused(code, who, thing) for code, thing in refused.by_process(pid, parent, status)]
         except PermissionError:
@@ -285,6 +293,8 @@ class _Examination:
             _add(found.strange, Held(who, kind))
 
     def _rare(self, pid: int, who: str, name: str, target: str) -> None:
+        if target == "anon_inode:inotify" and losses.unread_events(pid, int(name)):
+            self.found.losses.append(Refused("inotify_unread", who))
         if not target.startswith(refused.TOLD_BY_FDINFO):
             return
         info = read_bytes(f"/proc/{pid}/fdinfo/{name}", 1 << 20) or b""
@@ -307,6 +317,8 @@ class _Examination:
         if code := refused.by_path(target, s.st_mode):
             self.found.refused.append(Refused(code, who, target))
             return
+        if st.S_ISDIR(s.st_mode) and losses.signals_changes(pid, int(fd)):
+            self.found.losses.append(Refused("dnotify", who, target))
         info = _fields(read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024))
         flags = int(info.get("flags", "0"), 8)
         if "lock" in info:
@@ -352,7 +364,7 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
         for place, folders, names in os.walk(top):
             folders[:] = [name for name in folders if os.lstat(f"{place}/{name}").st_dev == device]
             where = place.removeprefix(f"/proc/{pid}/root")
-            found += [Held(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" != _KDAT]
+            found += [Held(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" not in _OURS]
             if len(found) >= most:
                 break
     except OSError:

@@ -99,6 +99,7 @@ class Findings(msgspec.Struct):
     highest_pid: int = 0  # of its processes, as they know it
     asked: list[Asked] = []  # of its machine
     refused: list[Refused] = []  # what only few programs have
+    losses: list[Refused] = []  # what a move drops; the codes are those of `losses.SENTENCES`
     private: list[Held] = []  # files in the pod's own /run, which stays behind
     unreadable: list[Held] = []
 

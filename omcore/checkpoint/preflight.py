@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 
+from omcore.checkpoint import losses
 from omcore.checkpoint.findings import examine
 from omcore.checkpoint.job_facts import Findings, Held
 from omcore.checkpoint.needs import NeededFile, Needs, check_needs, needs_of
@@ -31,6 +32,11 @@ GHOST_LIMIT_BYTES = 256 * 2**20
 _NEVER = frozenset({"io_uring", "namespaces", "chroot", "setuid", "strange_fd"})
 _WITHOUT = "It can when it runs without that."
 _AMONG_ITSELF = ("/dev/shm/sem.", "/dev/shm/pym-")  # POSIX semaphores, and where Python keeps what processes share
+_WITHOUT_QUEUES = {
+    "mariadbd": "--innodb-use-native-aio=0",
+    "mysqld": "--innodb-use-native-aio=0",
+    "uvicorn": "--loop asyncio",
+}
 _SHOWN = 4  # of one kind; the rest is counted
 _SUPPORTED_FAMILIES = frozenset({"tcp", "udp", "unix", "netlink", "packet", "raw", "multipath"})
 
@@ -51,6 +57,7 @@ def judge(
         *_surroundings(findings),
         *_sockets(findings, tcp),
         *_rare(findings),
+        *_losses(findings),
         *_files(findings, ghost_limit_bytes),
         *_users(findings),
         *_leaders(findings),
@@ -140,9 +147,9 @@ def _kinds(findings: Findings) -> Iterator[Check]:
 
 
 def _without_queues(holders: list[Held]) -> str:
-    """How the program that holds a queue for input and output of the kernel runs without one; "": nobody knows."""
-    known = holders and holders[0].owner.rpartition(" ")[0] in ("mariadbd", "mysqld")
-    return "Start it with --innodb-use-native-aio=0." if known else ""
+    """The hint that makes this program run without io_uring and kernel AIO; "" if none is known."""
+    option = _WITHOUT_QUEUES.get(holders[0].owner.rpartition(" ")[0]) if holders else None
+    return f"Start it with {option}." if option else ""
 
 
 def _surroundings(findings: Findings) -> Iterator[Check]:
@@ -224,6 +231,12 @@ def _rare(findings: Findings) -> Iterator[Check]:
     for code, things in by_code.items():
         text, hint = SENTENCES[code]
         yield from _each(code, things, text, hint)
+
+
+def _losses(findings: Findings) -> Iterator[Check]:
+    for code, (text, hint) in losses.SENTENCES.items():
+        things = [Held(one.owner, one.thing) for one in findings.losses if one.code == code]
+        yield from _each(code, things, text, hint, fatal=False, loss=True)
 
 
 def _connections(findings: Findings, tcp: str) -> Iterator[Check]:

@@ -336,6 +336,12 @@ def get_option(fd: int, level: int, option: int) -> int:
     return value.value
 
 
+def answers_option(fd: int, level: int, option: int, question: bytes) -> bool:
+    """Whether getsockopt() succeeds for an option that takes its argument in the buffer of its answer."""
+    data, size = ctypes.create_string_buffer(question, len(question)), ctypes.c_uint(len(question))
+    return bool(_libc.getsockopt(fd, level, option, data, ctypes.byref(size)) == 0)
+
+
 def set_option(fd: int, level: int, option: int, number: int) -> None:
     """Set a socket option that is a number."""
     value = ctypes.c_int32(number)

@@ -14,6 +14,7 @@ from omcore.linux import syscalls
 from omcore.shim import scratch
 from omcore.shim.file_mounts import Files
 from omcore.shim.home_root import HomeRoot
+from omcore.shim.processes import MOUNTS_NOTE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -132,6 +133,8 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")
         syscalls.raise_ambient()
+    else:
+        _note_mounts()
     syscalls.set_undumpable()
     syscalls.set_name(b"omview-pod")
     return host, Hardening(userns, core, home, config["apart"])
@@ -167,6 +170,15 @@ def _mounts(masks: list[str], uid: int) -> None:
     flags = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
     syscalls.mount("proc", "/proc", "proc", flags)
     _terminals()
+
+
+def _note_mounts() -> None:
+    """Root's job may mount more, which no move carries; this list lets `can-move` tell those from the pod's own."""
+    place = os.path.dirname(MOUNTS_NOTE)
+    os.makedirs(place, exist_ok=True)
+    os.chmod(place, 0o755)
+    with open("/proc/self/mountinfo", "rb") as file:
+        _write(MOUNTS_NOTE, " ".join(line.split()[0].decode() for line in file))
 
 
 def _no_multipath() -> None:

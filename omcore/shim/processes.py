@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 SIGCHLD = 17
 SIGCONT = 18
 SIGSTOP = 19
+MOUNTS_NOTE = "/run/omview/mounts"
+"""In a pod of root: the IDs of the mounts that were there before the job."""
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 

@@ -1,0 +1,129 @@
+"""Finds what CRIU drops without a word, so that `can-move` can name it as a loss beforehand.
+
+Each finding has a code, and `SENTENCES` says it in words.  Nothing here changes or stops a process.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import struct
+import sys
+import termios
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from omcore.linux import syscalls
+from omcore.linux.proc import read_bytes
+from omcore.shim.processes import MOUNTS_NOTE, borrow
+
+SENTENCES: dict[str, tuple[str, str]] = {
+    "multicast": (
+        "{owner} has joined the multicast group {thing}, and hears nothing of it after the move",
+        "Keep it here (omview lock), unless it joins again by itself.",
+    ),
+    "inotify_unread": (
+        "{owner} has not read yet which files changed (inotify), and these events are lost",
+        "Move it when it has read them.",
+    ),
+    "dnotify": (
+        "{owner} gets a signal when {thing} changes (dnotify), but no longer after the move",
+        "Keep it here (omview lock) if it depends on that.",
+    ),
+    "memory_lock": (
+        "{owner} has locked all its memory (mlockall): what it allocates after the move is not locked",
+        "Keep it here (omview lock), or move it to a node without swap.",
+    ),
+    "mount": (
+        "{owner} has mounted {thing}, which stays behind with all that is in it",
+        "Move it when it has unmounted that.",
+    ),
+}
+
+_MCAST_MSFILTER = 48
+_GROUP_FILTER = struct.Struct("I4x128s8x")  # interface, group; the kernel fills in the mode and the number of sources
+_SELF_MOUNTING = (b"nfs", b"nfs4", b"cifs", b"afs", b"debugfs")  # the kernel mounts below these on first access
+
+
+def unread_events(pid: int, fd: int) -> bool:
+    """Whether events are queued in an inotify descriptor."""
+    if (copy := borrow(pid, fd)) < 0:
+        return False
+    try:
+        return any(fcntl.ioctl(copy, termios.FIONREAD, bytes(4)))
+    except OSError:
+        return False  # closed, and its number given to something else
+    finally:
+        os.close(copy)
+
+
+def signals_changes(pid: int, fd: int) -> bool:
+    """Whether an open directory is watched by dnotify, which alone gives a directory an owner for signals."""
+    if (copy := borrow(pid, fd)) < 0:
+        return False
+    try:
+        return fcntl.fcntl(copy, fcntl.F_GETOWN) != 0
+    except OSError:
+        return False  # opened with O_PATH
+    finally:
+        os.close(copy)
+
+
+def locks_all_memory(pid: int, status: Mapping[str, str]) -> bool:
+    """Whether a process has called mlockall(), judged by its first mapping: mlock() is for data, not the program."""
+    if status.get("VmLck", "0").split()[0] == "0":
+        return False
+    with open(f"/proc/{pid}/smaps", "rb") as file:
+        return b"lo" in next((line.split() for line in file if line.startswith(b"VmFlags:")), [])
+
+
+def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
+    """The mount points that a job has added to its pod; none if the pod has not noted which it began with."""
+    given = (read_bytes(f"/proc/{pid}/root{MOUNTS_NOTE}", 1 << 20) or b"").split()
+    rows = [line.split(b" ") for line in mountinfo.split(b"\n") if line] if given else []
+    kinds = {row[0]: row[row.index(b"-") + 1] for row in rows}
+    known = set(given)
+    return [os.fsdecode(row[4]) for row in rows if row[0] not in known and kinds.get(row[1]) not in _SELF_MOUNTING]
+
+
+def multicast_groups(pid: int, fd: int) -> list[str]:
+    """The groups that a socket has joined.
+
+    The kernel lists groups only by interface, but tells a socket's filter for a group only if it is a member.
+    """
+    if (copy := borrow(pid, fd)) < 0:
+        return []
+    try:
+        if syscalls.get_option(copy, socket.SOL_SOCKET, socket.SO_PROTOCOL) != socket.IPPROTO_UDP:
+            return []
+        return sorted({socket.inet_ntop(*group) for at, group in _groups(pid) if _is_member(copy, at, *group)})
+    except OSError:
+        return []
+    finally:
+        os.close(copy)
+
+
+def _groups(pid: int) -> Iterator[tuple[int, tuple[int, bytes]]]:
+    """Interface, family and address of all groups that anybody has joined in the network of a process."""
+    interface = 0
+    for line in _table(pid, "igmp")[1:]:
+        if line.startswith(b"\t"):
+            yield interface, (socket.AF_INET, int(line.split()[0], 16).to_bytes(4, sys.byteorder))
+        else:
+            interface = int(line.split()[0])
+    for words in map(bytes.split, _table(pid, "igmp6")):
+        yield int(words[0]), (socket.AF_INET6, bytes.fromhex(words[2].decode()))
+
+
+def _table(pid: int, name: str) -> list[bytes]:
+    try:
+        return Path(f"/proc/{pid}/net/{name}").read_bytes().splitlines()
+    except FileNotFoundError:
+        return []  # a kernel without this protocol
+
+
+def _is_member(fd: int, interface: int, family: int, address: bytes) -> bool:
+    level, layout = (socket.IPPROTO_IP, "H2x4s") if family == socket.AF_INET else (socket.IPPROTO_IPV6, "H6x16s")
+    question = _GROUP_FILTER.pack(interface, struct.pack(layout, family, address))
+    return syscalls.answers_option(fd, level, _MCAST_MSFILTER, question)
