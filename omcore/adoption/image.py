@@ -18,6 +18,7 @@ from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
 from omcore.shim import outsider, processes
+from omcore.shim.carried import clocks, interrupted_calls, settings, stops, timers, waking
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
@@ -67,11 +68,27 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
             "tcp": "",
             "lazy": False,
             "connections": [],
+            **_carried(directory, standing.pid, found),
         }
         podimages.write_relay(directory, state)
         return podimages.sum_of_images(directory)
     finally:
         os.close(directory)
+
+
+def _carried(images: int, root: int, found: list[processes.Task]) -> dict[str, object]:
+    """The entries of a relay state for what CRIU leaves behind or restores inexactly; corrects the images, too."""
+    pids = [task.pid for task in found]
+    clock = clocks.Clock(clocks.offset(), root)
+    waits = interrupted_calls.Waits(pids, clock)
+    waits.use_remainders()
+    stops.drop_continue(images)
+    return {
+        "waits": waits.save(interrupted_calls.wait_on(images, waits)),
+        "owed": [[pid] for pid in waking.owed(found)],
+        "timers": timers.look(timers.find(pids), clock),
+        "settings": {str(thread): own for thread, own in settings.of_tree(pids, settings.usual()).items()},
+    }
 
 
 def relay_state(standing: Standing) -> dict[str, object]:

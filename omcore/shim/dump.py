@@ -62,6 +62,8 @@ class Dumping(JobCopy):
         self.waits = interrupted_calls.Waits((task.pid for task in found), clock)
         if self._rehouse():
             self.waits = interrupted_calls.Waits((task.pid for task in found), clock, self.waits)
+        if call["lazy"]:
+            self.waits.use_remainders()
         if segments:
             self.system_v = segments, system_v.places(task.pid for task in found)
         own = settings.of_tree((task.pid for task in found), self.usual)

@@ -96,10 +96,10 @@ class Waits:
                 if thread in before._ends:
                     self._ends[thread] = before._ends[thread]
                 return
+            if call and call[0] == _RESTART:
+                call = _restarted(thread, call[1])
             if call is None:
                 return
-            if call[0] == _RESTART:
-                call = _restarted(thread, call[1])
             length = _length(thread, *call)
             self._calls[thread] = call
             if length is not None:
@@ -119,6 +119,19 @@ class Waits:
                     del self._ends[thread]
             except OSError:
                 continue  # it has ended
+
+    def use_remainders(self) -> None:
+        """Call for a job that a cgroup froze before we looked, which hides how long its threads had waited.
+
+        A sleep that asked for its remaining time has got it by now.  Other calls wait all their time once more.
+        """
+        for thread in self._ends:
+            number, arguments = self._calls[thread]
+            if self.clock and number in (_NANOSLEEP, _CLOCK_NANOSLEEP) and (place := arguments[_TIMES[number] + 1]):
+                try:
+                    self._ends[thread] = self.clock.now() + max(0, _span(thread, place))
+                except OSError:
+                    continue  # it has ended
 
     def endangered(self, pids: Iterable[int]) -> bool:
         """Whether a dump that fails would interrupt one of these processes, which CRIU then lets run at once.
@@ -188,7 +201,7 @@ class _Beginnings:
 
 
 def _ran(thread: int) -> int:
-    with open(f"/proc/{thread or 'self'}/sched", encoding="utf-8", errors="replace") as file:
+    with open(f"/proc/{thread or 'thread-self'}/sched", encoding="utf-8", errors="replace") as file:
         for line in file:
             if line.startswith("se.exec_start"):
                 return int(float(line.rpartition(":")[2]) * _MILLISECOND)
@@ -202,9 +215,12 @@ def _call_of(thread: int) -> Call | None:
     return (int(number), [int(word, 16) for word in rest[:4]]) if rest and int(number) >= 0 else None
 
 
-def _restarted(thread: int, arguments: list[int]) -> Call:
+def _restarted(thread: int, arguments: list[int]) -> Call | None:
+    """Tell the call behind restart_syscall() by where the thread sleeps; None if it is stopped, frozen or awake."""
     with open(f"/proc/{thread}/wchan", encoding="ascii") as file:
         place = file.read()
+    if place == "0" or any(word in place for word in ("signal", "freez", "ptrace")):
+        return None  # EINTR does less harm than another call made with these arguments
     sleep = _CLOCK_NANOSLEEP if arguments[0] < _PAGE or "cpu" in place else _NANOSLEEP  # a clock, or a place in memory
     return (_POLL if "poll" in place else _FUTEX if "futex" in place else sleep), arguments
 
@@ -223,14 +239,19 @@ def _length(thread: int, number: int, arguments: list[int]) -> int | None:
         return None
     if number == _CLOCK_NANOSLEEP and (arguments[0] in _OF_WORK or arguments[0] > _LONGEST):
         return None
+    return _span(thread, arguments[_TIMES[number]])
+
+
+def _span(thread: int, address: int) -> int:
+    """Read a timespec from a thread's memory, as nanoseconds; raises OSError."""
     memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        seconds, rest = struct.unpack("qq", os.pread(memory, 16, arguments[_TIMES[number]]))
-    except struct.error:
-        return None
+        seconds, rest = struct.unpack("qq", os.pread(memory, 16, address))
+    except (struct.error, OverflowError) as error:
+        raise OSError(f"thread {thread} has no time at {address:#x}") from error
     finally:
         os.close(memory)
-    return int(seconds * _SECOND + rest)
+    return min(int(seconds * _SECOND + rest), 2**62)  # `sleep infinity` must fit into the relay state
 
 
 def _tells(number: int, arguments: list[int]) -> bool:
