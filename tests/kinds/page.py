@@ -82,7 +82,7 @@ def _program(program: Program, found: dict[str, Result], usual: str) -> str:
     for who in ("root", "user"):
         forbidden = program.only not in ("", who)
         cells.append("refuses itself" if forbidden else CELLS[found[who].came] if who in found else "not tried")
-    says = {who: _cut(safe(one.says), WORDS) for who, one in found.items() if one.says}
+    says = {who: _cut(_once(safe(one.says)), WORDS) for who, one in found.items() if one.says}
     if len(says) == 2 and says["root"] == says["user"]:
         words = says["root"]
     else:
@@ -91,6 +91,12 @@ def _program(program: Program, found: dict[str, Result], usual: str) -> str:
     words += f" (at {', '.join(others)})" if others else ""
     options = f"omview run {program.options} -- " if program.options else ""
     return f"| {program.about} | `{options}{_short(program.command)}` | {cells[0]} | {cells[1]} | {words.strip()} |"
+
+
+def _once(says: str) -> str:
+    """Drop the repetitions of a loss that each of the moves named."""
+    lead = "but: " if says.startswith("but: ") else ""
+    return lead + "; ".join(dict.fromkeys(says.removeprefix(lead).split("; ")))
 
 
 def _short(command: str) -> str:

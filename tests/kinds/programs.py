@@ -23,6 +23,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     compare: str = (
         ""  # for bash, when it has ended: prints what must be the same of its files (/tmp is $HOST/tmp); "": all
     )
+    ready: str = ""  # a file that a slow starter makes when its real work begins; the second move waits for it
     options: str = ""  # of `omview run`
     terminal: bool = False  # it wants one; what it draws is not compared
     typed: tuple[str, str] = ("", "go\n")  # before the moves, after them
@@ -134,9 +135,11 @@ END""",
         prepare="""cat >work.py <<'END'
 import os, time, numpy, scipy.linalg
 a = numpy.random.default_rng(1).random((300, 300)); first = scipy.linalg.eigvals(a)
+open("ready", "w").close()
 while not os.path.exists("stop"): assert abs(scipy.linalg.eigvals(a) - first).max() < 1e-6; time.sleep(0.1)
 print(round(abs(first).max(), 6))
 END""",
+        ready="ready",
     ),
     Program(
         name="pandas",
@@ -193,9 +196,11 @@ import os, time, polars
 t = polars.DataFrame({"a": range(200000)}).with_columns(b=polars.col("a") % 7)
 def work(): return t.group_by("b").agg(polars.col("a").sum()).sort("b").rows()
 first = work()
+open("ready", "w").close()
 while not os.path.exists("stop"): assert work() == first; time.sleep(0.1)
 print(first)
 END""",
+        ready="ready",
     ),
     Program(
         name="pytorch",
@@ -212,9 +217,11 @@ def train():
     for _ in range(50): steps.zero_grad(); loss = ((net(x) - y) ** 2).mean(); loss.backward(); steps.step()
     return loss.item()
 first = train()
+open("ready", "w").close()
 while not os.path.exists("stop"): assert train() == first; time.sleep(0.1)
 print(first)
 END""",
+        ready="ready",
     ),
     Program(
         name="lightgbm",
@@ -229,9 +236,11 @@ x = numpy.random.default_rng(1).random((2000, 20)); y = x[:, 0] * 2 + x[:, 1]
 o = {"verbose": -1, "num_threads": 2, "deterministic": True, "force_row_wise": True}
 def work(): return lightgbm.train(o, lightgbm.Dataset(x, y), 20).predict(x[:5]).tolist()
 first = work()
+open("ready", "w").close()
 while not os.path.exists("stop"): assert work() == first; time.sleep(0.1)
 print(first)
 END""",
+        ready="ready",
     ),
     Program(
         name="numba",
@@ -247,9 +256,11 @@ def work(n):
     for k in range(n): s = (s * 31 + k) % 1000003
     return s
 first = work(9999999)
+open("ready", "w").close()
 while not os.path.exists("stop"): assert work(9999999) == first; time.sleep(0.1)
 print(first)
 END""",
+        ready="ready",
     ),
     Program(
         name="pari",
@@ -392,6 +403,7 @@ until $c ping >/dev/null 2>&1; do sleep 0.1; done
 while echo "incr a"; do read -t 0.01 go && break; done | $c >told
 [ "$($c get a)" = "$(tail -n 1 told)" ] && echo same; $c shutdown nosave; wait""",
         compare="[ -s told ] && echo told; grep -c 'bye bye' log",
+        ready="told",
     ),
     Program(
         name="memcached",
@@ -421,6 +433,7 @@ until $c -c 'create table t(a serial)' 2>/dev/null; do sleep 0.2; done
 while echo 'insert into t default values returning a;'; do read -t 0.01 go && break; done | $c >told
 [ "$($c -c 'select max(a) = count(*) from t')" = t ] && echo same; kill -INT %1; wait %1""",
         compare="[ -s told ] && echo told; grep -c 'database system is shut down' log",
+        ready="told",
     ),
     Program(
         name="mariadb",
@@ -434,6 +447,7 @@ c="mariadb --no-defaults -u root -S $PWD/s -N"; until $c -e 'create table test.t
 do sleep 0.3; done; while echo 'insert into t values(); select max(a) from t;'; do read -t 0.02 go && break; done | $c -n test >told
 [ "$($c -e 'select max(a) = count(*) from test.t')" = 1 ] && echo same; kill %1; wait %1""",
         compare="[ -s told ] && echo told; grep -c 'Shutdown complete' log",
+        ready="told",
     ),
     Program(
         name="mariadb-aio",
@@ -446,6 +460,7 @@ c="mariadb --no-defaults -u root -S $PWD/s -N"; until $c -e 'create table test.t
 do sleep 0.3; done; while echo 'insert into t values(); select max(a) from t;'; do read -t 0.02 go && break; done | $c -n test >told
 [ "$($c -e 'select max(a) = count(*) from test.t')" = 1 ] && echo same; kill %1; wait %1""",
         compare="[ -s told ] && echo told; grep -c 'Shutdown complete' log",
+        ready="told",
     ),
     Program(
         name="etcd",
@@ -466,9 +481,11 @@ read go; etcdctl put b 2; etcdctl get a; etcdctl get b; kill %1; wait %1; true""
 import duckdb, select
 c = duckdb.connect("a.db"); c.execute("create table t as select range a, range % 7 b from range(1000000)")
 q = "select b, sum(a) from t group by b order by b"; first = c.execute(q).fetchall()
+open("ready", "w").close()
 while not select.select([0], [], [], 0.05)[0]: assert c.execute(q).fetchall() == first
 print(first)'""",
         compare="ls",
+        ready="ready",
     ),
 )
 
@@ -522,6 +539,12 @@ END""",
     ),
 )
 
+ASGI = """cat >app.py <<'END'
+async def app(scope, receive, send):
+    if scope["type"] == "http":
+        await send({"type": "http.response.start", "status": 200}); await send({"type": "http.response.body", "body": b"here\\n"})
+END"""
+
 SERVERS = (
     Program(
         name="nginx",
@@ -556,12 +579,20 @@ END""",
         packages="curl",
         pypi="uvicorn[standard]",
         alive=("uvicorn",),
-        prepare="""cat >app.py <<'END'
-async def app(scope, receive, send):
-    if scope["type"] == "http":
-        await send({"type": "http.response.start", "status": 200}); await send({"type": "http.response.body", "body": b"here\\n"})
-END""",
+        truth="io_uring",
+        prepare=ASGI,
         command="uvicorn --uds s app:app 2>log >&2 & c='curl -s --unix-socket s http://a/'; until $c; do sleep 0.3; done;"
+        " until read -t 0.1 go; do [ $($c) = here ] || echo away; done; $c; kill %1; wait %1; true",
+        compare="true",
+    ),
+    Program(
+        name="uvicorn-asyncio",
+        about="uvicorn with Python's own event loop",
+        packages="curl",
+        pypi="uvicorn[standard]",
+        alive=("uvicorn",),
+        prepare=ASGI,
+        command="uvicorn --loop asyncio --uds s app:app 2>log >&2 & c='curl -s --unix-socket s http://a/'; until $c; do sleep 0.3; done;"
         " until read -t 0.1 go; do [ $($c) = here ] || echo away; done; $c; kill %1; wait %1; true",
         compare="true",
     ),
@@ -570,6 +601,7 @@ END""",
         about="Mosquitto, MQTT with a subscriber",
         packages="mosquitto mosquitto-clients",
         alive=("mosquitto", "mosquitto_sub"),
+        truth="weak_root",  # where root lacks CAP_SYS_RESOURCE
         options="--net none",
         command="mosquitto -p 8097 2>log & until mosquitto_pub -p 8097 -t b -m 0 2>/dev/null; do sleep 0.3; done;"
         " mosquitto_sub -p 8097 -t a -C 2 & sleep 1; mosquitto_pub -p 8097 -t a -m one; read go;"
@@ -585,9 +617,11 @@ END""",
         command="""HOME=$PWD /usr/bin/python3 -c '
 import select, jupyter_client
 m, c = jupyter_client.manager.start_new_kernel(kernel_name="python3"); c.execute("a = 12", reply=True)
+open("ready", "w").close()
 while not select.select([0], [], [], 0.1)[0]: assert c.execute("a", reply=True, timeout=60)["content"]["status"] == "ok"
 c.execute_interactive("print(a)"); c.stop_channels(); m.shutdown_kernel()' 2>log""",
         compare="true",
+        ready="ready",
     ),
     Program(
         name="dask",
@@ -601,11 +635,13 @@ from dask.distributed import Client
 def square(n): return n * n
 if __name__ == "__main__":
     with Client(n_workers=2, threads_per_worker=1, dashboard_address=None) as c:
+        open("ready", "w").close()
         while not select.select([0], [], [], 0.1)[0]: assert sum(c.gather(c.map(square, range(50), pure=False))) == 40425
     print("same")
 END""",
         command="/usr/bin/python3 work.py 2>log",
         compare="true",
+        ready="ready",
     ),
 )
 
@@ -811,9 +847,9 @@ int f$n(int a) { return printf(\\"%d\\", a + $n); }" >f$n.c; echo "build f$n.o: 
         packages="cargo",
         alive=("cargo",),
         prepare="""mkdir -p src; printf '[package]\\nname = "a"\\nversion = "0.1.0"\\nedition = "2021"\\n' >Cargo.toml
-{ echo 'use std::collections::BTreeMap;'; for n in $(seq 150); do
+{ echo 'use std::collections::BTreeMap;'; for n in $(seq 900); do
 echo "fn f$n(a: &mut BTreeMap<String, u64>) { a.insert(format!(\\"{}\\", $n), $n); }"; done
-echo 'fn main() { let mut m = BTreeMap::new();'; for n in $(seq 150); do echo "f$n(&mut m);"; done
+echo 'fn main() { let mut m = BTreeMap::new();'; for n in $(seq 900); do echo "f$n(&mut m);"; done
 echo 'println!("{}", m.values().sum::<u64>()); }'; } >src/main.rs""",
         command="HOME=$PWD cargo build -q --release --offline && target/release/a",
         compare="target/release/a",
@@ -1041,7 +1077,7 @@ SCRIPTS = (
         name="tail",
         about="tail -f with grep and awk",
         alive=("tail", "grep", "awk"),
-        command="echo a1 >log; tail --pid=$$ -f log | grep --line-buffered a | awk '{ print; fflush() } /a3/ { exit }' & echo a2 >>log; read go;"
+        command="echo a1 >log; tail -f log | grep -m 3 a | awk '{ print NR, $0 }' & echo a2 >>log; read go;"
         " echo a3 >>log; wait $!",
     ),
     Program(

@@ -272,12 +272,21 @@ class Attempt:
             if not await self._move(client, job, node):
                 return
             self.found.moves += 1
+            await self._at_work()
             await asyncio.sleep(WORK_S)
             there = self._there(node)
             gone = [f"{name} {pid}" for name, pid in alive if there.get((name, pid), "gone") in ("gone", "T", "Z")]
             if gone and self.run.process.poll() is None and await self._job(client):
                 self.found.harm = f"not alive after move {self.found.moves}: {', '.join(gone)}"
                 return
+
+    async def _at_work(self) -> None:
+        """Wait for the program's `ready` file, or all moves could fall into its start.  Raises TimeoutError."""
+        async with asyncio.timeout(START_S):
+            while self.run.process.poll() is None:
+                if (self.run.place / self.program.ready).exists():
+                    return
+                await asyncio.sleep(WORK_S)
 
     def _there(self, node: str) -> Processes:
         return self.where.processes(node, self.program.alive)
