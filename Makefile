@@ -52,6 +52,7 @@ bench-balance: venv ## Simulate the balancer at full size, beside reference figu
 	@$(BIN)/python -m tools.bench_balance
 
 bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves in a lab of four hosts, beside the ideal
+	@bash tools/apt.sh parallel
 	@$(BIN)/python -m tools.bench_spread
 
 bench-gossip: venv ## Simulate the gossip at full size, beside published figures; serf where it is installed
@@ -68,6 +69,7 @@ monkey: venv ## 5,000 random keys, clicks and sizes, a seed after the other: SEE
 
 test-kinds: venv apt criu ## Move programs that people run, as root and as a user; writes docs/what-moves.md: KINDS="redis java"
 	@$(BIN)/python -m tools.kinds $(KINDS)
+	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py; }
 
 deputy: ## Build the small deputy of parts anew, after a change of deputy.c (gcc for x86_64 and aarch64)
 	@bash tools/deputy.sh

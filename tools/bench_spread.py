@@ -6,7 +6,7 @@ same minute), and beside no balancing at all (computed: all on one host).  Then 
 drained, and one whose jobs want more memory than its control group allows must send some away before the kernel
 kills one.  First of all: what balancing itself costs a node.
 
-bench_spread.py [cost] [eight] [nine] [drain] [usher] [--cpu CORES] [--work SECONDS]
+bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [--cpu CORES] [--work SECONDS]
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import subprocess
 import sys
 import time
 
+from tools import bench_parts
 from tools.balancer_cost import own_cost
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
@@ -156,7 +157,9 @@ def usher() -> list[Number]:
 def main() -> int:
     """Measure what was asked for; 1 if a promise is broken."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("what", nargs="*", default=["cost", "eight", "nine", "drain", "usher"])
+    parser.add_argument(
+        "what", nargs="*", default=["cost", "eight", "nine", "drain", "usher", "twelve", "leaving", "short"]
+    )
     parser.add_argument("--cpu", type=float, default=0.4)
     parser.add_argument("--work", type=float, default=8.0, help="CPU seconds of one job")
     asked = parser.parse_args()
@@ -172,8 +175,14 @@ def main() -> int:
                 found = [own_cost()]
             case "usher":
                 found = usher()
+            case "twelve":
+                found = bench_parts.twelve(asked.cpu, 60.0)
+            case "leaving":
+                found = bench_parts.leaving()
+            case "short":
+                found = bench_parts.short()
             case _:
-                parser.error(f"there is no {what!r}; there are: cost eight nine drain usher")
+                parser.error(f"there is no {what!r}; there are: cost eight nine drain usher twelve leaving short")
         for number in found:
             print(number, flush=True)
         numbers += found

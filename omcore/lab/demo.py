@@ -58,6 +58,12 @@ seq 1 1000000000 | while read -r n; do echo "$n squared is $((n * n))"; sleep 0.
   grep --line-buffered '00$' | sed -u 's/^/squares: /'
 """
 
+_FOUR = """\
+# Four busy children.  After `omview node all balance on` they spread over the hosts; `m` and `p` send one by hand.
+for child in 1 2 3 4; do nice -n 19 awk 'BEGIN { while (1) n++ }' & done
+wait
+"""
+
 _LIFE = '''\
 """Conway's game of life in a terminal, twice a second: look at it with `omview attach life`, leave it with ~."""
 import os, random, shutil, time
@@ -80,13 +86,21 @@ while True:
     time.sleep(0.5)
 '''
 
-_SCRIPTS = {"primes.py": _PRIMES, "pi.py": _PI, "squares.sh": _SQUARES, "diary.py": _DIARY, "life.py": _LIFE}
+_SCRIPTS = {
+    "primes.py": _PRIMES,
+    "pi.py": _PI,
+    "squares.sh": _SQUARES,
+    "diary.py": _DIARY,
+    "life.py": _LIFE,
+    "four.sh": _FOUR,
+}
 _JOBS = (  # name, number of the host, command; those that burn come last, for they slow the start of the others
     ("diary", 2, ("python3", "diary.py")),
     ("life", 1, ("python3", "life.py")),
     ("squares", 2, ("bash", "squares.sh")),
     ("primes", 1, ("python3", "primes.py")),
     ("pi", 1, ("python3", "pi.py")),
+    ("four", 1, ("bash", "four.sh")),
 )
 _ON_A_TERMINAL = ("life",)
 _START_SECONDS = 60.0

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Protocol
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
@@ -26,10 +28,7 @@ class Parts(Protocol):
     async def part(self, job: JobId, pid: int, to: str, files: Files | None) -> MoveResult:
         """Move one."""
 
-    def gathers(self, job: JobId, to: str) -> bool:
-        """Whether to move a job there means to bring its parts home."""
-
-    async def gather(self, job: JobId) -> MoveResult:
+    async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
         """Bring them home."""
 
 
@@ -59,18 +58,18 @@ class AtHome:
         match message:
             case requests.AskPlan():
                 return await self._moving.plan(message.job, message.choice)
-            case requests.Migrate() if self._parts.gathers(message.job, message.to):
-                return await self._parts.gather(message.job)
             case requests.Migrate():
-                return await self._moving.migrate(
-                    message.job,
-                    message.to,
+                move = partial(
+                    self._moving.migrate,
+                    to=message.to,
                     tcp=message.tcp,
                     files=message.files,
                     pace=message.pace,
                     lazy=message.lazy,
                     park=message.park,
                 )
+                gathers = message.to == "home" and len(self._jobs.family(message.job)) > 1
+                return await (self._parts.gather(message.job, move) if gathers else move(message.job))
             case requests.MovePart():
                 return await self._parts.part(message.job, message.pid, message.to, message.files)
             case requests.AskPart():

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
+from collections.abc import Awaitable, Callable
 
 from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.handoff.records import first_journal
@@ -35,20 +36,14 @@ class Parts:
         self._context = jobs.context
         self.watch = DeputyWatch(jobs)
 
-    def gathers(self, job: JobId, to: str) -> bool:
-        """Test if a move of this job to `to` means all of it: "home" does."""
-        return to == "home" and len(self._jobs.family(job)) > 1
-
-    async def gather(self, job: JobId) -> MoveResult:
+    async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
         """Bring a job and all its parts home.  If one stays away, its error is raised when the others are here."""
         began, here = self._context.now(), self._context.info.name
         away = [one for one in self._jobs.family(job) if one.owner != self._context.me]
         if not away:
             raise Refused(f"{self._jobs.home_of(job).meta.name} and its parts already run on {here}.")
         source = self._context.cluster.name(away[0].owner)
-        results = await asyncio.gather(
-            *(self._migrator.migrate(one.id, "home") for one in away), return_exceptions=True
-        )
+        results = await asyncio.gather(*(move(one.id) for one in away), return_exceptions=True)
         for one, result in zip(away, results, strict=True):
             if isinstance(result, BaseException) and one.end is None:
                 raise result

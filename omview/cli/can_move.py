@@ -8,7 +8,7 @@ from omcore.client import Client
 from omcore.types import FILES, Check, ClusterView, Files, Forecast, MoveChoice, MovePlan, Verdict, verdict
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
-from omview.cli.find import SHORT_ID, find_job, find_node, node_name
+from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
 from omview.json_text import Json
@@ -35,11 +35,13 @@ def can_move(what: str, to: str | None, files: Files | None, tcp: str | None, la
         view = await first_view(client)
         if what.isdecimal() and all(job.name != what for job in view.jobs):
             plan = await client.plan_process(int(what))
+        elif (part := find_part(view, what)) is not None:
+            plan = await client.plan_part(part[0].id, part[1])
         else:
             plan = await client.plan(find_job(view, what).id, MoveChoice(files, tcp or "", lazy))
         if to is None:
             return view, plan, None
-        home = next((job.home for job in view.jobs if job.id == plan.job), view.number)
+        home = next((job.home for job in view.jobs if job.id == (plan.job or plan.part_of)), view.number)
         return view, plan, home if to == "home" else find_node(view, to).number
 
     view, plan, wanted = with_client(ask)

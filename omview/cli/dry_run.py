@@ -28,7 +28,7 @@ def foretell(what: str, node: str, choice: MoveChoice, container: bool, as_json:
             plan = await client.plan_part(part[0].id, part[1])
         else:
             plan = await client.plan(find_job(view, what).id, choice)
-        home = next((job.home for job in view.jobs if job.id == plan.job), view.number)
+        home = next((job.home for job in view.jobs if job.id == (plan.job or plan.part_of)), view.number)
         return view, plan, home if node == "home" else find_node(view, node).number
 
     view, plan, dest = with_client(ask)

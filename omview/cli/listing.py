@@ -23,6 +23,7 @@ from omview.format import age, cpu_time
 from omview.format import cpu as percent
 from omview.format import mem as memory
 from omview.json_text import Json
+from omview.model.parts import is_deputy, parts_of, summed, with_parts
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
@@ -70,11 +71,12 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     test = parse(" ".join(words), PROCESSES)
     view = with_client(first_view)
     chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED]
-    chosen = [job for job in chosen if test is None or test(_seen(view, root_of(job), job))]
+    chosen = [job for job in chosen if test is None or test(_seen(view, root_of(summed(view, job)), job))]
+    chosen = with_parts(view, chosen)
     if as_json:
         print_json([job_fields(view, job) for job in chosen])
     elif chosen:
-        _print_jobs(view, with_parts(chosen))
+        _print_jobs(view, chosen)
     elif words:
         click.echo("No job matches.")
     else:
@@ -118,7 +120,7 @@ def ps(
         return view, *await gather_processes(client, wanted)
 
     view, found, missing = with_client(look)
-    chosen = [row for row in found if row.job or not only_jobs]
+    chosen = [row for row in found if (row.job or not only_jobs) and not is_deputy(row)]
     if test is not None:
         by_id = {job.id: job for job in view.jobs}
         chosen = [row for row in chosen if test(_seen(view, row, by_id.get(row.job) if row.job else None))]
@@ -338,28 +340,6 @@ def _print_jobs(view: ClusterView, chosen: Sequence[JobView]) -> None:
     print_table(columns, [_job_row(view, job) for job in chosen])
 
 
-def with_parts(jobs: Sequence[JobView]) -> list[JobView]:
-    """The jobs, each followed by its parts."""
-    ids, ordered = {job.id for job in jobs}, []
-
-    def put(job: JobView) -> None:
-        ordered.append(job)
-        for part in jobs:
-            if part.part_of == job.id:
-                put(part)
-
-    for job in jobs:
-        if job.part_of not in ids:
-            put(job)
-    return ordered
-
-
-def parts_of(view: ClusterView, job: JobView) -> list[JobView]:
-    """All parts of a job that run, and theirs."""
-    found = [part for part in view.jobs if part.part_of == job.id and part.state is not JobState.ENDED]
-    return [one for part in found for one in (part, *parts_of(view, part))]
-
-
 def _job_row(view: ClusterView, job: JobView) -> list[Cell | str]:
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.state in (JobState.MOVING, JobState.STOPPED)
@@ -367,10 +347,8 @@ def _job_row(view: ClusterView, job: JobView) -> list[Cell | str]:
     if job.doubt is not None and job.doubt.unheard_s is not None:
         state = "may be lost"
     movable = "locked" if job.locked else job.movable.value
-    parts = parts_of(view, job)  # a job is all of it, so its figures are sums
-    places = {part.node for part in parts} - {job.node}
-    cpu = [one.cpu_percent for one in (job, *parts) if one.cpu_percent is not None]
-    size = [one.rss_bytes for one in (job, *parts) if one.rss_bytes is not None]
+    places = {part.node for part in parts_of(view, job)} - {job.node}
+    whole = summed(view, job)
     return [
         job.id[:SHORT_ID],
         Cell(job.name, "bold"),
@@ -380,8 +358,8 @@ def _job_row(view: ClusterView, job: JobView) -> list[Cell | str]:
             node_name(view, job.node) + (f" +{len(places)}" if places else ""), "bold" if job.node != job.home else ""
         ),
         Cell(state, "bad" if bad else "busy" if busy else ""),
-        percent(sum(cpu) if cpu else None),
-        memory(sum(size) if size else None),
+        percent(whole.cpu_percent),
+        memory(whole.rss_bytes),
         str(job.moves) if job.moves else "·",
         Cell(movable, "" if movable == Movable.YES.value else "busy"),
         shlex.join(job.command),

@@ -108,14 +108,15 @@ def migrate(
     async def session(client: Client) -> tuple[str, MoveResult]:
         nonlocal name
         view = await first_view(client)
-        if is_process(view, job):
+        part = find_part(view, job)
+        if part is not None or is_process(view, job):
             if tcp or limit is not None or compress or lazy is not None or park:
                 raise UsageError(
                     "--tcp, --limit, --compress, --lazy and --park-images are for jobs.",
-                    "omview migrate PID home, first",
+                    "Move it without them." if part else "omview migrate PID home, first",
                 )
-            return await _adopt(client, view, job, node, files, container)
-        if (part := find_part(view, job)) is not None:
+            if part is None:
+                return await _adopt(client, view, job, node, files, container)
             return job, await client.move_part(part[0].id, part[1], node, files)
         found = find_job(view, job)
         name = found.name or found.id[:SHORT_ID]

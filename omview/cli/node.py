@@ -22,7 +22,6 @@ ABOUT = (
     ("lstay", "its own jobs do not leave by themselves, guests may"),
     ("block", "no guests come, neither by themselves nor by hand"),
     ("quiet", "no part in balancing: nothing comes or leaves by itself"),
-    ("together", "balancing sends its jobs away whole, not process by process"),
 )
 
 ALONE = ("expel", "bring", "isolate", "rejoin")
@@ -100,4 +99,5 @@ def lines(found: NodeView) -> list[str]:
     said.append(
         f"{'max-guests':<11} {most:<6} {'set by hand' if settings.guests_most >= 0 else 'as its config.toml says'}"
     )
-    return said
+    together = "on" if settings.together else "off"
+    return [*said, f"{'together':<11} {together:<6} balancing sends its jobs away whole, not process by process"]

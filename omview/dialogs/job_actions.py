@@ -17,6 +17,7 @@ from omcore.types import (
     MoveResult,
     ProcView,
     Step,
+    replace,
 )
 from omview import format as fmt
 from omview.commands import key_for
@@ -32,12 +33,14 @@ Answer = tuple[int, MoveChoice] | None
 # ---- move
 
 
-def ask_migrate(om: AppContext, job: JobView, to: int | None = None, verb: str = "move") -> None:
-    """Open the dialog for a move: targets, forecast, Yes and No."""
-    om.ask(_ask_migrate(om, job, to, verb), "plan")
+def ask_migrate(
+    om: AppContext, job: JobView, to: int | None = None, verb: str = "move", child: ProcView | None = None
+) -> None:
+    """Open the dialog for a move: targets, forecast, Yes and No.  It offers to move a `child` of the job alone."""
+    om.ask(_ask_migrate(om, job, to, verb, child), "plan")
 
 
-async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str) -> None:
+async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str, child: ProcView | None) -> None:
     from omview.dialogs.migrate import MigrateDialog
 
     if om.view is None:
@@ -57,6 +60,8 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str) 
             move(om, job, *answer)
 
     dialog = MigrateDialog(job, om.view, to, verb, lambda choice: om.ask(planned(choice), "plan"))
+    if child is not None:
+        dialog.alone = f"{child.name} {child.key.pid}", lambda: om.ask(_ask_adopt(om, child, dialog.view, job), "plan")
     # At once, so that what is typed next is meant for it; it moves nothing before it knows the answer.
     om.push_screen(dialog, answered)
     await planned(NO_CHOICE)
@@ -156,19 +161,20 @@ def _is_ours(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
     return False
 
 
-async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView) -> None:
+async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: JobView | None = None) -> None:
+    """Ask where a process shall go that is no job: one of a shell, or one of the job `whole`."""
     from omview.dialogs.migrate import MigrateDialog
 
-    job = as_job(proc)
+    job, client = replace(as_job(proc), part_of=whole.id, home=whole.home) if whole else as_job(proc), om.feed.client
 
     def answered(answer: Answer) -> None:
         if answer is not None:
             om.ask(_adopt(om, job, answer[0]), "migrate")
 
-    dialog = MigrateDialog(job, view, None, "adopt")
+    dialog = MigrateDialog(job, view, None, "move" if whole else "adopt")
     om.push_screen(dialog, answered)
     try:
-        plan = await om.feed.client.plan_process(proc.key.pid)
+        plan = await (client.plan_part(whole.id, job.pid) if whole else client.plan_process(job.pid))
     except OmError:
         if dialog.is_current:
             dialog.dismiss(None)
@@ -180,7 +186,8 @@ async def _adopt(om: AppContext, job: JobView, number: int) -> None:
     source, name, note = _name(om, job.node), _name(om, number), f"adopt {job.pid}"
     om.toast(note, _moving_lines(job, source, name, "asked", None, ""), spec="move", sticky=True)
     try:
-        result = await om.feed.client.adopt(job.pid, str(number))
+        client, to = om.feed.client, str(number)
+        result = await (client.move_part(job.part_of, job.pid, to) if job.part_of else client.adopt(job.pid, to))
     except OmError as error:
         result = MoveResult(JobId(""), source, name, False, error=error.text, hint=error.hint)
     _tell_result(om, note, job, result)

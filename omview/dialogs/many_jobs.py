@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from omcore.errors import OmError
 from omcore.language.fields import Seen
-from omcore.types import NO_CHOICE, NodeView
+from omcore.types import NO_CHOICE, JobView, NodeView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.context import AppContext
@@ -111,6 +111,11 @@ def ask_all_home(om: AppContext, nodes: Sequence[NodeView]) -> None:
         _ask(om, "home", of_jobs("home", away))
     else:
         om.sentence("home", f"No job of {fmt.some([node.name for node in nodes])} is away.")
+
+
+def ask_gather(om: AppContext, family: Sequence[JobView]) -> None:
+    """Bring a job and its parts home; asks first."""
+    _ask(om, "home", of_jobs("home", family))
 
 
 def _ask(om: AppContext, verb: Verb, found: list[Item]) -> None:

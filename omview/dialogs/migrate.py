@@ -34,6 +34,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         Binding("f", "other('files')", show=False),
         Binding("c", "other('tcp')", show=False),
         Binding("l", "other('lazy')", show=False),
+        Binding("p", "alone", show=False),
     ]
 
     def __init__(
@@ -46,6 +47,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     ) -> None:
         super().__init__()
         self.job, self.view, self.verb, self.ask = job, view, verb, ask
+        self.alone: tuple[str, Callable[[], object]] | None = None  # a process of the job, and what asks about it alone
         self.choice = NO_CHOICE
         self.asking = False  # for a plan of another choice
         self.preferred = to
@@ -121,6 +123,12 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         self.asking = True
         self.ask(self.choice)
         self.redraw()
+
+    def action_alone(self) -> None:
+        """Ask about the one process instead of all of its job."""
+        if self.alone is not None:
+            self.dismiss(None)
+            self.alone[1]()
 
     def _ways(self, plan: MovePlan) -> list[str]:
         """Return the options that would make a difference for this job."""
@@ -227,9 +235,15 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         text = ", ".join(facts) + "."
         if self.verb == "adopt":
             text += " It is no job yet: what it is in its shell becomes a deputy."
-        elif job.stdio == "pty":
+        elif job.part_of:
+            text += " It goes alone; a deputy stands for it in its job."
+        elif job.stdio == "pty" and self.alone is None:
             text += f" Its terminal stays on {node_name(self.view, job.home)}."
-        sheet.put(3, y + 1, fmt.cut(text, sheet.width - 6), "muted")
+        x = sheet.ink(3, y + 1, [(fmt.cut(text, sheet.width - 6), "muted")]) + 3
+        if self.alone is not None and (room := sheet.width - x - 5) > 0:
+            offer = fmt.cut(f"move only {self.alone[0]}", room)
+            sheet.hit(x, y + 1, fmt.cells(offer) + 2, 1, "key", "p")
+            sheet.ink(x, y + 1, [("p ", "accent b"), (offer, "text")])
 
     def _targets(self, sheet: Sheet, y: int, plan: MovePlan) -> int:
         wide = sheet.width >= 100

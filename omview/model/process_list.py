@@ -11,6 +11,7 @@ from omcore.language.fields import PROCESSES, Seen
 from omcore.types import ClusterView, JobId, JobState, JobView, ProcKey, ProcView, replace
 from omview.model import processes as procs
 from omview.model.cluster import live_jobs, since
+from omview.model.parts import parents
 from omview.model.processes import EXAMPLES, Filter, ProcBook
 from omview.model.tags import Tags
 
@@ -137,7 +138,9 @@ class ProcList:
         return [whole for whole, _ in self._programs.values()] if self.by_program else list(self._seen.values())
 
     def _arrange(self, ordered: list[Seen]) -> None:
-        rows = procs.tree(ordered) if self.as_tree else [(seen, "") for seen in ordered]
+        rows = (
+            procs.tree(ordered, parents(self.book.procs.values())) if self.as_tree else [(seen, "") for seen in ordered]
+        )
         self._keys = [seen.proc.key for seen, _ in rows]
         self._branches = {seen.proc.key: branch for seen, branch in rows if branch}
 

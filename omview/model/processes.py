@@ -15,6 +15,7 @@ from omcore.types import ClusterView, JobId, JobState, ProcDelta, ProcKey, ProcV
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import doubt_word, job_label, job_sign, live_jobs, movable
+from omview.model.parts import is_deputy
 from omview.model.recent_usage import Trails
 
 ORDERS = ("cpu", "mem", "time", "pid", "user", "node", "threads", "command")
@@ -206,13 +207,18 @@ def grouped(seen: Iterable[Seen]) -> dict[ProcKey, tuple[Seen, tuple[Seen, ...]]
     return found
 
 
-def tree(seen: list[Seen]) -> list[tuple[Seen, str]]:
-    """Return each process below its parent, with the branch to draw before it; siblings keep the given order."""
+def tree(seen: list[Seen], of_parts: Mapping[JobId, tuple[int, int]] | None = None) -> list[tuple[Seen, str]]:
+    """Return each process below its parent, with the branch to draw before it; siblings keep the given order.
+
+    `of_parts`: node and PID of the parent of each part.
+    """
     places = {(each.proc.key.node, each.proc.key.pid): place for place, each in enumerate(seen)}
     children: dict[int, list[int]] = {}
     roots: list[int] = []
     for place, each in enumerate(seen):
         parent = places.get((each.proc.key.node, each.proc.ppid), place) if each.proc.ppid else place
+        if of_parts and each.proc.root and each.proc.job and each.proc.job in of_parts:
+            parent = places.get(of_parts[each.proc.job], parent)
         if parent == place:
             roots.append(place)
         else:
@@ -275,7 +281,7 @@ def see(procs: Iterable[ProcView], view: ClusterView, test: Test | None, jobs_on
         job = jobs.get(proc.job) if proc.job else None
         if proc.key.pid > 0 and job is not None and job.doubt is not None and job.doubt.unheard_s is not None:
             continue  # the job has one row of its own while nobody knows whether these still run
-        if jobs_only and (job is None or not proc.root):
+        if is_deputy(proc) or (jobs_only and (job is None or not proc.root)):
             continue
         home = names.get(job.home, "") if job else ""
         seen = Seen(proc, job, names.get(proc.key.node, str(proc.key.node)), home)

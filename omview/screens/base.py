@@ -9,6 +9,7 @@ from omview import commands
 from omview.commands import MOVES
 from omview.dialogs import job_actions, node_actions
 from omview.model.cluster import doubtful_jobs, job_label, live_jobs
+from omview.model.parts import parts_of
 from omview.saved_layouts import View
 from omview.screens.pointing import PointingScreen
 
@@ -194,7 +195,7 @@ class OmScreen(PointingScreen):
         if not self.may("migrate"):
             return
         if job is not None:
-            job_actions.ask_migrate(self.om, job)
+            job_actions.ask_migrate(self.om, job, child=proc if proc is not None and not proc.root else None)
         elif proc is not None:
             job_actions.ask_adopt(self.om, proc)
 
@@ -207,7 +208,13 @@ class OmScreen(PointingScreen):
     def action_home(self) -> None:
         """Bring the job home; asks first."""
         job = self.job_at_cursor()
-        if self.may("home") and job is not None:
+        if not self.may("home") or job is None:
+            return
+        if self.om.view is not None and (parts := parts_of(self.om.view, job)):
+            from omview.dialogs.many_jobs import ask_gather
+
+            ask_gather(self.om, [job, *parts])
+        else:
             job_actions.ask_migrate(self.om, job, to=job.home, verb="home")
 
     def action_undo(self) -> None:

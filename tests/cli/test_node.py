@@ -60,11 +60,10 @@ def test_an_unknown_node_is_refused_and_nothing_is_sent(client: FakeClient, omvi
 def test_it_shows_the_true_state_with_what_it_means(stubborn: FakeClient, omview: Omview) -> None:
     said = omview("node", "birch").out.splitlines()
     assert said[0] == "balance     off    jobs leave it by themselves when it is loaded"
-    assert said[1].startswith("spread      off    busy processes")
-    assert said[2] == "stay        on     nothing leaves it by itself"
-    assert said[4].startswith("block       off ")
-    assert said[6].endswith("of a core, set by hand")
-    assert said[7] == "max-guests  3      set by hand"
+    assert said[1] == "stay        on     nothing leaves it by itself"
+    assert said[3].startswith("block       off ")
+    assert said[5].endswith("of a core, set by hand")
+    assert said[6] == "max-guests  3      set by hand"
     assert "stay, speed 1.5, max-guests 3" in omview("nodes").out
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,11 +16,13 @@ from omcore.client import connect
 from omcore.engine.node import Node
 from omcore.linux import freezer
 from omcore.protocol import requests
+from omcore.scheduling import busy_processes
 from tests.io.adoptkit import ASKING, Shell, is_deputy, no_group_left, parent_of, pss_bytes
-from tests.io.enginekit import Engine, attached, seen, spec
+from tests.io.enginekit import Engine, attached, seen, spec, until
 from tests.io.systemkit import ANA, BOB, as_user, credentials, system_engines
 from tests.io.systemscenes import refused, status_of
 from tests.io.test_adopt_crashes import Service, struck_at
+from tests.io.test_balancing import balanced
 from tests.io.userkit import criu_for_all
 
 SERVING = "import socket; door = socket.create_server(('127.0.0.1', 0))\n"
@@ -147,9 +150,32 @@ async def a_process_of_her_job_goes_alone() -> None:
                 part = await ana.move_part(job, int(said), "birch")
                 held = birch.node.jobs.held[part.job]
                 assert f"Uid:\t{ANA}\t{ANA}" in status_of(held.root_pid())
+                await ana.migrate(job, "birch")
                 await ana.signal(part.job, 15)
             if isinstance(item, requests.JobEnded):
                 break
         assert b"status 143\n" in said, said
         await ana.close()
         await bob.close()
+
+
+async def balancing_takes_a_program_of_her_shell() -> None:
+    """With `adopt = "auto"`; one that says OMVIEW_STAY=1 is left alone."""
+    busy_processes.ADOPT_BUSY_S, busy_processes.ADOPT_CPU_S, busy_processes.SEARCH_S = 1.0, 0.3, 0.5
+    name = f"burn{os.getpid()}"  # other tests have busy programs, too
+    engines = system_engines(adopt="auto", adopt_programs=(name,))
+    async with engines as (ash, birch), shell_of(ANA, place := ash.places.state.parent / "ana") as shell:
+        shutil.copy("/bin/sh", place / name)
+        burn = f"./{name} -c 'until [ -e stop ]; do :; done; exit 9' </dev/null"
+        shell.type(f"OMVIEW_STAY=1 {burn} & {burn} & wait $!; echo status $?\n")
+        await balanced(birch, 0.0)
+        await balanced(ash, 4.0)
+        await until(lambda: any(one.outcome == "done" for one in ash.node.balancer.decisions()))
+        await until(
+            lambda: any("OMVIEW_STAY" in job.why for one in ash.node.balancer.decisions() for job in one.weighed)
+        )
+        (home,) = ash.node.jobs.homes.values()
+        assert (home.meta.user, home.owner, home.meta.wishes.moves_hour) == ("ana", birch.node.me, 3)
+        assert any(line.get("by") == "balancer" and line.get("program") == name for line in ash.audit())
+        (place / "stop").touch()
+        await shell.see("status 9")

@@ -55,3 +55,7 @@ def test_an_engine_that_dies_over_it_loses_nothing() -> None:
 def test_a_process_of_her_job_goes_alone() -> None:
     """With no more privileges than the unit gives the engine."""
     in_own_world(SCENES, "a_process_of_her_job_goes_alone", limited=True)
+
+
+def test_balancing_takes_a_program_of_her_shell(group: Path) -> None:
+    in_own_world(SCENES, "balancing_takes_a_program_of_her_shell", limited=True, group=group)

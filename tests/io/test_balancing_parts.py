@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from omcore.linux.proc import tree
 from omcore.protocol import requests
 from omcore.scheduling import busy_processes
+from omcore.types import replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, root, spec, until
 from tests.io.test_balancing import balanced
 
@@ -48,3 +50,21 @@ async def test_four_busy_children_of_a_script_use_three_nodes(
         if isinstance(item, requests.JobEnded):
             break
     assert said.decode().split() == ["status", "1", "status", "2", "status", "3", "status", "4"]
+
+
+POOL = "import multiprocessing as m; m.get_context('fork').Pool(2).map(sum, [range(10**12)] * 2, 1)"
+TWO = "for child in 1 2; do while :; do :; done & done; wait"
+
+
+@pytest.mark.parametrize("why", ["job", "node", "shared memory"])
+async def test_what_must_stay_together_moves_whole(ash: Engine, birch: Engine, why: str) -> None:
+    await meet(ash, birch)
+    if why == "node":
+        await ash.client.set_node("ash", ("together", "on"))
+    run = spec(*((sys.executable, "-c", POOL) if why == "shared memory" else ("sh", "-c", TWO)), detach=True)
+    started = await ash.client.start(replace(run, wishes=("together", "on") if why == "job" else ()))
+    await until(lambda: ash.node.jobs.jobs.host.units(ash.node.jobs.held[started.job].root_pid()))
+    await balanced(birch, 0.0)
+    await balanced(ash, 6.0)
+    await until(lambda: ash.node.jobs.homes[started.job].owner == birch.node.me)
+    assert list(ash.node.jobs.homes) == [started.job]

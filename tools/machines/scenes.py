@@ -16,6 +16,11 @@ STEADY = Path(__file__).with_name("steady.py")
 FOLDER = "~/omview"
 OMVIEW = f"{FOLDER}/bin/omview"
 PATIENCE_S = 600.0
+FOUR = """
+for n in 1 2 3 4; do sh -c "trap 'echo one >/tmp/four.$$.$n; exit $n' USR1; while :; do :; done" & pids[n]=$!; done
+trap '' USR1
+for n in 1 2 3 4; do wait ${pids[n]}; echo $? $(cat /tmp/four.$$.$n); done
+"""
 
 
 def until(what: str, true: Callable[[], object], most_s: float = PATIENCE_S) -> None:
@@ -103,6 +108,30 @@ def clocks(first: Machine, second: Machine) -> None:
         ana.hop("steady", to)
 
 
+def spreads(first: Machine, second: Machine) -> None:
+    """busy children of a script leave by themselves, the script follows, and it gets their statuses and files"""
+    spread(Cluster(first, second), Cluster(first, second))
+
+
+def spread(ana: Cluster, admin: Cluster) -> None:
+    """Have ana run such a script while `admin` lets m1 balance."""
+    ana.first.run("cat >four.sh", "ana", FOUR)
+    admin.say("node m1 balance on")
+    ana.say('run --detach --name four -- bash -c "$(cat four.sh)"')
+
+    def parts() -> list[dict[str, Any]]:
+        return [job for job in json.loads(ana.say("jobs --json")) if job["part_of"]]
+
+    until("a child runs on m2", lambda: "m2" in {part["node"] for part in parts()})
+    admin.say("node m1 balance off")
+    until("no child is on its way", lambda: {part["state"] for part in parts()} == {"running"})
+    ana.say("migrate four m2")
+    ana.say("kill -s USR1 four")
+    until("the script ends", lambda: ana.job("four")["state"] == "ended")
+    said = ana.say(f"logs {ana.job('four')['id']}").split()
+    assert said == ["1", "one", "2", "one", "3", "one", "4", "one"], said
+
+
 def firewall(first: Machine, second: Machine) -> None:
     """a firewall on m2 keeps the job out: can-move says so, and the command it names opens the way"""
     ana = Cluster(first, second)
@@ -160,4 +189,4 @@ def restart(first: Machine, second: Machine) -> None:
     ana.say("kill leaves")
 
 
-SCENES = (joins, clocks, firewall, restart, power)
+SCENES = (joins, clocks, spreads, firewall, restart, power)

@@ -10,11 +10,11 @@ from functools import partial
 
 from tools.machines.installed import install
 from tools.machines.qemu import Machine
-from tools.machines.scenes import OMVIEW, STEADY, Cluster, goes_on, in_order, restarts, until
+from tools.machines.scenes import OMVIEW, STEADY, Cluster, goes_on, in_order, restarts, spread, until
 
 FOLDER = "/opt/omview"
 SERVICE = f"{FOLDER}/bin/omview"
-SETTINGS = 'homes = ["*"]\n'
+SETTINGS = 'homes = ["*"]\nadopt = "auto"\nadopt_programs = ["awk"]\n'
 MINUTES = float(os.environ.get("MINUTES") or 60)
 
 
@@ -58,6 +58,20 @@ def adopted(first: Machine, second: Machine) -> None:
     ana, _ = users(first, second)
     ana.say(f"migrate {begin_typed(first)} m2")
     goes_on("typed", lambda: typed(first))
+
+
+def unasked(first: Machine, second: Machine) -> None:
+    """the service spreads the children of ana's job, and then busy programs that she started without omview"""
+    ana, root = users(first, second)
+    spread(ana, root)
+    pids = first.run("for n in 1 2 3 4; do awk 'BEGIN { while (1); }' </dev/null >/dev/null 2>&1 & echo $!; done")
+    root.say("node m1 balance on")
+    try:
+        until("one runs on m2", lambda: ana.runs_on("awk") == "m2")
+    finally:
+        root.say("node m1 balance off")
+        first.run(f"kill {' '.join(pids.split())}")
+    until("it has ended", lambda: ana.job("awk")["state"] == "ended")
 
 
 def reboot(first: Machine, second: Machine) -> None:
@@ -108,4 +122,4 @@ def hour(first: Machine, second: Machine) -> None:
     print(f"      {moves} moves in {MINUTES:g} minutes", flush=True)
 
 
-SCENES = (service, adopted, reboot, hour)
+SCENES = (service, adopted, unasked, reboot, hour)

@@ -1,0 +1,50 @@
+"""What balancing leaves alone although a person could move it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from omcore.adoption.unasked import why_not_adopted, why_stays
+from omcore.checkpoint.surroundings import End, Holder, Standing
+from omcore.config import Config
+from omcore.types import Check, replace
+
+NULL = End("null")
+PLAIN = Standing(7, name="awk", group=7, group_path="/user.slice/user-1000.slice/user@1000.service/tmux.scope")
+
+
+def test_a_busy_program_of_a_person_is_taken() -> None:
+    assert why_not_adopted(PLAIN, Config(), "ana", ordinary=True) == why_stays(PLAIN, (), 10.0) == ""
+
+
+@pytest.mark.parametrize(
+    ("facts", "word"),
+    [
+        ({"group_path": "/system.slice/cron.service"}, "service"),
+        ({"group_path": "/user.slice/user@1000.service/app.slice/sync.service"}, "service"),
+        ({"group_path": "/slurm/uid_1000/job_7"}, "batch"),
+        ({"group_path": "/htcondor/slot1"}, "batch"),
+        ({"nice": -1}, "priority"),
+        ({"sockets": True}, "socket"),
+        ({"ends": (End("tty"), NULL, NULL), "tty_group": 7}, "foreground"),
+        ({"ends": (End("pipe", inode=3), NULL, NULL), "outside": {3: [Holder(6, "sh", True)]}}, "shares its input"),
+        ({"stays": True}, "OMVIEW_STAY"),
+        ({"traffic_bytes": 1 << 30}, "reads and writes"),
+    ],
+)
+def test_each_guard_keeps_it(facts: dict[str, Any], word: str) -> None:
+    standing = replace(PLAIN, **facts)
+    assert word in (why_not_adopted(standing, Config(), "ana", ordinary=True) or why_stays(standing, (), 10.0))
+
+
+def test_what_would_lose_something_stays() -> None:
+    assert why_stays(PLAIN, [Check(False, False, "tcp_listen", "it listens", loss=True)], 10.0) == "it listens"
+
+
+def test_the_lists_of_the_admin_count() -> None:
+    assert "adopt_users" in why_not_adopted(PLAIN, Config(), "root", ordinary=False)
+    assert "adopt_users" in why_not_adopted(PLAIN, Config(adopt_users=("ben",)), "ana", ordinary=True)
+    assert "adopt_programs" in why_not_adopted(PLAIN, Config(adopt_programs=("povray",)), "ana", ordinary=True)
+    assert not why_not_adopted(PLAIN, Config(adopt_users=("root",), adopt_programs=("awk",)), "root", ordinary=False)

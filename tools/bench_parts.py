@@ -1,0 +1,112 @@
+"""Parts of a job, for `make bench-spread`: a script's children over four hosts, and what leaving costs one child."""
+
+from __future__ import annotations
+
+import re
+import resource
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, gaps, hosts, wait_for, wait_for_gaps
+
+LAB, HOSTS, CHILDREN = "bench-parts", 4, 12
+BALANCE = ["balance = true"]
+BURN = "BEGIN { while (n < rounds) n++ }"
+
+
+def rounds_a_second() -> float:
+    """Return how many rounds of `BURN` a second of CPU makes on this machine."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime
+    subprocess.run(["awk", "-v", "rounds=50000000", BURN], check=True)
+    return 5e7 / (resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime - before)
+
+
+def timed(*commands: list[str]) -> float:
+    """Run these at once; return the seconds until the last has ended."""
+    began = time.monotonic()
+    if any([one.wait() for one in [subprocess.Popen(words, stdin=subprocess.DEVNULL) for words in commands]]):
+        raise SystemExit(f"it did not end well: {commands[0]}")
+    return time.monotonic() - began
+
+
+def moves(made: Hosts) -> int:
+    """Return how many moves node1 has made of its jobs and their parts."""
+    return made.on("node1", "sh", "-c", f"{OMVIEW} audit --json -n 1000").count('"moved"')
+
+
+@contextmanager
+def ssh_everywhere(made: Hosts) -> Iterator[str]:
+    """Start an sshd on each host, with a key of this run; yield the ssh command that reaches them."""
+    with tempfile.TemporaryDirectory(dir=Path.home(), prefix=".omview-bench-") as place:
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", f"{place}/key"], check=True)
+        Path(place, "known").write_text("* " + Path(place, "key.pub").read_text())
+        options = f"-f /dev/null -h {place}/key -o AuthorizedKeysFile={place}/key.pub -o StrictModes=no -o PidFile=none"
+        for host in made.status.hosts:
+            made.on(host.name, "sh", "-c", f"mkdir -p /run/sshd; /usr/sbin/sshd {options} -o SetEnv=HOME={place}")
+        yield f"ssh -F /dev/null -i {place}/key -o UserKnownHostsFile={place}/known -o BatchMode=yes"
+
+
+def twelve(cpu: float, seconds: float) -> list[Number]:
+    """Twelve children, each of which takes `seconds` on a host of its own."""
+    burn = f"awk -v rounds={int(rounds_a_second() * seconds * cpu)} '{BURN}'"
+
+    def script(count: int) -> tuple[str, ...]:
+        return "sh", "-c", f"{burn} & " * count + "wait"
+
+    with hosts(LAB, HOSTS, cpu) as made, ssh_everywhere(made) as ssh:
+        ideal = timed(*(made.words(host.name, *script(CHILDREN // HOSTS)) for host in made.status.hosts))
+        logins = ",".join(f"1/{host.address}" for host in made.status.hosts)
+        gnu = timed(
+            made.words("node1", "parallel", "--will-cite", "--ssh", ssh, "-S", logins, ":::", *[burn] * CHILDREN)
+        )
+    with hosts(LAB, HOSTS, cpu, BALANCE) as made:
+        ours, count = timed(made.words("node1", OMVIEW, "run", "--no-tty", "--", *script(CHILDREN))), moves(made)
+    why = f"{ours:.1f} s; ideal {ideal:.1f} s, GNU parallel over ssh {gnu:.1f} s"
+    return [
+        Number(f"{CHILDREN} children of one script", ours / ideal, 1.15, "x ideal", why),
+        Number("  moves for that", count, CHILDREN, "moves", "nine are needed"),
+    ]
+
+
+def leaving() -> list[Number]:
+    """Children of 16 MiB leave one after the other; each measures its own freeze."""
+    with hosts(LAB, 2) as made:
+        script = f"{PYTHON} {HERE / 'ticker.py'} 8 0.005 & " * CHILDREN + "wait"
+        made.on("node1", OMVIEW, "run", "--detach", "--name", "many", "--", "sh", "-c", script)
+
+        def said() -> str:
+            return made.on("node1", OMVIEW, "logs", "many")
+
+        wait_for(lambda: said().count("READY") == CHILDREN)
+        each = "".join(f"{OMVIEW} migrate many/{pid} node2 >/dev/null; " for pid in re.findall(r"READY (\d+)", said()))
+        took = timed(made.words("node1", "sh", "-ec", each))
+        wait_for_gaps(said, CHILDREN)
+        frozen = gaps(said())
+        log = made.on("node1", "sh", "-c", "cat /run/omview-lab/engine.log /run/omview-lab/state/*/*/engine.log || :")
+        held = [float(ms) for ms in re.findall(r"parent_ms=([\d.]+)", log)]
+        memory = made.on("node1", "sh", "-c", "for p in $(pgrep -x omview-deputy); do cat /proc/$p/smaps_rollup; done")
+    return [
+        Number("a child of 16 MiB stands still", statistics.median(frozen), 0.25, "s", f"longest {max(frozen):.3f}"),
+        Number("  its parent", statistics.median(held), 20, "ms", f"longest {max(held):.1f}"),
+        Number("  its deputy", max(map(int, re.findall(r"Pss: +(\d+)", memory))), 64, "KiB", "PSS"),
+        Number("  from one child to the next", took / CHILDREN, 0.5, "s", "with the start of `omview migrate`"),
+    ]
+
+
+def short() -> list[Number]:
+    """Children that live a second, with balancing and without."""
+    script = f"seq 40 | xargs -P4 -I@ awk -v rounds={int(rounds_a_second() / 4)} '{BURN}'"
+    times: dict[str, list[float]] = {"on": [], "off": []}
+    with hosts(LAB, 2, 1.0) as made:
+        for word in ("off", "on", "on", "off", "off", "on"):
+            made.on("node1", OMVIEW, "node", "all", "balance", word)
+            times[word].append(timed(made.words("node1", OMVIEW, "run", "--no-tty", "--", "sh", "-c", script)))
+        count = moves(made)
+    on, off = (statistics.median(times[word]) for word in ("on", "off"))
+    why = f"{on:.1f} s, {count} moves; without {min(times['off']):.1f} to {max(times['off']):.1f} s"
+    return [Number("short children, with balancing", on / off, 1.05, "x without", why)]
