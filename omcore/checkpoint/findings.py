@@ -320,6 +320,8 @@ class _Examination:
         if st.S_ISDIR(s.st_mode) and losses.signals_changes(pid, int(fd)):
             self.found.losses.append(Refused("dnotify", who, target))
         info = _fields(read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024))
+        if not info or os.readlink(f"/proc/{pid}/fd/{fd}") != target:
+            return  # closed while we looked
         flags = int(info.get("flags", "0"), 8)
         if "lock" in info:
             _add(self.found.locks, Held(who, target.removesuffix(_DELETED)))

@@ -11,7 +11,7 @@ import pytest
 
 from omcore.checkpoint.preflight import examine, judge
 from omcore.checkpoint.refused import SENTENCES
-from omcore.linux.proc import tree
+from omcore.linux.proc import read_bytes, tree
 
 BEGIN = """
 import ctypes, os, signal, socket, struct, sys, threading, time
@@ -107,6 +107,21 @@ def test_what_cannot_be_saved_is_told_beforehand(reason: str, tmp_path: Path) ->
 @pytest.mark.parametrize("thing", SAVED)
 def test_what_looks_alike_and_can_be_saved_is_no_reason(thing: str, tmp_path: Path) -> None:
     assert reasons(SAVED[thing], tmp_path) == set()
+
+
+def test_a_file_that_is_closed_during_the_look_is_not_called_foreign(monkeypatch: pytest.MonkeyPatch) -> None:
+    with open(__file__, "rb") as file:
+        info = f"/proc/{os.getpid()}/fdinfo/{file.fileno()}"
+
+        def closing(path: str, size: int) -> bytes | None:
+            if path == info:
+                file.close()
+            return read_bytes(path, size)
+
+        monkeypatch.setattr("omcore.checkpoint.findings.read_bytes", closing)
+        found = examine(os.getpid())
+        assert file.closed
+    assert __file__ not in [one.path for one in found.files]
 
 
 def test_each_reason_is_a_sentence_about_who_and_says_what_helps() -> None:
