@@ -74,7 +74,7 @@ def _there(package: str) -> bool:
 
 
 def try_programs(who: Who, chosen: Sequence[Program], found: Results) -> None:
-    """Have as many tried out at once as this machine bears; every result is kept as soon as it is there."""
+    """Try programs, as many at once as this machine bears, and save each result as it comes."""
     cache = Path("/var/cache/omview-kinds") if os.geteuid() == 0 else Path.home() / ".cache/omview-kinds"
     cache.mkdir(exist_ok=True)
     cache.chmod(0o1777)
@@ -112,7 +112,7 @@ def try_programs(who: Who, chosen: Sequence[Program], found: Results) -> None:
 
 
 def _work(argv: list[str], env: dict[str, str], tasks: queue.SimpleQueue[Program], note: Note) -> None:
-    """Take one task after the other; who tries them out is begun anew when it hangs or fails."""
+    """Feed programs to one tester process, and restart the tester when it hangs or fails."""
     while not tasks.empty():
         pipe = subprocess.PIPE
         with subprocess.Popen(argv, stdin=pipe, stdout=pipe, text=True, env=env, cwd="/") as tester:
@@ -137,7 +137,7 @@ def _work(argv: list[str], env: dict[str, str], tasks: queue.SimpleQueue[Program
 
 
 def try_kinds(who: Who, kinds: Sequence[Kind], weak: bool, found: Results) -> list[str]:
-    """Carry out the small ones one by one; returns what was otherwise than promised."""
+    """Move the small test programs one by one; returns the deviations from the table."""
     wrong = []
     with pair(who) as both:
         for kind in kinds:
@@ -152,7 +152,7 @@ def try_kinds(who: Who, kinds: Sequence[Kind], weak: bool, found: Results) -> li
 
 
 def travel(root: Path, kinds: Sequence[Kind], weak: bool, found: Results) -> list[str]:
-    """The same to an engine on the distribution below `root`, whose programs and libraries are others."""
+    """Move small programs to an engine on the distribution below `root`; returns the deviations from the table."""
     wrong = []
     found.far, found.there = {}, distribution.release(root)
     with pair("root", root) as both:
@@ -168,7 +168,7 @@ def travel(root: Path, kinds: Sequence[Kind], weak: bool, found: Results) -> lis
 
 
 def main(words: Sequence[str]) -> int:
-    """Run all, or those named."""
+    """Try the named programs and kinds, or all; returns the exit status."""
     names = set(words) or {*PROGRAMS, *KINDS, ELSEWHERE}
     if unknown := sorted(names - {*PROGRAMS, *KINDS, ELSEWHERE}):
         print(f"there is no kind {unknown[0]}: {' '.join([*PROGRAMS, *KINDS, ELSEWHERE])}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""The image of a process of the host, made into one that a pod can restore, like those that pods make themselves.
+"""Converts CRIU's image of an adopted process into one that a pod can restore.
 
 What no pod has had differs in the ways of `shim/outsider.py`, and may have rights that no job of a user's can have.
 Blocking.
@@ -97,7 +97,7 @@ def relay_state(standing: Standing) -> dict[str, object]:
 
 
 def names(standing: Standing) -> list[int | str]:
-    """What CRIU calls those of its standard streams for which the pod's pipes come; 0: that one goes another way."""
+    """CRIU's name for each standard stream that a pipe of the pod replaces; 0 for the other streams."""
     pipes = standing.pipe_fds
     return [_name_of(end) if fd in pipes else 0 for fd, end in enumerate(standing.ends)]
 
@@ -108,7 +108,7 @@ def _name_of(end: End) -> int | str:
 
 
 def _terminal(standing: Standing) -> list[object] | None:
-    """Its terminal; in the background it gets its own as another job."""
+    """The saved state of the tree's terminal, None without one; a background tree gets the foreground of its pod."""
     if not standing.tty_fds:
         return None
     number, front = standing.tty_fds[0], front_group(standing)
@@ -136,7 +136,7 @@ def _task(pid: int) -> processes.Task | None:
 
 
 def without_rights(core: bytes) -> bytes:
-    """The image of a process's threads, none of which can gain rights any more: as in all pods of users."""
+    """Rewrite a thread's core image so that it cannot gain privileges, as in all pods of ordinary users."""
     (length,) = struct.unpack_from("<I", core, _HEADER)
     entry = core[_HEADER + 4 : _HEADER + 4 + length]
     made = _changed(entry, _THREAD, lambda thread: _changed(thread, _CREDENTIALS, _tied))
@@ -164,7 +164,7 @@ def _changed(message: bytes, wanted: int, change: Callable[[bytes], bytes]) -> b
 
 
 def _content(raw: bytes) -> bytes:
-    """What is in a field that is a message."""
+    """The payload of a length-delimited protobuf field."""
     _, at = podimages.varint(raw, 0)
     _, at = podimages.varint(raw, at)
     return raw[at:]

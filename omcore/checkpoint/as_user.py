@@ -1,4 +1,4 @@
-"""Can it move, and could it live here?  Both questions as one call each, so that a child of the helper can ask them.
+"""The preflight checks of source and destination as one call each, so that the helper can run them as a user.
 
 What a user may not see he is not told: on a node of all users they are asked as the job's owner.
 """
@@ -36,7 +36,7 @@ class Look(msgspec.Struct, frozen=True):
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """The answer."""
+    """The answer to `Look`: the verdict, its reasons, and what the job needs at a destination."""
 
     movable: Movable
     checks: tuple[Check, ...]
@@ -46,7 +46,7 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class Compare(msgspec.Struct, frozen=True):
-    """A question about this machine: has it what a job needs?  `files`: those are compared, too."""
+    """Asks whether this machine has what a job needs; with `files`, its files are compared too."""
 
     needs: Needs
     criu: tuple[int, ...]
@@ -58,14 +58,14 @@ class Compare(msgspec.Struct, frozen=True):
 
 
 def look(question: Look) -> Seen:
-    """Blocking, some milliseconds."""
+    """Examine and judge a process tree; blocks for some milliseconds."""
     findings = examine(question.pid)
     findings.own_sysv = question.system_v
     return judged(findings, question)
 
 
 def judged(findings: Findings, question: Look) -> Seen:
-    """What was seen of a tree, judged."""
+    """Judge the findings about a tree, and check that this node has room for its image."""
     movable, checks = judge(findings, question.tcp)
     needs = needs_of(findings, question.criu, question.machine)
     room = tuple(image_room(findings.rss_bytes, question.images))
@@ -75,7 +75,7 @@ def judged(findings: Findings, question: Look) -> Seen:
 
 
 def compare(question: Compare) -> tuple[Check, ...]:
-    """Blocking; "nothing at all" means that all is there."""
+    """Check a job's needs against this machine; empty if nothing is missing.  Blocking."""
     return check_needs(
         question.needs,
         question.criu,
@@ -88,21 +88,21 @@ def compare(question: Compare) -> tuple[Check, ...]:
 
 
 def look_as(helper: Helper | None, account: Account | None, question: Look) -> Seen:
-    """The same as this user; raises as `look` would."""
+    """Run `look` with the rights of `account`, or with our own if there is no helper or account."""
     if helper is None or account is None:
         return look(question)
     return unpack(ask_as(helper, account, "look", pack(question)), Seen)
 
 
 def compare_as(helper: Helper | None, account: Account | None, question: Compare) -> tuple[Check, ...]:
-    """The same as this user."""
+    """Run `compare` with the rights of `account`, or with our own if there is no helper or account."""
     if helper is None or account is None:
         return compare(question)
     return unpack(ask_as(helper, account, "compare", pack(question)), tuple[Check, ...])
 
 
 def ask_as(helper: Helper, account: Account, deed: str, question: bytes, patience: float = DEED_S) -> bytes:
-    """What a child of the helper answers to a packed question; raises as the deed itself would have here."""
+    """Have the helper run `deed` as a user; returns the packed answer, or raises the deed's error here."""
     answer = helper.ask(account, deed, patience=patience, question=question)
     if "error" in answer:
         kind = getattr(errors, answer["error"], OmError)
@@ -119,7 +119,7 @@ def answered(question: bytes, deed: Callable[[bytes], object]) -> dict[str, Any]
 
 
 def deeds(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
-    """What a helper can do that has these questions loaded."""
+    """The handlers for `look` and `compare` that the helper offers, by name."""
 
     def answer(task: dict[str, Any], ask: Callable[[bytes], object]) -> dict[str, Any]:
         become(task["as"])

@@ -43,7 +43,7 @@ _PATIENCE_S = 2.0
 
 
 def this_machine(criu: Criu | None) -> Machine:
-    """What there is to know of this one; never raises, what cannot be found out is empty."""
+    """Describe this machine for comparison with others; never raises, unknown fields stay empty."""
     model, features = _cpu()
     return Machine(
         arch=platform.machine(),
@@ -60,7 +60,7 @@ def this_machine(criu: Criu | None) -> Machine:
 
 
 def compare(source: Machine, dest: Machine) -> tuple[Check, ...]:
-    """What says that a program of `source` cannot, or might not, go on at `dest`; written as of the destination."""
+    """The reasons why a program of `source` cannot, or might not, go on at `dest`; "here" in them is `dest`."""
     return (
         *versions(source.arch, source.criu, dest.arch, dest.criu),
         *_kernels(source, dest),
@@ -70,7 +70,7 @@ def compare(source: Machine, dest: Machine) -> tuple[Check, ...]:
 
 
 def versions(arch: str, criu: tuple[int, ...], arch_here: str, criu_here: tuple[int, ...]) -> Iterator[Check]:
-    """The two things without which nothing else needs to be asked."""
+    """Check the processor architecture and the version of CRIU."""
     if arch != arch_here:
         yield Check(
             False, True, "arch", f"This node is {clean(arch_here, 32)}, the job runs on {clean(arch, 32)}", _ELSEWHERE
@@ -87,7 +87,7 @@ FATAL_KERNEL = ("page_size", "no_clocks")
 
 
 def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
-    """What a kernel was built with, and no image of CRIU says."""
+    """Check the page size and time namespaces, which CRIU's images do not record."""
     ours, theirs = dest.page_bytes, source.page_bytes
     if ours and theirs and ours != theirs:
         text = f"Memory comes in pages of {ours >> 10} KiB here, and of {theirs >> 10} KiB there"
@@ -118,7 +118,7 @@ def _systems(source: Machine, dest: Machine) -> Iterator[Check]:
 
 
 def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
-    """What this node's CRIU has against a CPU, by its image of it (`Machine.cpuinfo`); "" for nothing.
+    """This node's CRIU's objection to the CPU in a `Machine.cpuinfo` image; "" if it has none.
 
     The image is a peer's: it is bounded, its answer is kept, so that asking again costs nothing, and one run of CRIU
     goes on at a time: who would wait too long for his hears nothing against it.
@@ -147,7 +147,7 @@ def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
 
 
 def cpu_check(problem: str) -> Check:
-    """What `criu_says`, as a check."""
+    """Turn the objection that `criu_says` returns into a check."""
     text = f"CRIU cannot restore here what ran on that CPU: {clean(problem, 200)}"
     return Check(False, True, "cpu", text, "Choose a node with the same or a newer CPU.")
 
@@ -219,5 +219,5 @@ def _numbers(release: str) -> tuple[int, int] | None:
 
 
 def dotted(version: tuple[int, ...]) -> str:
-    """4.2.1"""
+    """Format a version: (4, 2, 1) becomes "4.2.1"."""
     return ".".join(map(str, version))

@@ -127,7 +127,7 @@ def _userns_problems() -> list[str]:
 
 
 def probe_argv(criu: Criu, unprivileged: bool) -> list[str]:
-    """The command line of a question that has CRIU find out about this kernel and keep it: 35 ms for each who must."""
+    """A command line that makes CRIU probe this kernel and cache the result, which saves later runs 35 ms."""
     argv = [*criu.command, "check", "--no-default-config", "--feature", "mem_dirty_track"]
     return argv + (["--unprivileged"] if unprivileged else [])
 

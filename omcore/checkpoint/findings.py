@@ -44,7 +44,7 @@ def examine(root_pid: int) -> Findings:
 
 
 def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:
-    """The sockets alone, and whether the tree is in a user namespace: about 1 ms; blocking, never raises."""
+    """Read only a tree's sockets, and whether it is in a user namespace; blocks about 1 ms, never raises."""
     look = _Examination(root_pid)
     look.sockets_only()
     return look.found.sockets, look.found.rootless
@@ -100,7 +100,7 @@ class _Examination:
         return found
 
     def _without_main_thread(self, pid: int) -> None:
-        """A process may end its first thread and go on; then /proc has nothing of it but its numbers."""
+        """Note a process whose main thread has ended while others run; /proc shows little else of it."""
         stat = read_stat(pid)
         if stat is not None and stat.threads > 1:
             self.found.alive = self.found.alive or pid == self.found.root_pid
@@ -409,7 +409,7 @@ def _status(pid: int) -> dict[str, str]:
 
 
 def _controls_jobs(status: dict[str, str]) -> bool:
-    """Whether it ignores what stops others at a terminal (SIGTSTP, SIGTTOU), as all shells do at their prompt."""
+    """Whether a process ignores SIGTSTP and SIGTTOU, as all shells do at their prompt."""
     return int(status.get("SigIgn", "0"), 16) & _AT_A_PROMPT == _AT_A_PROMPT
 
 

@@ -124,14 +124,14 @@ def workshop(target: Path) -> Iterator[Path]:
 
 
 def settle(scratch: Path, target: Path) -> None:
-    """The new tree, `criu` in the scratch directory, takes the target's place."""
+    """Replace the target by the new tree, `criu` in the scratch directory."""
     if target.exists():
         target.rename(scratch / "old")  # goes with the scratch directory
     (scratch / "criu").rename(target)
 
 
 def _kind(program: Path) -> bytes:
-    """For which processors a program is: their class, byte order and number; b"" where it is none."""
+    """The ELF class, byte order and machine of a program; b"" if the file is no program."""
     try:
         with open(program, "rb") as file:
             head = file.read(20)
@@ -161,7 +161,7 @@ def _install(work: Path, target: Path, mirror: str, suite: str, keyring: Path) -
 
 
 def _thin_out(root: Path) -> None:
-    """Leave what runs, and its licences: `omview add` passes it on to other machines."""
+    """Delete all but CRIU, its libraries and licences, because `omview add` copies the tree to other machines."""
     licences = {path: path.read_bytes() for path in root.glob("usr/share/doc/*/copyright") if path.is_file()}
     for unneeded in ("usr/share", "usr/include", "var"):
         shutil.rmtree(root / unneeded, ignore_errors=True)
@@ -228,7 +228,7 @@ def _run(command: list[str]) -> subprocess.CompletedProcess[str]:
 
 
 def _explain(complaint: str) -> NoCriu:
-    """One sentence out of apt's many."""
+    """Condense apt's error output into one sentence."""
     hints = (
         ("NO_PUBKEY|not signed|signatures", "as root: apt-get install --only-upgrade debian-archive-keyring"),
         ("resolve|connect|timed out|Failed to fetch|unreachable", "is there a network, and does apt-get update work?"),

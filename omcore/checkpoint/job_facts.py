@@ -56,7 +56,7 @@ class OpenFile(msgspec.Struct, frozen=True):
 
 
 class Held(msgspec.Struct, frozen=True):
-    """A thing that stands in the way, and who has it."""
+    """An obstacle to a move, and the process that holds it."""
 
     owner: str  # "blender 31290"
     thing: str  # a path, a kind of namespace, the name of another process

@@ -126,7 +126,7 @@ def _datagrams(findings: Findings) -> set[tuple[str, int]]:
 
 
 def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
-    """What one descriptor asks for; of several on one file, one that writes counts."""
+    """The requirement that an open file makes; of several descriptors on one file, a writing one counts."""
     if not st.S_ISREG(file.mode):
         return NeededFile(file.path, -1, file.mode)
     if file.writable:
@@ -137,7 +137,7 @@ def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
 
 
 def still(before: Needs | None, now: Needs) -> Needs:
-    """What a job needs now, without files that it had not open a moment before (None: it was not looked at).
+    """Reduce `now` to the files that were also needed `before`; unchanged if there was no earlier look.
 
     Those come and go: by the time at which another node looks for them they have been renamed, or deleted.
     """
@@ -185,13 +185,13 @@ def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:
 
 
 def unchecked(needs: Needs) -> Iterator[Check]:
-    """What had no room in the message."""
+    """Warn of files that did not fit into the message and so were not compared."""
     if needs.left_out:
         yield Check(False, False, "file_unchecked", f"{needs.left_out} more files could not be compared", "CRIU does.")
 
 
 def differs(file: NeededFile, root: str = "") -> Check | None:
-    """What keeps the job from using its file's namesake here; None: nothing does."""
+    """Compare a needed file with the one at its path here; None if the job can use that."""
     s = _stat(root, file.path)
     name = clean(file.path, 200)
     if s is None:
@@ -232,7 +232,7 @@ def _machine(needs: Needs, criu: tuple[int, ...], machine: Machine | None, progr
 
 
 def _users(needs: Needs) -> Iterator[Check]:
-    """The job's numbers must mean the same person here."""
+    """Check that the job's user ID means the same person here."""
     name = clean(needs.user, 32)
     if (mine := os.geteuid()) and (needs.uid, needs.gid) != (mine, os.getegid()):
         # A pod of an ordinary user knows one uid and one gid, his own.
@@ -267,7 +267,7 @@ def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str) -> Iterator[
 
 
 def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:
-    """What says that the image of a job of this size has no room in `image_dir` on this node; both ends need it."""
+    """Check that a job's image fits into `image_dir`; both source and destination need that room."""
     try:
         s = os.statvfs(image_dir)
     except OSError as error:
@@ -296,7 +296,7 @@ def _directories(needs: Needs, root: str) -> Iterator[Check]:
 
 
 def _numbers(needs: Needs) -> Iterator[Check]:
-    """Its processes keep their numbers."""
+    """Check that the job's PIDs, which it keeps, are below this node's limit."""
     if needs.highest_pid >= (below := limit()):
         text = f"It has a process {needs.highest_pid}, and the numbers of processes end at {below - 1} here"
         yield Check(False, True, "pid_limit", text, "Run here as root: sysctl kernel.pid_max=4194304")
@@ -318,7 +318,7 @@ def _ports(needs: Needs) -> Iterator[Check]:
 
 
 def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
-    """A UDP socket has an address of its node as soon as it is bound to one, or connected."""
+    """Check that the job's UDP sockets can be bound to the same addresses here."""
     for host, port in needs.datagrams:
         if not 0 < port < 65536:
             continue
@@ -338,7 +338,7 @@ def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
 
 
 def summed(what: str, checks: Iterable[Check]) -> tuple[Check, ...]:
-    """The first few, then how many more."""
+    """Keep the first few checks, and replace the rest by one that counts them."""
     seen = tuple(checks)
     if len(seen) <= _SHOWN:
         return seen

@@ -223,7 +223,7 @@ def _sockets(findings: Findings, tcp: str) -> Iterator[Check]:
 
 
 def _rare(findings: Findings) -> Iterator[Check]:
-    """What only few programs have, sockets among it."""
+    """Checks for the rare obstacles of `refused.py` and for socket states that cannot be saved."""
     states = [Refused(s.trouble, s.owner, s.peer or s.local or "no name") for s in findings.sockets if s.trouble]
     by_code: dict[str, list[Held]] = {}
     for one in (*findings.refused, *states):
@@ -336,7 +336,7 @@ def _leaders(findings: Findings) -> Iterator[Check]:
 def _each(
     code: str, things: Iterable[Held], text: str, hint: str = "", fatal: bool = True, loss: bool = False
 ) -> Iterator[Check]:
-    """One check for each thing, not too many."""
+    """One check for each of the first few things, and one that counts the rest."""
     things = list(things)
     for held in things[:_SHOWN]:
         sentence = text.format(owner=clean(held.owner, 40), thing=clean(held.thing, 200))

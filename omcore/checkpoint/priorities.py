@@ -1,4 +1,4 @@
-"""What a job asked of its machine (`taskset`, `nice`, `ionice`, `chrt`), and what of it this one cannot give.
+"""Finds the settings of a job (`taskset`, `nice`, `ionice`, `chrt`) that a destination cannot give.
 
 It is taken along (`omcore/shim/carried/settings.py`); what a destination has not is a loss that people are told before.
 """
@@ -27,9 +27,9 @@ _AT_ONCE = 1  # the real-time class of I/O priorities
 
 
 def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
-    """What these processes, PID and name, asked for: what the first process of their pod has otherwise.
+    """The settings in which these processes (PID and name) differ from their pod's first process.
 
-    `root`: the job's, which is the child of that one; 0: they are in no pod, and it would be as we are.
+    `root` is the job's root process; with 0 they are in no pod, and are compared with this process.
     """
     pod = stat(root) if root else None
     usual = settings.look(pod.ppid if pod else 0)
@@ -45,7 +45,7 @@ def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
 
 
 def missing(asked: Iterable[Asked]) -> Iterator[Check]:
-    """What of it this process could not give to its own on this machine."""
+    """A loss for each setting that this engine could not apply on this machine."""
     for who, name, value in asked:
         try:
             text = _lacks(name, value)

@@ -1,4 +1,4 @@
-"""What CRIU refuses to save, or saves as something else, though few programs have it: how it shows in /proc.
+"""Recognises in /proc the rare things that CRIU refuses to save, or restores wrongly.
 
 Each thing has a code; `SENTENCES` says it in words, and what helps.  The common reasons have lists of their own in
 `findings.py`.
@@ -122,7 +122,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """One such thing of a job."""
+    """One rare finding: its code, the process concerned, and a detail for the sentence."""
 
     code: str  # a key of `SENTENCES`
     owner: str  # "blender 31290"
@@ -130,7 +130,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 def by_descriptor(pid: int, fd: str, target: str, info: bytes, pids: Container[int]) -> tuple[str, str]:
-    """Code and thing of one descriptor, from its link and the text of its fdinfo; ("", "") for all that is saved.
+    """Refusal code and detail for a descriptor, from its link and fdinfo; ("", "") if it can be saved.
 
     `pids`: the processes of the job.
     """
@@ -181,7 +181,7 @@ def _is_watched(pid: int, fd: str, epoll: int, number: int) -> bool:
 
 
 def by_path(path: str, mode: int) -> str:
-    """Code of an open file with a name, or of a working directory."""
+    """Refusal code for an open file or a working directory; "" if it can be saved."""
     if st.S_ISSOCK(mode):
         return "socket_name"
     return "process_directory" if _PROCESS_DIRECTORY.fullmatch(path) else ""
@@ -197,7 +197,7 @@ def is_queue(path: str) -> bool:
 
 
 def by_process(pid: int, parent: int, status: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Code and thing of what a process is or has as a whole; `parent`: its own, if that is of the job, else 0."""
+    """Refusal codes and details for a process as a whole; `parent` is 0 unless it belongs to the job."""
     found = []
     program = os.readlink(f"/proc/{pid}/exe")
     if program.startswith("/memfd:"):
@@ -213,19 +213,19 @@ def by_process(pid: int, parent: int, status: Mapping[str, str]) -> list[tuple[s
 
 
 def thread_filters(pid: int, most: int = 64) -> bool:
-    """Whether one of the first threads filters its system calls, as its process does not."""
+    """Whether one of a process's first threads, other than the main one, has a seccomp filter."""
     tasks = os.listdir(f"/proc/{pid}/task")[1:most]
     found = (read_bytes(f"/proc/{pid}/task/{task}/status") or b"" for task in tasks)
     return any(b"\nSeccomp:\t" in text and b"\nSeccomp:\t0" not in text for text in found)
 
 
 def _same(one: int, other: int, what: int) -> bool:
-    """Whether two processes have one and the same of something; False also where nobody may ask."""
+    """Whether two processes share a kernel resource, by kcmp(); False if we may not ask."""
     return bool(_KCMP) and _libc.syscall(_KCMP, one, other, what, 0, 0) == 0
 
 
 def _waits(pid: int) -> bool:
-    """Whether any thread stands in the kernel and takes no signal, as over a vfork."""
+    """Whether a thread of the process sleeps uninterruptibly, as during a vfork."""
     tasks = os.listdir(f"/proc/{pid}/task")
     states = ((read_bytes(f"/proc/{pid}/task/{task}/stat", 1024) or b"").rpartition(b") ")[2][:1] for task in tasks)
     return b"D" in states

@@ -1,4 +1,4 @@
-"""What a job needs elsewhere without having it open: what it watches, and where its sockets have their names."""
+"""Finds paths that a job needs without having them open: watched files, and the directories of its sockets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def add_watched(found: Findings, pids: list[int]) -> None:
-    """Give what is watched with inotify its names; what has none left stays in `found.notify`.
+    """Add the paths that the job watches with inotify; watches without a path stay in `found.notify`.
 
     CRIU without root must be told them.  Root's finds files by the handles that the kernel gives, if they are there.
     """
@@ -77,7 +77,7 @@ def _is_there(pid: int, device: int, fields: dict[bytes, bytes]) -> bool:
 
 
 def add_places_of_sockets(found: Findings) -> None:
-    """Where unix sockets have their names: CRIU makes these again, but no directory for them."""
+    """Add the directories of named unix sockets: CRIU recreates the sockets, but not their directories."""
     for sock in found.sockets:
         if sock.kind != "unix" or not sock.local or sock.local.startswith("@") or sock.state == "connected":
             continue

@@ -55,13 +55,13 @@ def _open(interface: str) -> socket.socket:
 
 
 def _frame(own: bytes, sender: bytes, target: bytes) -> bytes:
-    """A request to everybody; with `sender` = `target` it asks nothing, it announces."""
+    """Build a broadcast ARP request; with `sender` equal to `target` it is an announcement."""
     head = _BROADCAST + own + struct.pack("!H", _ETHERTYPE)
     return head + _ARP.pack(1, 0x0800, 6, 4, _REQUEST, own, sender, _NOBODY, target)
 
 
 def _uses(frame: bytes, own: bytes, asked: bytes) -> bytes:
-    """The MAC that this frame says has the address, or probes for it as we do; b"": it says nothing of it."""
+    """The MAC that uses or probes for the address according to this frame; b"" if there is none."""
     if len(frame) < 14 + _ARP.size:
         return b""
     kind, protocol, size, length, _, mac, sender, _, target = _ARP.unpack_from(frame, 14)

@@ -11,7 +11,7 @@ PORTS = re.compile(r"\d{1,5}(-\d{1,5})?(,\d{1,5}(-\d{1,5})?)?")
 
 
 def numbers(ports: str) -> frozenset[int]:
-    """Each of these ports."""
+    """List the single port numbers."""
     ends = [part.partition("-") for part in ports.split(",") if part]
     return frozenset(port for first, _, last in ends for port in range(int(first), int(last or first) + 1))
 
@@ -29,7 +29,7 @@ def firewall_here(etc: Path = Path("/etc"), cgroups: Path = Path("/sys/fs/cgroup
 
 
 def opening(firewall: str, ports: str, name: str = "") -> str:
-    """What makes this firewall let these TCP ports in: a command where we know one.  `name`: on that machine."""
+    """How to open these TCP ports in a firewall, as a command if one is known; `name` is the machine's."""
     where = f"On {name}: " if name else ""
     if not ports:
         if name:

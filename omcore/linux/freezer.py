@@ -1,4 +1,4 @@
-"""Frozen for certain: a lazy move leaves the job's memory at the source, and no failure of CRIU may let it run there.
+"""Freezes jobs by cgroup, so that no failure of CRIU in a lazy move can let the source's copy run.
 
 A cgroup of version 2 below the one that the pod is in holds the job's processes, and the kernel holds them still
 whatever happens to who froze or dumped them; killing them works nevertheless.  Root only; blocking for milliseconds.
@@ -72,7 +72,7 @@ def freeze(shim: int, root: int, job: JobId) -> Path:
 
 
 def hold(place: Path) -> None:
-    """Hold still what is in the cgroup; again after a dump, for which CRIU has let it go.  Raises CheckpointFailed."""
+    """Freeze a cgroup and wait for it; needed again after a dump, which thaws it.  Raises CheckpointFailed."""
     try:
         (place / "cgroup.freeze").write_text("1")
         until = time.monotonic() + _FROZEN_S
@@ -163,7 +163,7 @@ def place_below(pid: int, job: JobId, uid: int) -> Path:
 
 
 def doors(pids: list[int]) -> tuple[tuple[int, str], ...]:
-    """For each process the file by which it comes back into the cgroup that it is in now."""
+    """For each process, the file to write to in order to return it to its present cgroup."""
     mount, found = _mount(), []
     for pid in pids:
         with contextlib.suppress(OSError):
@@ -216,7 +216,7 @@ def _outside(place: Path) -> Path:
 
 @contextlib.contextmanager
 def _as(uid: int) -> Iterator[None]:
-    """This thread's use of files is that of another user, of root's group: cgroups go by who owns them."""
+    """Access files as another user with root's group, in this thread only: cgroups check file ownership."""
     _libc.setfsuid(uid)
     try:
         yield
@@ -225,12 +225,12 @@ def _as(uid: int) -> Iterator[None]:
 
 
 def _as_owner(path: Path) -> contextlib.AbstractContextManager[None]:
-    """A part of the hierarchy may be a user's, by systemd's delegation, and then only he moves things there."""
+    """Act as the owner of a cgroup: where systemd has delegated one to a user, only that user may change it."""
     return _as(path.stat().st_uid)
 
 
 def scatter(place: Path, back: tuple[tuple[int, str], ...]) -> None:
-    """Let what was gathered go on where it was; harmless when there is nothing."""
+    """Undo `gather`: return the processes to their cgroups and let them run; harmless if there are none."""
     procs = dict(back)
     with contextlib.suppress(OSError):
         (place / "cgroup.freeze").write_text("0")

@@ -37,7 +37,7 @@ def setns(fd: int, flags: int) -> None:
 
 
 def shift_uptime(seconds: int) -> bool:
-    """Have the children of this process count so much more since the boot; False where the kernel does not let us."""
+    """Add to the uptime that the children of this process see; False if the kernel does not allow it."""
     try:
         unshare(CLONE_NEWTIME)
         _write("/proc/self/timens_offsets", f"monotonic {seconds} 0\nboottime {seconds} 0\n")

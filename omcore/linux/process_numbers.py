@@ -1,4 +1,4 @@
-"""Numbers for the processes of a job that no other job has, nor the machine: programs name files in /tmp after them.
+"""Chooses PIDs for a job that differ from those of other jobs and of the host: programs name files after them.
 
 Each job counts in a PID namespace of its own, which would begin with 2 for all of them.
 """
@@ -16,7 +16,7 @@ _OWN_LIMIT = 6, 14  # Linux: from here on a new namespace may count to the end, 
 
 
 def limit() -> int:
-    """The numbers of a job's processes here are below this."""
+    """The upper limit of PIDs in a new namespace on this machine, exclusive."""
     release = os.uname().release.split(".")
     if (int(release[0]), int(release[1].split("-")[0])) >= _OWN_LIMIT:
         return _MOST
@@ -25,13 +25,13 @@ def limit() -> int:
 
 
 def share(position: int, nodes: int, below: int) -> tuple[int, int]:
-    """The numbers from which a node has its jobs begin, the `position`th of so many: no other begins one there."""
+    """The range of first PIDs for the node at `position` among `nodes`; the ranges of nodes do not overlap."""
     width = below - LOWEST
     return LOWEST + position * width // nodes, LOWEST + (position + 1) * width // nodes
 
 
 def choose_first(taken: Iterable[int], bounds: tuple[int, int], chance: Random) -> int:
-    """Where a job shall begin to count: far below the next number that is taken, and seldom where one began before.
+    """Choose a job's first PID: far below the next one that is taken, and seldom the same as before.
 
     It lies in the second quarter of the widest gap. So the first number after an ended job's is rarely its own again,
     of which files may have been left.

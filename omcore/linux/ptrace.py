@@ -34,7 +34,7 @@ ALL_SIGNALS = 2**64 - 1
 
 
 class SeizeError(Exception):
-    """It cannot be done; the text goes to the engine."""
+    """A ptrace operation failed; the text goes to the engine."""
 
 
 class Machine:
@@ -48,7 +48,7 @@ class Machine:
         self.places = places
 
     def get(self, registers: bytes, name: str) -> int:
-        """One register."""
+        """Read one register by name."""
         (value,) = struct.unpack_from("<Q", registers, self.places[name])
         return int(value)
 
@@ -104,14 +104,14 @@ class _Iovec(ctypes.Structure):
 
 
 def ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> None:
-    """The call itself; raises SeizeError."""
+    """Call ptrace(2); raises SeizeError."""
     if _libc.ptrace(request, tid, address, data) < 0:
         number = ctypes.get_errno()
         raise SeizeError(f"thread {tid} cannot be taken hold of: {os.strerror(number)}")
 
 
 def registers(tid: int, machine: Machine) -> bytes:
-    """Those of a stopped thread; raises SeizeError."""
+    """Read the registers of a stopped thread; raises SeizeError."""
     data = ctypes.create_string_buffer(machine.size)
     vector = _Iovec(ctypes.addressof(data), machine.size)
     ptrace(_GETREGSET, tid, _NT_PRSTATUS, ctypes.addressof(vector))
@@ -121,14 +121,14 @@ def registers(tid: int, machine: Machine) -> bytes:
 
 
 def set_registers(tid: int, values: bytes) -> None:
-    """Change them; raises SeizeError."""
+    """Write the registers of a stopped thread; raises SeizeError."""
     data = ctypes.create_string_buffer(values, len(values))
     vector = _Iovec(ctypes.addressof(data), len(values))
     ptrace(_SETREGSET, tid, _NT_PRSTATUS, ctypes.addressof(vector))
 
 
 def no_restart(tid: int) -> None:
-    """On ARM the number of an interrupted call is a register set of its own; on x86 it is among the others."""
+    """Keep the kernel from restarting an interrupted call on ARM, where its number is in a separate register set."""
     data = ctypes.create_string_buffer(struct.pack("<i", -1), 4)
     vector = _Iovec(ctypes.addressof(data), 4)
     ptrace(_SETREGSET, tid, _NT_ARM_SYSTEM_CALL, ctypes.addressof(vector))
@@ -160,7 +160,7 @@ def step(tid: int) -> None:
 
 
 def watch(pid: int, births: bool = False) -> None:
-    """Have a child of ours stop at the door when it ends, however it ends (`dying`); and with `births` when it forks.
+    """Trace a child so that it stops just before it exits (see `dying`), and with `births` when it forks.
 
     Raises SeizeError.
     """
@@ -187,7 +187,7 @@ def bearing(pid: int, status: int) -> int:
 
 
 def newborn(status: int) -> bool:
-    """Whether this is how a process stops that a watched child has made: before it has executed anything."""
+    """Whether a wait status is the first stop of a process that a watched child has created."""
     return status >> 16 == _EVENT_STOP
 
 
@@ -224,7 +224,7 @@ def suspend_filter(tid: int) -> None:
 def stop_of(tid: int, wait: bool = True) -> int | None:
     """How a held thread has stopped, as waitpid() says it; None: not yet.  Raises SeizeError where it has ended.
 
-    Whose end that is, is for the shim's loop to see: it is not taken from it.
+    An exit status is not consumed, because the shim's main loop must still see it.
     """
     seen = os.waitid(os.P_PID, tid, _WALL | os.WSTOPPED | os.WEXITED | os.WNOWAIT | (0 if wait else os.WNOHANG))
     if seen is None:
@@ -235,12 +235,12 @@ def stop_of(tid: int, wait: bool = True) -> int | None:
 
 
 def release(tid: int) -> None:
-    """Let go of it: it is stopped or runs, as its signals say.  Raises SeizeError, also while it is not stopped yet."""
+    """Detach from a thread, which then runs or stays stopped by a signal.  Raises SeizeError if it is running."""
     ptrace(_DETACH, tid)
 
 
 def let_go(pid: int) -> None:
-    """Hold a stopped process no longer; it runs."""
+    """Detach from a thread like `release`, but ignore errors."""
     _libc.ptrace(_DETACH, pid, None, None)
 
 

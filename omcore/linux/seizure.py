@@ -1,4 +1,4 @@
-"""Another program in place of a stopped one: same PID, same parent, same terminal, by an execve() that it makes itself.
+"""Replaces a stopped program by an injected execve(), which keeps its PID, parent and terminal.
 
 Who calls this holds all threads of the tree by ptrace.  Until the execve() has succeeded everything can be taken back,
 and is: the old program then goes on with the registers and memory that it had.
@@ -87,21 +87,21 @@ class Maps:
         raise SeizeError("it has no writable memory")
 
     def read(self, at: int, size: int) -> bytes:
-        """Bytes of its memory."""
+        """Read from the process's memory."""
         return os.pread(self._memory, size, at)
 
     def write(self, at: int, data: bytes) -> None:
-        """Change its memory."""
+        """Write to the process's memory."""
         if os.pwrite(self._memory, data, at) != len(data):
             raise SeizeError("its memory cannot be written")
 
     def close(self) -> None:
-        """Let go of it."""
+        """Close the process's memory file."""
         os.close(self._memory)
 
 
 class Seizure:
-    """Hold of all threads of a frozen tree, and what becomes of them."""
+    """Holds all threads of a frozen tree, in order to replace its root and kill the rest."""
 
     def __init__(self, root: int, pids: list[int], uid: int) -> None:
         self.root = root
@@ -191,7 +191,7 @@ class Seizure:
                 ptrace(_CONT_SYSCALL, root)
 
     def kill_others(self) -> None:
-        """The rest of the tree at home: its successors are restored already."""
+        """Kill all processes of the tree except its root; they go on elsewhere."""
         for pid in self.pids:
             if pid != self.root:
                 _kill(pid, _SIGKILL, self.uid)
@@ -207,7 +207,7 @@ class Seizure:
                 time.sleep(0.0002)
 
     def leave(self) -> None:
-        """Let go of all that is held: they run."""
+        """Release all held threads."""
         for tid in sorted(self.held, reverse=True):
             try:
                 ptrace(_DETACH, tid)

@@ -1,4 +1,4 @@
-"""What is on its way in a socket, and with whom: CRIU saves most of it, and refuses the rest."""
+"""Finds queued data and pending connections of sockets that CRIU refuses to save."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _unread(sock: socket.socket) -> int:
 
 
 def _unread_text(sock: socket.socket) -> int:
-    """Bytes that can be read; a unix socket's memory counts for who sent them."""
+    """Bytes ready to be read; for a unix socket the kernel charges their memory to the sender."""
     return int(struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))[0])
 
 
@@ -55,7 +55,7 @@ def _unsent(sock: socket.socket) -> int:
 
 
 def _names_senders(sock: socket.socket) -> bool:
-    """Whether each message comes with who sent it."""
+    """Whether the socket receives the sender's credentials with each message."""
     for option in (socket.SO_PASSCRED, _SO_PASSSEC, _SO_PASSPIDFD):
         try:
             if sock.getsockopt(socket.SOL_SOCKET, option):

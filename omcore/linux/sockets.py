@@ -54,7 +54,7 @@ class SocketReader:
         self._tables: dict[str, dict[int, list[str]]] = {}
 
     def read(self) -> list[Sock]:
-        """All of them; what vanishes meanwhile is left out."""
+        """Describe every socket of the tree; those that close meanwhile are left out."""
         found = []
         for inode, (pid, fd, owner) in self._inodes.items():
             try:
@@ -130,7 +130,7 @@ class SocketReader:
 
 
 def _paired(found: list[Sock]) -> list[Sock]:
-    """The same, those connections marked whose both ends are there."""
+    """Mark the TCP connections that have both ends in the list as `inside`."""
     ends = {(sock.local, sock.peer) for sock in found if sock.kind == "tcp" and sock.peer}
     return [
         replace(sock, inside=True) if sock.kind == "tcp" and sock.peer and (sock.peer, sock.local) in ends else sock

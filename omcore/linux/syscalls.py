@@ -106,7 +106,7 @@ def set_undumpable() -> None:
 
 
 def set_dumpable() -> None:
-    """Let this process be that of its user again: its files in /proc are his."""
+    """Make this process dumpable again, so that its files in /proc belong to its user."""
     _check(_prctl(_PR_SET_DUMPABLE, 1))
 
 
@@ -123,7 +123,7 @@ def hold_identity_capabilities() -> None:
 
 
 def pass_on(*capabilities: int) -> None:
-    """Of what is permitted keep just these, and let the programs that are started next have them, too."""
+    """Keep only these capabilities, and let programs that this process starts inherit them."""
     bits = sum(1 << cap for cap in capabilities)
     low, high = bits & 0xFFFFFFFF, bits >> 32
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
@@ -175,7 +175,7 @@ def give_up_privileges() -> None:
 
 
 def watch_children() -> int:
-    """Block every signal and return a descriptor that becomes readable on SIGCHLD, and when all ends: see `heard`."""
+    """Block every signal; return a descriptor that becomes readable on SIGCHLD or at a shutdown (see `heard`)."""
     mask = ctypes.create_string_buffer(128)
     _libc.sigfillset(mask)
     _check(_libc.sigprocmask(_SIG_SETMASK, mask, None))
@@ -187,7 +187,7 @@ def watch_children() -> int:
 
 
 def heard(fd: int) -> bool:
-    """Take what `watch_children` has to say; whether systemd ends all that runs beside us (`lingering.ALL_ENDS`).
+    """Read the descriptor of `watch_children`; True if it reported a shutdown (`lingering.ALL_ENDS`).
 
     It is outside of the pod and has no PID here; a program of the job, which may send any signal, has one.
     """
@@ -309,7 +309,7 @@ def set_timer(fd: int, flags: int, first: int, every: int) -> None:
 
 
 def set_ticks(fd: int, ticks: int) -> None:
-    """Say how often a timer descriptor has run out unread, more than 0."""
+    """Set the number of unread expirations of a timerfd; it must be above 0."""
     ioctl(fd, _TFD_IOC_SET_TICKS, struct.pack("Q", ticks), "TFD_IOC_SET_TICKS")
 
 
@@ -319,12 +319,12 @@ def io_priority(thread: int) -> int:
 
 
 def set_io_priority(thread: int, value: int) -> None:
-    """Set it."""
+    """Set the class and level of a thread's I/O priority."""
     _check(_libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
 
 
 def personality() -> int:
-    """Which other system's ways the kernel shows to this process; 0: none."""
+    """This process's personality(2); 0 is plain Linux."""
     return _check(_libc.personality(ctypes.c_ulong(0xFFFFFFFF)), "personality")
 
 

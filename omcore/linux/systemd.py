@@ -1,4 +1,4 @@
-"""What systemd says of itself: whether it is about to end all that it runs, and how long it waits for that."""
+"""Asks systemd whether it is shutting down, and how long it lets units take to stop."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ _UNITS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "min": 60.0, "h": 3600.0, "d": 86400
 
 
 def goes_down(user: bool) -> bool:
-    """Whether all that this systemd runs is about to end, and not one service; `user`: that of this user's programs."""
+    """Whether the machine's systemd is shutting down; with `user`, this user's own."""
     return _ask(*(("--user",) if user else ()), "is-system-running") == "stopping"
 
 
 def ends_programs() -> bool:
-    """Whether a program here may end just because the machine goes down; also where nobody answers any more."""
+    """Whether the machine is shutting down, or its systemd no longer answers."""
     return BOOTED.is_dir() and _ask("is-system-running") in ("stopping", "")
 
 
 def stop_s(unit: str) -> float | None:
-    """How long the machine's systemd lets a unit take to end, before it kills it; None: for ever, or nobody knows."""
+    """A unit's stop timeout in seconds; None if it is unlimited or unknown."""
     return seconds(_ask("show", "-p", "TimeoutStopUSec", "--value", unit))
 
 
 def leaving_s(wanted_s: float) -> float:
-    """How long this user's jobs may take to leave, where all that he runs ends.
+    """How long this user's jobs may take to leave at a shutdown.
 
-    That has a limit of the machine's systemd; what he asks of his own systemd does not count there.
+    The machine's systemd limits that, whatever the user's own units ask for.
     """
     given_s = stop_s(f"user@{os.geteuid()}.service") if wanted_s else None
     return wanted_s if given_s is None else max(LEAST_S, min(wanted_s, given_s - SPARE_S))

@@ -1,4 +1,4 @@
-"""Saving a running job: CRIU writes its images, then what is on the way between the job and us goes with them."""
+"""Saves a running job: CRIU writes the images, and the shim adds unread input, output and other state."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class Dumping(JobCopy):
-    """Stops the job for a dump, and has it go on where nothing comes of that."""
+    """Stops the job for a dump, and resumes it if the move fails."""
 
     def _dump(self, call: dict[str, Any]) -> None:
         if self.pages.fetching:
@@ -97,7 +97,7 @@ class Dumping(JobCopy):
         faults.point("source.dump.start")
 
     def _rehouse(self) -> bool:
-        """Whether the job was stopped for a moment, to give its memory files that CRIU can name.
+        """Replace the job's mappings of deleted files; True if that stopped the job for a moment.
 
         Root's CRIU can save files without a name; it only must not make links for those that have another one.
         """
@@ -145,7 +145,7 @@ class Dumping(JobCopy):
             self.hold.take(self._tasks())  # now, while its images are on their way
 
     def _cut(self, work: CriuRun) -> int:
-        """Move what is between the job and us into the relay state; all of the job is stopped."""
+        """Correct the images of the stopped job and write its relay state; returns the size of all images."""
         relay = self.relay
         if relay is None:
             raise ValueError("no job")
@@ -192,7 +192,7 @@ class Dumping(JobCopy):
         return podimages.sum_of_images(work.images)
 
     def _bring(self, call: dict[str, Any]) -> None:
-        """The job has ended away from home: what it kept in its own places belongs there."""
+        """Save the scratch files of a job that ended away from home, so that they can be sent home."""
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
             self._answer(call, ok=True, bytes=self.scratch.save(images, Wanted()))
@@ -200,11 +200,10 @@ class Dumping(JobCopy):
             os.close(images)
 
     def _take_back_stops(self) -> None:
-        """CRIU was killed over a dump, or failed: what it, or we, had left stopped, one or all, goes on like the rest.
+        """Resume the processes that are still stopped after CRIU failed or was killed during a dump.
 
-        Nothing else can have come of it: no image is whole before CRIU says so, so no other copy can come to be.  What
-        it still held the kernel has let go, with one exception that nobody can mend: a process into which it was just
-        putting its code, for less than a millisecond each, dies of that (SIGTRAP).
+        That is safe: without CRIU's success there is no complete image, and so no other copy.  One case cannot be
+        mended: a process dies of SIGTRAP if CRIU is killed while injecting code into it, which takes under 1 ms.
         """
         # All where we had told them to stop: some are just about to
         stopped = [task for task in processes.tasks() if self.stood or task.state == "T"]

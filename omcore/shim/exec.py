@@ -73,7 +73,7 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
 
 
 def _limit(number: int, soft: int, hard: int) -> None:
-    """The caller's limit; where its hard limit is above ours, which cannot be raised, as near as it goes."""
+    """Set a resource limit, capped at our own hard limit if that cannot be raised."""
     try:
         resource.setrlimit(number, (soft, hard))
     except (ValueError, OSError):
@@ -138,7 +138,7 @@ def start_criu(
 
 
 def _fork_criu(argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool) -> int:
-    """The same by a fork, in which criu can leave our IPC namespace first; it inherits nothing but what it needs."""
+    """Start criu by fork and exec, which lets it leave our IPC namespace first; returns its PID."""
     pid = os.fork()
     if pid == 0:
         try:

@@ -19,7 +19,7 @@ _KEPT = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC  # the same 
 
 
 class Files:
-    """What `config["files"]` says: {"store", "covers", "binds"}; empty for most jobs."""
+    """The shipped files of a job, from `config["files"]`: {"store", "covers", "binds"}; empty for most jobs."""
 
     def __init__(self, files: dict[str, Any]) -> None:
         self._covers: list[str] = files.get("covers", [])
@@ -30,7 +30,7 @@ class Files:
             self._binds.append((fd, target))
 
     def mount(self) -> None:
-        """Put everything in its place, read-only; raises OSError."""
+        """Mount each shipped file at its path, read-only; raises OSError."""
         targets = {target for _, target in self._binds}
         for path in self._covers:
             _cover(path, targets)
@@ -64,7 +64,7 @@ def _cover(path: str, targets: set[str]) -> None:
 
 
 def _make_place(target: str, covers: list[str]) -> None:
-    """Something to mount on: made only in what we have covered ourselves."""
+    """Create a mount point, but only inside a directory that we have covered with a tmpfs."""
     if os.path.lexists(target) or not any(target.startswith(cover + "/") for cover in covers):
         return
     before = os.umask(0o022)

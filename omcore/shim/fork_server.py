@@ -54,7 +54,7 @@ def main() -> None:
 
 
 def _become(line: int, log: int, listener: int, pages: int) -> NoReturn:
-    """Be a shim from here on, as if started by itself."""
+    """Turn this fork into a shim, as if it had been started on its own."""
     try:
         for fd, name in ((line, 0), (line, 1), (log, 2)):
             os.dup2(fd, name)

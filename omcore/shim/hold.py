@@ -1,9 +1,8 @@
-"""A hold on a stopped copy: nothing but the word of an engine lets it go on.
+"""Holds a stopped copy by ptrace, so that only an engine's order can resume it.
 
-Stopped is less than it seems.  Anybody may send SIGCONT, and the kernel itself does: where a process ends, and by that
-no parent of its session is left to a stopped process group, that group is told to hang up and to go on.  So one process
-of a stopped copy that is killed, for want of memory say, would have others run, while the job runs elsewhere.  Whoever
-is traced stays where it is; and its tracer hears of the death of each, so that a copy which is no longer whole goes.
+SIGSTOP alone is not enough.  Anybody may send SIGCONT, and the kernel does so itself when a stopped process group
+becomes orphaned.  One process killed for lack of memory could thus wake the others while the job runs elsewhere.  A
+traced process stays stopped, and its tracer learns of its death and can discard the incomplete copy.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _STOPS_S = 2.0
 
 
 class Hold:
-    """The threads that the shim holds; none of them is known to CRIU then, so a dump must find it empty."""
+    """The threads that the shim traces; must be empty before a dump, because CRIU has to trace them itself."""
 
     def __init__(self) -> None:
         self.threads: list[int] = []
@@ -42,7 +41,7 @@ class Hold:
                 self.threads.append(int(name))
 
     def leave(self) -> None:
-        """Let go of them: all are stopped, also those that somebody told to go on meanwhile."""
+        """Release the threads and leave them stopped, even those that got a SIGCONT meanwhile."""
         if self.threads:
             processes.stop(self.pids)
         for thread in self.threads:

@@ -26,7 +26,7 @@ _SIGPIPE = 13
 
 
 class HomeRoot:
-    """What `config["home"]` says: {"worker": argv, "task": its line, "sshfs": argv, "criu": prefix}."""
+    """Mounts home's file system, by `config["home"]`: {"worker": argv, "task": line, "sshfs": argv, "criu": prefix}."""
 
     def __init__(self, home: dict[str, Any]) -> None:
         """Start both helpers; call it in the pod's user namespace, and before its mount namespace is made."""
@@ -66,7 +66,7 @@ class HomeRoot:
             os._exit(1)
 
     def become(self) -> None:
-        """Mount it, put the pod's own directories into it, and make it the root; the old one is let go of."""
+        """Mount home's file system, add the pod's own directories, and make it the pod's root."""
         options = f"fd={self._fuse},rootmode=40000,user_id={os.getuid()},group_id={os.getgid()}"
         criu = os.open(self._criu, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         syscalls.mount("omview-home", _STAGE, "fuse.sshfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, options)
@@ -89,11 +89,11 @@ class HomeRoot:
         os.chdir("/")
 
     def inside(self, argv: list[str]) -> list[str]:
-        """The command line of CRIU as the pod must say it."""
+        """Rewrite CRIU's command line for the paths that CRIU has under the new root."""
         return [CRIU + word[len(self._criu) :] if word.startswith(self._criu + "/") else word for word in argv]
 
     def flush(self) -> None:
-        """Have home write what the job changed in memory of its files; raises OSError."""
+        """Write the job's cached changes of files back to home; raises OSError."""
         fd = os.open("/", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             syscalls.syncfs(fd)

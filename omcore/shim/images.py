@@ -25,7 +25,7 @@ def write_relay(images: int, state: dict[str, Any]) -> None:
 
 
 def read_relay(images: int) -> dict[str, Any]:
-    """Read it again; raises OSError or ValueError."""
+    """Read the relay state from the images; raises OSError or ValueError."""
     data = read(images, RELAY)
     state = unpack(data)
     if not isinstance(state, dict) or state.get("version") != 1:
@@ -34,7 +34,7 @@ def read_relay(images: int) -> dict[str, Any]:
 
 
 def rows(value: Any, length: int) -> list[list[int]]:
-    """Rows of whole numbers of a relay state, none of which the kernel would choke on; raises ValueError."""
+    """Check that a value of a relay state is rows of `length` unsigned 64-bit numbers; raises ValueError."""
     good = isinstance(value, list) and all(
         isinstance(row, list) and len(row) == length and all(type(one) is int and 0 <= one < 1 << 64 for one in row)
         for row in value
@@ -45,7 +45,7 @@ def rows(value: Any, length: int) -> list[list[int]]:
 
 
 def free_terminal(images: int) -> None:
-    """Make CRIU restore the terminal that the job was given as one of nobody's session.
+    """Make CRIU restore the job's inherited terminal without a session.
 
     The session leader is the shim (or a shell), outside the image: CRIU would look for it among the restored tasks
     ("No task found with sid 1").  With session 0 it takes the inherited terminal as it is, and the shim, leader of the
@@ -89,7 +89,7 @@ def _without_session(entry: bytes, names: set[str]) -> bytes:
 
 
 def varint(data: bytes | bytearray, at: int) -> tuple[int, int]:
-    """A number of a protobuf message at `at`, and where it ends."""
+    """Decode the protobuf varint at `at`; returns its value and its end."""
     value = shift = 0
     while True:
         byte = data[at]
@@ -101,7 +101,7 @@ def varint(data: bytes | bytearray, at: int) -> tuple[int, int]:
 
 
 def number(value: int) -> bytes:
-    """A number as a protobuf message has it."""
+    """Encode a protobuf varint."""
     out = bytearray()
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
@@ -111,7 +111,7 @@ def number(value: int) -> bytes:
 
 
 def fields(data: int | bytes) -> list[tuple[int, int | bytes]]:
-    """The fields of a message, numbers and bytes; raises ValueError for others."""
+    """Decode a protobuf message into varint and bytes fields; raises ValueError for other wire types."""
     found: list[tuple[int, int | bytes]] = []
     if isinstance(data, int):
         raise ValueError("images: a number where a message should be")
@@ -130,7 +130,7 @@ def fields(data: int | bytes) -> list[tuple[int, int | bytes]]:
 
 
 def message(found: Iterable[tuple[int, int | bytes]]) -> bytes:
-    """The message that has these fields."""
+    """Encode fields as a protobuf message."""
     out = bytearray()
     for field, value in found:
         if isinstance(value, int):

@@ -1,4 +1,4 @@
-"""What a pod's PID 1 knows of its job, and what a dump and a restore both do with it."""
+"""The state of a pod's job, and the steps that dump and restore have in common."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Refused(Exception):
 
 
 class CriuRun:
-    """A running criu: what for, until when, and where its images are."""
+    """A running criu: the call that it serves, its deadline and its images."""
 
     def __init__(self, call: dict[str, Any], pid: int, images: int) -> None:
         self.call = call
@@ -130,7 +130,7 @@ class JobCopy:
             return
 
     def _tasks(self) -> list[processes.Task]:
-        """The job's own: all of the pod but PID 1 and, in a lazy move, who serves or fetches its pages."""
+        """The job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
         other = self.pages.pid or -1
         return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
 
@@ -149,7 +149,7 @@ class JobCopy:
         self.apply_signals()
 
     def _give_back_system_v(self) -> None:
-        """Let the running job have its System V memory again, where it got something else for a dump."""
+        """Reattach the System V segments that were replaced by memory files for a dump."""
         (all_of_them, known), self.system_v = self.system_v, ([], [])
         if not known:
             return
@@ -179,13 +179,13 @@ class JobCopy:
         self._answer(work.call, ok=False, text=text, hint="", log=podimages.log_of(work.images, log))
 
     def _fetch_kdat(self) -> None:
-        """Take what an earlier pod's criu found out, if this pod's /run has it not yet."""
+        """Copy CRIU's cache of kernel features into this pod's /run, unless it is there."""
         if self.kdat and not os.path.exists(KDAT) and (data := self.host.read(self.kdat)):
             with open(KDAT, "wb") as file:
                 file.write(data)
 
     def _share_kdat(self) -> None:
-        """Give the next pods what criu found out about this kernel: 55 ms for each of its runs."""
+        """Store CRIU's cache of kernel features for later pods; it saves 55 ms in each run of criu."""
         if not self.host.read(self.kdat):
             try:
                 with open(KDAT, "rb") as file:
@@ -196,5 +196,5 @@ class JobCopy:
 
 
 def micro(seconds: float) -> int:
-    """Microseconds, as answers to the engine have them."""
+    """Convert seconds to whole microseconds, the unit of answers to the engine."""
     return int(seconds * 1e6)

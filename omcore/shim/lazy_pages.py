@@ -28,7 +28,7 @@ _DYING_S = 10.0
 
 
 class Pages:
-    """What PID 1 knows of it; `listener` is where the worker of the image stream comes with the page stream."""
+    """The shim's side of a lazy page transfer; the transfer worker connects to `listener` with the page stream."""
 
     def __init__(self, listener: int) -> None:
         self.listener = listener
@@ -46,7 +46,7 @@ class Pages:
         return {PAGES_FD: stream, STATUS_FD: theirs}
 
     def fetch(self, start: Start, images: int) -> int:
-        """Start a guardian, and by it the daemon that `start` makes of its descriptors; returns the guardian's PID."""
+        """Fork the guardian, which starts CRIU's page daemon by calling `start`; returns the guardian's PID."""
         stream = self.stream()
         self.status, say = os.pipe2(os.O_CLOEXEC)
         hear, self._words = os.pipe2(os.O_CLOEXEC)
@@ -62,7 +62,7 @@ class Pages:
         return pid
 
     def stream(self) -> int:
-        """The page stream, which the worker must have brought already; or the line on which a part is told to leave."""
+        """Accept the newest waiting connection: a page stream, or a part's control line.  Raises OSError if none."""
         stream = -1
         while True:
             try:
@@ -78,13 +78,13 @@ class Pages:
         return stream
 
     def is_ready(self) -> bool:
-        """Read what was said on the status descriptor; False: it ended instead."""
+        """Read the status descriptor: True if criu is ready, False if it has ended."""
         said = os.read(self.status, 1)
         self._answers, self.status = self.status, -1
         return bool(said)
 
     def stop(self) -> None:
-        """End the criu that serves pages: the move is taken back.  It lets go of the job, which others hold still."""
+        """Kill the criu that serves pages, because the move is taken back; the cgroup keeps the job frozen."""
         pid, self.pid = self.pid, 0
         if pid:
             os.kill(pid, 9)
@@ -92,7 +92,7 @@ class Pages:
         self._close()
 
     def begin(self) -> bool:
-        """The job is restored: have the guardian hold all that the daemon holds.  False: it is gone already."""
+        """After the restore, have the guardian duplicate the daemon's userfaultfds; False if it has ended."""
         try:
             os.write(self._words, b"g")
             self.fetching = os.read(self._answers, 1) == b"g"
@@ -101,7 +101,7 @@ class Pages:
         return self.fetching
 
     def failed(self) -> bool:
-        """The job has ended: was it the guardian that killed it?"""
+        """Whether the guardian killed the job because its pages stopped coming."""
         os.set_blocking(self._answers, False)
         try:
             return os.read(self._answers, 1) == b"l"
@@ -109,7 +109,7 @@ class Pages:
             return False
 
     def over(self) -> None:
-        """All is here, or nobody waits any more."""
+        """Forget the page transfer, finished or abandoned, and close its descriptors."""
         self.fetching = False
         self.pid = 0
         self._close()
@@ -122,7 +122,7 @@ class Pages:
 
 
 def _keep_only(wanted: set[int]) -> None:
-    """Close everything else of PID 1: above all its ends of the job's pipes."""
+    """Close the descriptors inherited from PID 1, above all the job's pipes, except `wanted`."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2 and int(name) not in wanted:
             try:
@@ -132,7 +132,7 @@ def _keep_only(wanted: set[int]) -> None:
 
 
 def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int:
-    """The guardian's life; 0: the job's memory is whole."""
+    """Run the guardian; returns its exit status, 0 if all of the job's memory has arrived."""
     ready, theirs = os.pipe2(os.O_CLOEXEC)
     daemon = start({PAGES_FD: stream, STATUS_FD: theirs})
     if not os.read(ready, 1):
@@ -163,7 +163,7 @@ def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int
 
 
 def _hold(daemon: int, pidfd: int, held: list[int]) -> list[int]:
-    """Duplicates of what the daemon has now; what it had before while that cannot be seen."""
+    """Duplicate the daemon's userfaultfds in place of `held`; keep `held` if none can be seen."""
     found: list[int] = []
     try:
         base = f"/proc/{daemon}/fd"

@@ -64,7 +64,7 @@ class Host:
 
 
 class Hardening:
-    """What the job must lose and keep: `userns` says whether privileges are given up; `core` is its own limit."""
+    """How a pod confines its job: `userns` says whether privileges are dropped; `core` is the job's core limit."""
 
     def __init__(
         self, userns: bool, core: tuple[int, int], home: HomeRoot | None = None, apart: Iterable[str] = ()
@@ -79,7 +79,7 @@ WENT, HELD = b"1", b"0"
 
 
 def lock(directory: str, opened: int = -1) -> int:
-    """Hold `pod.lock`, `opened` or not: the sign of a living pod, for as long as any process has the descriptor."""
+    """Lock `pod.lock`, opening it unless `opened` is given; engines take the lock as the sign of a living pod."""
     fd = opened
     if fd < 0:
         fd = os.open(os.path.join(directory, "pod.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -89,7 +89,7 @@ def lock(directory: str, opened: int = -1) -> int:
 
 
 def mark(fd: int, what: bytes) -> None:
-    """Note in the lock, one byte, whether anything of a stopped copy was let go; it is read when the pod is dead."""
+    """Record in the lock file whether a stopped copy was ever resumed; engines read that after the pod's death."""
     os.pwrite(fd, what, 0)
 
 
@@ -182,7 +182,7 @@ def _note_mounts() -> None:
 
 
 def _no_multipath() -> None:
-    """CRIU cannot save multipath TCP, which servers written in Go ask for; where there is none they do without."""
+    """Switch multipath TCP off: CRIU cannot save it, and servers written in Go fall back to plain TCP."""
     try:
         _write("/proc/sys/net/mptcp/enabled", "0")
     except OSError:
@@ -190,7 +190,7 @@ def _no_multipath() -> None:
 
 
 def _terminals() -> None:
-    """Terminals of the pod's own: those that the job makes (tmux, script) keep their numbers wherever it comes.
+    """Mount a private /dev/pts, so that terminals made by the job (tmux, script) keep their numbers on any node.
 
     On the node's they would be taken there.  A pod that cannot have them does without, and so do such programs.
     """

@@ -47,7 +47,7 @@ def tasks() -> list[Task]:
 
 
 def leaves_first(found: list[Task]) -> list[Task]:
-    """The same tasks, children before their parents: a shell that goes on must not see its child still stopped."""
+    """Sort children before their parents: a shell that goes on must not see its child still stopped."""
     parents = {task.pid: task.ppid for task in found}
 
     def depth(pid: int) -> int:
@@ -66,7 +66,7 @@ def strays(found: list[Task], root: int) -> list[Task]:
 
 
 def has_orphans(found: list[Task], root: int) -> bool:
-    """Whether the root has taken in others' children: daemons, whose session somebody began that ended since."""
+    """Whether the job's root has adopted daemons whose session leader has ended."""
     home = next((task.sid for task in found if task.pid == root), 0)
     return any(task.ppid == root and task.sid not in (task.pid, home) for task in found)
 
@@ -95,7 +95,7 @@ PAPERS = ("Uid", "Gid", "Groups", "CapPrm", "NoNewPrivs")
 
 
 def papers(found: list[Task]) -> dict[str, list[str]]:
-    """Who each thread is and what it may, by "pid/thread"; of a zombie only that it is there."""
+    """The credentials of each thread, by "pid/thread"; an empty list for a zombie."""
     told: dict[str, list[str]] = {}
     for task in found:
         if task.state in "ZX":
@@ -137,7 +137,7 @@ def _status(of: str) -> dict[str, str]:
 
 
 def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: str | None) -> str:
-    """How the threads that came differ from those that left, in words; "" if they do not.
+    """Describe how restored threads' credentials differ from the saved ones; "" if they do not.
 
     `groups`: in a user namespace nobody can change those of the pod itself, which differ from node to node.
     """
@@ -162,7 +162,7 @@ def pending(pid: int, number: int) -> bool:
 
 
 def state(thread: int) -> str:
-    """The letter that says what a thread does; X where it has ended."""
+    """The state letter of a thread in /proc; X if it has ended."""
     try:
         with open(f"/proc/{thread}/stat", encoding="utf-8", errors="replace") as file:
             return file.read().rpartition(")")[2].split()[0]
@@ -187,7 +187,7 @@ def mostly_waits(pid: int) -> bool:
 
 
 def threads(pid: int) -> list[int]:
-    """Its threads; none where it has ended."""
+    """The thread IDs of a process; empty if it has ended."""
     try:
         return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
     except (FileNotFoundError, ProcessLookupError):
@@ -207,12 +207,12 @@ def children(pid: int) -> list[int]:
 
 
 def stopped_by_user(found: list[Task]) -> list[int]:
-    """PIDs of those that are stopped now."""
+    """The PIDs of the tasks that are stopped now."""
     return [task.pid for task in found if task.state == "T"]
 
 
 def stop(pids: list[int]) -> None:
-    """SIGSTOP to each of them that is still there."""
+    """Send SIGSTOP to each of these processes that still exists."""
     for pid in pids:
         try:
             os.kill(pid, SIGSTOP)
@@ -246,7 +246,7 @@ def last_number() -> int:
 
 
 def count_from(last: int) -> None:
-    """Have this namespace give the PIDs after `last` next; one that ends earlier begins anew."""
+    """Make this namespace continue its PIDs after `last`; it wraps around if its limit is lower."""
     with open("/proc/sys/kernel/ns_last_pid", "w", encoding="utf-8") as file:
         file.write(str(min(last, _limit() - 1)))
 
@@ -286,7 +286,7 @@ def descriptors(pids: Iterable[int]) -> Iterator[tuple[int, int, str]]:
 
 
 def borrow(pid: int, fd: int) -> int:
-    """A duplicate of a process's descriptor; -1 where it or the process is no more, or not for us."""
+    """Duplicate a process's descriptor; -1 if it is closed, the process has ended, or we may not."""
     try:
         pidfd = os.pidfd_open(pid)
     except (OSError, OverflowError):

@@ -1,4 +1,4 @@
-"""Making a job again from its images, in an empty pod: it stands still until an engine says that it may go on."""
+"""Restores a job from its images into an empty pod, where it stays stopped until an engine resumes it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _CHLD = 17
 
 
 class Restoring(JobCopy):
-    """Has CRIU make the processes, and looks at what came before anything of it runs."""
+    """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
     told: list[str]  # of its files, when they were put in their places
 
@@ -53,7 +53,7 @@ class Restoring(JobCopy):
         faults.point("dest.restore.start")
 
     def _start_restore(self, call: dict[str, Any], saved: dict[str, Any], images: int, relay: Relay | None) -> int:
-        """CRIU stops the job only after it has let it into its own code, so its death must not let the job go."""
+        """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run."""
         pid = exec.start_criu(self._argv(call), images, relay)
         try:
             ptrace.watch(pid, births=saved.get("orphans") is True)
@@ -62,7 +62,7 @@ class Restoring(JobCopy):
         return pid
 
     def _held_up(self, work: CriuRun, pid: int, status: int) -> None:
-        """The criu that restores has stopped, or a process that it made."""
+        """Handle a ptrace stop of the restoring criu or of a process that it created."""
         if pid != work.pid:
             if ptrace.newborn(status):
                 work.born.add(pid)
@@ -81,11 +81,10 @@ class Restoring(JobCopy):
         ptrace.let_on(pid, status)
 
     def _hush(self, criu: int) -> None:
-        """It asks its processes now and does not want to be told of them: let no signal stop it any more.
+        """Block all signals of criu once it has dropped its SIGCHLD handler, so that none stops it any more.
 
-        Else it could be killed while it is stopped by one, and `let_on`, meant for that stop, would let it out of the
-        next one: the door at which it still holds the job (`ptrace.dying`).  Before this it is too early for the job
-        to run without it.
+        Otherwise criu could be killed during a signal stop, and the `let_on` meant for that stop would release it from
+        its exit stop, where it still holds the job (`ptrace.dying`).  Earlier than this the job cannot run on its own.
         """
         try:
             ptrace.mask(criu, ptrace.ALL_SIGNALS)
@@ -93,7 +92,7 @@ class Restoring(JobCopy):
             return  # it has just been killed
 
     def _born(self, work: CriuRun, pid: int) -> None:
-        """Orphans come back as children of parents that end: the job's root must take them in before CRIU says so."""
+        """Release a process that criu created; make the job's root a subreaper first, which CRIU does too late."""
         try:
             if pid == work.saved["root"]:
                 ptrace.make_subreaper(pid)
@@ -147,14 +146,14 @@ class Restoring(JobCopy):
         self._answer(work.call, ok=True, criu_s=micro(took), told=self.told)
 
     def _doctored(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
-        """What is wrong with the restored tasks, all still stopped; "" where they are what left."""
+        """Describe how the restored tasks differ from those that were saved; "" if they do not."""
         if self.hardening.userns and (mighty := processes.too_mighty(found, os.getuid())):
             return f"it gives rights to {mighty[0]} that no job has"
         groups = processes.own_groups() if self.hardening.userns else None
         return processes.difference(saved["papers"], processes.papers(found), groups)
 
     def _clear(self) -> None:
-        """A restore came to nothing: the pod is empty again."""
+        """Empty the pod after a failed restore."""
         self._kill_all()
         self.pages.over()
         if self.relay:
@@ -166,8 +165,8 @@ class Restoring(JobCopy):
         self._go_on(call)
 
     def stand(self) -> None:
-        """Hold a restored copy that has waited for its word for a while.
+        """Hold a restored copy by ptrace when the order to resume is slow to come.
 
-        Not at once: as a rule the word comes within milliseconds, and this would add to the freeze.
+        Not at once: as a rule the order comes within milliseconds, and this would add to the freeze.
         """
         self.hold.take(self._tasks())

@@ -29,7 +29,7 @@ class Pty:
 
     @property
     def key(self) -> str:
-        """How CRIU names it: hexadecimal rdev:dev of the slave."""
+        """CRIU's name for this terminal: hexadecimal rdev:dev of the slave."""
         status = os.fstat(self.slave)
         return f"{status.st_rdev:x}:{status.st_dev:x}"
 
@@ -44,7 +44,7 @@ class Pty:
         fcntl.ioctl(self.master, termios.TIOCSWINSZ, _WINSIZE.pack(rows, cols, 0, 0))
 
     def size(self) -> tuple[int, int]:
-        """Rows, columns."""
+        """The window size as rows and columns."""
         rows, cols, _, _ = _WINSIZE.unpack(fcntl.ioctl(self.master, termios.TIOCGWINSZ, bytes(8)))
         return rows, cols
 

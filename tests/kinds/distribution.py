@@ -48,7 +48,7 @@ def release(root: Path) -> str:
 
 
 def make() -> Path | None:
-    """Its root directory; the first time this takes minutes.  None where it cannot be made."""
+    """Build the other distribution and return its root; takes minutes the first time.  None if that is impossible."""
     here = release(Path("/"))
     if os.geteuid() != 0 or shutil.which("debootstrap") is None or not find_paths().criu.is_dir():
         return None
@@ -82,7 +82,7 @@ def _run(*words: str) -> bool:
 
 
 def _pip(root: Path) -> list[str]:
-    """The command line that gets the libraries for the Python there, to where it looks for what came without apt."""
+    """The pip command that installs the engine's libraries for the other distribution's Python."""
     version = os.path.realpath(root / "usr/bin/python3").rpartition("python")[2]
     wanted = [f"{name}=={metadata.version(name)}" for name in LIBRARIES]
     words = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary=:all:", f"--python-version={version}"]
@@ -90,5 +90,5 @@ def _pip(root: Path) -> list[str]:
 
 
 def entered(root: Path, argv: list[str]) -> list[str]:
-    """The command line that runs this one there, in a mount namespace that is its own already."""
+    """Wrap a command to run in the other distribution; the caller must give it a mount namespace of its own."""
     return ["sh", "-c", ENTER, "sh", str(root), str(PROJECT), str(find_paths().criu), *argv]

@@ -60,7 +60,7 @@ class Run:
         self.text = {"out": b"", "err": b""}
 
     async def go(self) -> Outcome:
-        """Start it, move it there and back, let it end."""
+        """Start the job, move it there and back, and let it end."""
         env = (f"PATH={os.environ['PATH']}", "HOME=/", "LC_ALL=C.UTF-8", f"TMPDIR={os.environ.get('TMPDIR', '/tmp')}")
         spec = RunSpec(self.command, "/", env, name=self.kind.name, net=self.kind.net, files=self.files)
         stream = self.ash.run(spec)

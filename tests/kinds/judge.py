@@ -17,7 +17,7 @@ def promised(kind: Kind, who: Who, weak_root: bool) -> str:
 
 
 def faults(kind: Kind, who: Who, outcome: Outcome, weak_root: bool) -> list[str]:
-    """What is otherwise than promised; empty: all is well."""
+    """The ways in which an outcome deviates from the table; empty if it does not."""
     refusal = promised(kind, who, weak_root)
     assert refusal != IMPOSSIBLE
     found = [f"it never came so far: {outcome.trouble}"] if outcome.trouble else []

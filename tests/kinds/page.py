@@ -55,7 +55,7 @@ def write(results: Results) -> None:
 
 
 def _counts(results: Results) -> list[str]:
-    """How many came through, as each user."""
+    """The summary lines: how many programs moved, for root and for the ordinary user."""
     lines = []
     for who, words in (("root", "Jobs of root"), ("user", "Jobs of an ordinary user")):
         found = [results.programs[name][who] for name in programs.PROGRAMS if who in results.programs.get(name, {})]
@@ -100,7 +100,7 @@ def _once(says: str) -> str:
 
 
 def _short(command: str) -> str:
-    """Its first line, without what only feeds the program."""
+    """Shorten a command for the table, dropping the part that only feeds it input."""
     line = " ".join(command.strip().split())
     line = f"… |{line.partition('} |')[2]}" if line.startswith("{") and "} |" in line else line
     line = line.replace("|", "\\|").replace("`", "'")
@@ -139,6 +139,6 @@ def _why(results: Results) -> list[str]:
 
 
 def safe(text: str) -> str:
-    """Words for a table, without what is another one in the next run: places, PIDs, ports."""
+    """Make text fit for the table, with placeholders for paths, PIDs and ports, which differ between runs."""
     words = ["PLACE" if "omview-kinds" in word else word for word in text.replace("|", "/").split()]
     return re.sub(r"(?<=:)\d{4,5}\b|(?<![\w.,/-])\d{2,}(?![\w.,/-])", "4711", " ".join(words))

@@ -41,7 +41,7 @@ class Unable(Exception):
 
 
 class Pair:
-    """Both engines and who drives them."""
+    """Two joined engines and the process that drives them."""
 
     def __init__(self, driver: subprocess.Popen[str], apart: bool) -> None:
         self._driver = driver

@@ -39,7 +39,7 @@ class Seen(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Results(msgspec.Struct):
-    """All of them, by name and user ("root", "user"); `far`: by name and how files were found."""
+    """All results, by name and user ("root", "user"); `far` is by name and `--files` mode."""
 
     programs: dict[str, dict[str, Result]] = {}
     kinds: dict[str, dict[str, Seen]] = {}
@@ -48,7 +48,7 @@ class Results(msgspec.Struct):
 
 
 def judge(program: Program, trial: Trial, version: str) -> Result:
-    """What a trial comes to.  A refusal is never a success, and only the table can say that it is the truth."""
+    """Classify a trial.  A refusal counts as truthful only if the program's row expects it."""
     refusal = f"{trial.says} ({trial.hint})" if trial.hint else trial.says
     if trial.broken:
         return Result("untried", trial.broken, version)
@@ -64,7 +64,7 @@ def judge(program: Program, trial: Trial, version: str) -> Result:
 
 
 def seen(kind: Kind, outcome: Outcome) -> Seen:
-    """What an outcome comes to."""
+    """Condense the outcome of a small program for the page."""
     if outcome.trouble or outcome.out != kind.out or outcome.status != kind.status:
         return Seen("**fails**")
     if outcome.refused:
@@ -79,7 +79,7 @@ def seen(kind: Kind, outcome: Outcome) -> Seen:
 
 
 def load() -> Results:
-    """Those of earlier runs."""
+    """Read the results of earlier runs."""
     try:
         return msgspec.json.decode(FILE.read_bytes(), type=Results)
     except FileNotFoundError:
@@ -87,7 +87,7 @@ def load() -> Results:
 
 
 def save(results: Results) -> None:
-    """Keep them: in order, and a line each, so that what two people ran can be merged."""
+    """Write the results sorted and one to a line, so that git can merge two runs."""
     tables = []
     for name in ("programs", "kinds", "far"):
         table = getattr(results, name)
@@ -101,7 +101,7 @@ def _json(value: object) -> str:
 
 
 def version() -> str:
-    """What names the omview that is tried out: its last commit, with a + if there is more than it."""
+    """The last commit that changed the product, with a + if there are uncommitted changes."""
     git = ["git", "-C", str(PROJECT)]
     log, changed = (
         subprocess.run([*git, *words, "--", "omcore", "omview"], capture_output=True, text=True, check=False).stdout

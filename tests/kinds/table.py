@@ -50,7 +50,7 @@ def python(name: str, about: str, code: str, out: str, **more: object) -> Kind:
 
 
 def shell(name: str, about: str, code: str, out: str, **more: object) -> Kind:
-    """The same for bash."""
+    """A kind whose program is a bash script."""
     return replace(Kind(name, about, ("bash", "-c", code), out), **more)  # type: ignore[arg-type]
 
 

@@ -54,7 +54,7 @@ class Trial(msgspec.Struct):
 
 
 class End(msgspec.Struct, frozen=True):
-    """All that a run left."""
+    """The exit status, output and files of a finished run."""
 
     status: int
     output: bytes
@@ -92,14 +92,14 @@ class Run:
             asyncio.get_running_loop().add_reader(self._typist, self._look)
 
     def _look(self) -> None:
-        """Take what is drawn: nobody looks at it, but a full terminal stops who draws."""
+        """Discard the terminal's output, because a full terminal would block the program."""
         try:
             os.read(self._typist, 1 << 16)
         except OSError:
             asyncio.get_running_loop().remove_reader(self._typist)
 
     def type(self, text: str) -> None:
-        """Give it input."""
+        """Send input to the program."""
         if self.program.terminal:
             os.write(self._typist, text.encode())
         elif text:
@@ -109,7 +109,7 @@ class Run:
                 self.process.stdin.close()
 
     async def end(self, seconds: float) -> End:
-        """Wait until it ends; raises TimeoutError."""
+        """Wait for the program's end and collect its results; raises TimeoutError."""
         async with asyncio.timeout(seconds):
             await asyncio.to_thread(self.process.wait)
         output, files = self._output.read_bytes(), {}
@@ -121,11 +121,11 @@ class Run:
         return End(self.process.returncode, output, files, self.errors())
 
     def errors(self) -> str:
-        """The end of what it said on standard error."""
+        """The last part of the program's standard error."""
         return self._log.read_text(errors="replace")[-600:].strip()
 
     def close(self) -> None:
-        """Leave nothing of it."""
+        """Kill the program if it still runs, and close its terminal."""
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait()
@@ -153,7 +153,7 @@ class Hosts:
         return self.status
 
     def down(self) -> None:
-        """End it with all that runs in it."""
+        """Stop the lab and all that runs in it."""
         if self.status is not None:
             self.status = None
             lab.down(self.name)
@@ -165,7 +165,7 @@ class Hosts:
         return await connect(Path(f"/proc/{host.pid}/root{socket}"))
 
     def processes(self, node: str, names: tuple[str, ...]) -> Processes:
-        """Those in a host's pods that bear one of these names."""
+        """The processes in a host's pods that have one of these names."""
         host = self.up().host(node)
         return _named(host.pid, names, len(_status(host.pid)["NSpid"].split()) + 1)
 
@@ -225,7 +225,7 @@ def _files(place: Path) -> dict[str, str]:
 
 
 def difference(plain: End, moved: End) -> str:
-    """What is otherwise, in words; "" where nothing is."""
+    """Describe how the moved run differs from the plain one; "" if it does not."""
     if moved.status != plain.status:
         return f"ended with {moved.status}, not {plain.status}: {moved.errors or 'without a word'}"
     if moved.output != plain.output:
@@ -245,7 +245,7 @@ class Attempt:
         self.where, self.program, self.run, self.found = where, program, run, found
 
     async def begun(self, *, job: bool) -> None:
-        """Wait until all that must live is there.  Raises Ended, or TimeoutError."""
+        """Wait until all processes named in `alive` exist.  Raises Ended, or TimeoutError."""
         names = self.program.alive
         host = self.where.up().hosts[0].pid
         depth = len(_status(host)["NSpid"].split())
@@ -261,7 +261,7 @@ class Attempt:
         raise Ended
 
     async def travel(self, client: SocketClient) -> None:
-        """Make all moves, or come to know why not."""
+        """Make all moves, and record the first refusal, failure or harm."""
         await self.begun(job=True)
         await asyncio.sleep(WORK_S)
         self.run.type(self.program.typed[0])
@@ -349,7 +349,7 @@ class Unfit(Exception):
 
 
 def _stamp(program: Program) -> str:
-    """Changes with the row, and with the versions of its packages."""
+    """A cache key for the plain run, made of the program's row and the versions of its packages."""
     words = ["dpkg-query", "-W", *program.packages.split()]
     versions = subprocess.run(words, capture_output=True, check=False).stdout if program.packages else b""
     return hashlib.sha256(msgspec.msgpack.encode(program) + versions).hexdigest()[:12]
@@ -361,13 +361,13 @@ def _clear(work: Path) -> None:
 
 
 def _furnish(given: Path, work: Path) -> None:
-    """An empty directory but for what the program works with."""
+    """Make a fresh working directory with a copy of the program's prepared files."""
     _clear(work)
     shutil.copytree(given, work, symlinks=True)
 
 
 async def _plainly(where: Hosts, program: Program, kept: Path, work: Path) -> None:
-    """Prepare what it works with, run it without omview, and keep both.  Raises Unfit."""
+    """Prepare a program's files, run it without omview, and cache files and result.  Raises Unfit."""
     new = work.parent / "new"
     given = new / "given"
     shutil.rmtree(new, ignore_errors=True)
@@ -415,7 +415,7 @@ async def _with_moves(where: Hosts, program: Program, work: Path, plain: End, fo
 
 
 async def main(place: Path) -> None:
-    """Try out what is asked for, one after the other."""
+    """Try each program named on standard input, and print its result."""
     where = Hosts(f"kinds-{os.getuid()}-{os.getpid()}")
     ours = asyncio.current_task()
     assert ours is not None

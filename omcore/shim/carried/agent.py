@@ -1,7 +1,7 @@
-"""Processes of the job that are held by ptrace, and make system calls for us as if they were their own.
+"""Injects system calls into processes of the job that are held by ptrace.
 
-Afterwards each is as it was.  What they are to open they are given: a socket of the pod's own brings them descriptors,
-so several processes can have one and the same open file.
+Each process is restored afterwards.  Files are passed as descriptors over a socket instead of being opened by name, so
+that several processes can share one open file.
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ _MOST_AT_ONCE = 250  # descriptors that the kernel passes with one message
 
 
 class Door:
-    """Where held processes fetch descriptors of ours: a socket in the pod's own /run."""
+    """A socket in the pod's /run over which held processes receive descriptors from the shim."""
 
     def __init__(self) -> None:
         self.path = f"/run/omview-{os.urandom(8).hex()}"
         self._fd = syscalls.listen_at(self.path)
 
     def hand(self, parts: list[list[int]]) -> int:
-        """Give them to who has just connected; the connection, to be closed when he has taken them."""
+        """Send descriptors to the process that has just connected; close the returned connection once it has them."""
         fd = syscalls.accept(self._fd)
         for files in parts:
             syscalls.send_fds(fd, files)
         return fd
 
     def close(self) -> None:
-        """Nobody fetches anything any more."""
+        """Close the socket and remove its name."""
         os.close(self._fd)
         os.unlink(self.path)
 
 
 class Agent:
-    """A held process that makes calls for us; afterwards it is as it was."""
+    """Runs system calls inside one held process; `leave` restores its state."""
 
     def __init__(self, pid: int, tid: int) -> None:
         self.pid, self._tid = pid, tid
@@ -83,7 +83,7 @@ class Agent:
         return start + found
 
     def call(self, name: str, *arguments: int) -> int:
-        """What the kernel answers this process; raises SeizeError for an error."""
+        """Run one system call in the process and return its result; raises SeizeError if it fails."""
         tid, machine = self._tid, self._machine
         ptrace.set_registers(tid, machine.calling(self._before, self._at, name, *arguments))
         now = b""
@@ -103,7 +103,7 @@ class Agent:
         return result
 
     def take(self, door: Door, files: list[int]) -> list[int]:
-        """Have it receive duplicates of our descriptors; their numbers there, which are closed by `leave`."""
+        """Pass descriptors to the process and return their numbers there; `leave` closes them."""
         address = struct.pack("H", _UNIX) + door.path.encode() + b"\0"
         control = _PAGE - _CONTROL.size - 4 * _MOST_AT_ONCE
         connection = self.call("socket", _UNIX, _STREAM | os.O_CLOEXEC, 0)
@@ -130,7 +130,7 @@ class Agent:
         return taken
 
     def _write(self, at: int, data: bytes) -> None:
-        """Put something into a page that it has for us alone."""
+        """Write into a scratch page in the process, which is mapped on first use."""
         if not self._room:
             self._room = self.map(0, _PAGE, 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
         memory = os.open(f"/proc/{self.pid}/mem", os.O_RDWR | os.O_CLOEXEC)
@@ -147,13 +147,13 @@ class Agent:
             os.close(memory)
 
     def map(self, *arguments: int) -> int:
-        """mmap() there, until `leave`."""
+        """Call mmap() in the process; `leave` unmaps the result."""
         start = self.call("mmap", *arguments)
         self._mapped.append((start, arguments[1]))
         return start
 
     def put(self, new: int, size: int, place: int) -> None:
-        """Have a mapping of ours take the place of an old one."""
+        """Move a mapping made by `map` over an existing one, for good."""
         if self._surely("mremap", new, size, size, _MOVE_THERE, place):
             self._mapped.remove((new, size))
 
@@ -162,7 +162,7 @@ class Agent:
         self._surely("dup3", new, number, flags & os.O_CLOEXEC)
 
     def _surely(self, name: str, *arguments: int) -> bool:
-        """A call that does not fail, unless somebody kills the process; the others go on then."""
+        """Run a call that must succeed; False if the process was killed, so that the caller can finish the others."""
         try:
             self.call(name, *arguments)
         except SeizeError:
@@ -171,7 +171,7 @@ class Agent:
         return not self._dead
 
     def leave(self) -> None:
-        """Have it undo what was for the moment, and give it back its registers; it stays held."""
+        """Remove temporary mappings and descriptors, and restore registers and signal mask; the process stays held."""
         try:
             self._leave()
         except SeizeError:
@@ -204,13 +204,13 @@ def have_it_call(thread: int, name: str, *arguments: int) -> int:
 
 
 class Still:
-    """All threads of the job, held."""
+    """Holds all threads of the running job by ptrace."""
 
     def __init__(self) -> None:
         self.threads: dict[int, int] = {}  # their processes
 
     def take(self) -> None:
-        """Hold them and wait until they stand; raises SeizeError."""
+        """Hold every thread and wait until all have stopped; raises SeizeError."""
         until = time.monotonic() + _STOPS_S
         fresh = True
         while fresh:  # one that runs may make others
@@ -236,7 +236,7 @@ class Still:
         return True
 
     def leave(self, waits: Waits) -> None:
-        """Let go of them: they run, and wait on in what they had waited."""
+        """Release all threads, and restart the calls that the hold interrupted."""
         for tid in self.threads:
             try:
                 stops.wait_on(tid, waits)

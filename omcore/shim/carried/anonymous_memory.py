@@ -1,4 +1,4 @@
-"""Memory that processes share by files without a name: before a dump they get it from files that CRIU can name.
+"""Before a dump, replaces mappings of deleted files by mappings that CRIU can save.
 
 A file can have lost the name under which it was mapped and have another one: semaphores of glibc begin like this.  Then
 it is mapped once more, by the name that it has, and nothing is changed but what /proc says.
@@ -72,7 +72,7 @@ class Descriptor:
 
 
 class Nameless:
-    """One file that has lost its name, with all that the job has of it."""
+    """A deleted file, with the job's mappings and descriptors of it."""
 
     def __init__(self, inode: int) -> None:
         self.inode = inode
@@ -84,15 +84,15 @@ class Nameless:
 
     @property
     def of_system_v(self) -> bool:
-        """Whether it is a segment, which has a number instead of a name."""
+        """Whether the file is a System V segment."""
         return any(path.startswith(_SYSTEM_V) for path in self.lost)
 
     def sharers(self) -> set[int]:
-        """The processes that share it."""
+        """The processes that have the file open or mapped as shared."""
         return {place.pid for place in self.places} | {one.pid for one in self.descriptors}
 
     def find_name(self) -> None:
-        """Look for another name where it had one: who makes a file under a passing name does it in the same place."""
+        """Look for another hard link to the file, in the directories of its deleted names."""
         if self.of_system_v:
             return
         shared = self.places or self.descriptors
@@ -107,11 +107,11 @@ class Nameless:
                 return
 
     def locked(self) -> bool:
-        """Whether a process holds a lock on it, which another open file would not have."""
+        """Whether a process holds a lock on the file, which reopening would lose."""
         return any(one.locked for one in self.descriptors)
 
     def open(self) -> int:
-        """The file by the name that it has, or a memory file with the same bytes; raises OSError."""
+        """Open the file by its remaining name, or else copy it into a memfd; raises OSError."""
         if self.name:
             try:
                 return os.open(self.name, os.O_RDWR | os.O_CLOEXEC)
@@ -146,7 +146,7 @@ class Nameless:
 
 
 def _copy(source: int, start: int, size: int, target: int, at: int) -> None:
-    """Copy what is not zero; memory that lies behind the end of its file cannot be read, and is nothing."""
+    """Copy a range, skipping zeros; stop at memory beyond the end of its file, which cannot be read."""
     done = 0
     while done < size:
         try:
@@ -227,7 +227,7 @@ def _maps(pid: int) -> list[str]:
 
 
 def rehouse(waits: Waits, named: bool) -> bool:
-    """Free the job's processes of all files that they have mapped under a name that is gone; False: there is none.
+    """Replace all of the job's mappings of deleted files; False if there are none.
 
     `named`: only of those that have another name.  The processes run, before and afterwards.  Raises SeizeError or
     OSError, with all as it was.
@@ -273,7 +273,7 @@ def _replace(found: list[Nameless], threads: dict[int, int]) -> None:
 
 
 def _double(place: Place, agent: Agent) -> None:
-    """Have the same bytes in memory of no file."""
+    """Copy a private mapping into new anonymous memory of the same process."""
     place.new = agent.map(0, place.size, 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
     if place.protection & 1:
         memory = os.open(f"/proc/{place.pid}/mem", os.O_RDWR | os.O_CLOEXEC)
@@ -306,7 +306,7 @@ def _prepare(file: Nameless, agents: dict[int, Agent], door: Door) -> None:
 
 
 def _again(one: Descriptor, before: list[Descriptor], again: list[int], target: int) -> int:
-    """Open the new file as an old descriptor had it; those that are one open file, with one position, stay so."""
+    """Reopen the new file with an old descriptor's flags and position; descriptors that shared these still do."""
     for other, fd in zip(before, again, strict=False):
         if syscalls.same_file(one.pid, one.number, other.pid, other.number):
             again.append(os.dup(fd))

@@ -30,7 +30,7 @@ class Clock:
         self._ahead = offset(pid) - own
 
     def now(self) -> int:
-        """Nanoseconds."""
+        """The job's monotonic time in nanoseconds."""
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC) + self._ahead
 
 
@@ -73,7 +73,7 @@ def _nanoseconds(timespec: int | bytes) -> int:
 
 
 def _offsets(pid: str = "self") -> Iterator[tuple[str, int]]:
-    """What clocks add to the machine's: a node may be in a time namespace itself."""
+    """The offset of each clock in a process's time namespace, in nanoseconds; a node may have offsets itself."""
     with open(_OFFSETS.format(pid), encoding="ascii") as file:
         for line in file:
             name, seconds, rest = line.split()

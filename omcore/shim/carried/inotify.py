@@ -22,7 +22,7 @@ _MAGIC = (0x55105940).to_bytes(4, "little") + (0x57004059).to_bytes(4, "little")
 
 
 def watched(pids: Iterable[int]) -> set[Key]:
-    """The numbers of all that these processes watch; those that end meanwhile are left out."""
+    """Device and inode of every file that these processes watch."""
     found: set[Key] = set()
     for pid in pids:
         try:
@@ -43,7 +43,7 @@ def _numbers(data: bytes) -> Iterator[Key]:
 
 
 def names(wanted: Iterable[Key], pids: Iterable[int], top: str = "") -> dict[Key, str]:
-    """The paths of as many of them as are found: beside what the processes use, then below the mounts they are on.
+    """Find paths for watched inodes: first near the files that the processes use, then below their mounts.
 
     `top` is put before every path where the processes have another root than we.
     """
@@ -78,7 +78,7 @@ def names(wanted: Iterable[Key], pids: Iterable[int], top: str = "") -> dict[Key
 
 
 def _places(wanted: set[Key], pids: list[int]) -> Iterator[str]:
-    """Where to look, the likely first."""
+    """The directories and files to search for watched inodes, the likeliest first."""
     seen = set()
     for pid in pids:
         for path in _used(pid):
@@ -96,7 +96,7 @@ def _places(wanted: set[Key], pids: list[int]) -> Iterator[str]:
 
 
 def _used(pid: int) -> list[str]:
-    """Open files and what is named on the command line, then the working directory: it may be large."""
+    """The paths that a process has open or has as arguments, then its working directory, which may be large."""
     try:
         cwd = os.readlink(f"/proc/{pid}/cwd")
         found = [os.readlink(f"/proc/{pid}/fd/{fd}") for fd in os.listdir(f"/proc/{pid}/fd")]
@@ -116,7 +116,7 @@ def _key(path: str) -> Key | None:
 
 
 def write(images: int, found: dict[Key, str]) -> None:
-    """Put the names among the images, for CRIU's dump."""
+    """Write the paths of watched inodes into the cache file that CRIU's dump reads."""
     out = bytearray(_MAGIC)
     for (device, inode), path in found.items():
         name = os.fsencode(path)

@@ -1,10 +1,10 @@
-"""System calls that a dump interrupted.
+"""Restarts the system calls that a dump interrupted.
 
-Nobody sees it of most: CRIU has them made again.  But poll(), sleeps and others would return EINTR, without a signal,
-and there are programs that take that for an error (tail -f and script end), do not look (perl), or sleep all of their
-time once more (sleep).  They are made again, too, with what is left of their time.
+CRIU restarts most calls itself.  But poll(), sleeps and a few others would return EINTR without a signal.  Programs
+take that for an error (tail -f and script end), ignore it (perl), or sleep their whole time again (sleep).  So these
+calls are restarted too, with the time that they have left.
 
-That is known of no call: the kernel tells its arguments, not when it began.  But it tells when a thread last ran.
+The kernel does not tell when a call began, so that is estimated from when its thread last ran.
 On ARM there is nothing to do: the kernel itself puts a thread back before its call when it stops it there.
 """
 
@@ -35,13 +35,13 @@ _READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 4
 _SIGTIMEDWAIT, _FUTEX, _RESTART, _SEMTIMEDOP, _CLOCK_NANOSLEEP, _EPOLL_WAIT = 128, 202, 219, 220, 230, 232
 _EPOLL_PWAIT, _ACCEPT4, _EPOLL_PWAIT2 = 281, 288, 441
 _OF_SOCKETS = (_READ, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4)
-"""They end like this only where the socket has a time limit."""
+"""Calls that return EINTR after a stop only if their socket has a timeout."""
 _PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP)
-"""Made again as they are."""
+"""Calls that are restarted with unchanged arguments."""
 _MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
-"""In which argument a call has its time."""
+"""For each call, the argument that is its timeout in milliseconds."""
 _TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3}
-"""And which argument says where it is, as seconds and nanoseconds."""
+"""For each call, the argument that points to its timeout as a timespec."""
 _SECOND, _MILLISECOND = 10**9, 10**6
 _LONGEST = 2**31 - 1  # milliseconds
 SAVED = 3 + len(_ARGUMENTS)  # numbers of each call: its thread, when it ends, what it is, four arguments
@@ -49,14 +49,14 @@ _PAGE = 4096
 _OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of negative numbers
 
 Call = tuple[int, list[int]]
-"""Its number and its first four arguments."""
+"""A system call's number and its first four arguments."""
 
 
 class Waits:
-    """What the threads of a job wait in, and until when by the job's own clock.
+    """The blocking call of each thread of a job, and its deadline by the job's own clock.
 
-    One that was stopped before is in restart_syscall(), which says nothing of the call that it goes on with; only four
-    go on in this way.
+    A thread that was stopped earlier is in restart_syscall(), which hides the original call: poll(), futex() or a
+    sleep.  `before`, the result of a look a moment ago, says which.
     """
 
     def __init__(self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None) -> None:
@@ -75,7 +75,7 @@ class Waits:
 
     @classmethod
     def load(cls, saved: list[list[int]], clock: Clock) -> Waits:
-        """What `save` told."""
+        """Rebuild the waits of a restored job from the rows that `save` returned."""
         waits = cls()
         waits.clock, waits.came = clock, True
         for thread, ends, number, *arguments in saved:
@@ -83,7 +83,7 @@ class Waits:
         return waits
 
     def save(self, threads: Iterable[int]) -> list[list[int]]:
-        """The calls of these threads for who lets the job go on elsewhere."""
+        """The calls and deadlines of these threads, as rows for the relay state."""
         return [[thread, self._ends[thread], self._calls[thread][0], *self._calls[thread][1]] for thread in threads]
 
     def _look(self, thread: int, began: _Beginnings, before: Waits) -> None:
@@ -136,7 +136,7 @@ class Waits:
     def endangered(self, pids: Iterable[int]) -> bool:
         """Whether a dump that fails would interrupt one of these processes, which CRIU then lets run at once.
 
-        What computes nearly always is not: to stop it before takes 10 ms more of its time.
+        Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.
         """
         if any(_shows(*call) for call in self._calls.values() if call[0] not in _OF_SOCKETS):
             return True
@@ -148,7 +148,7 @@ class Waits:
         return [thread for thread in threads if thread in self._calls] if self.came else threads
 
     def again(self, thread: int, number: int, arguments: list[int]) -> Call | None:
-        """The call to make for a thread that was interrupted in this one; None: it has to see that."""
+        """The call that replaces a thread's interrupted one; None if the thread must get EINTR."""
         known = self._calls.get(thread)
         if self.came and known:
             number = known[0]
@@ -170,7 +170,7 @@ class Waits:
 
 
 class _Beginnings:
-    """Since when threads wait, by the job's clock.
+    """Estimates when each thread began to wait, by the job's clock.
 
     The kernel tells when each last ran, by a clock of its processor that stands still while the machine is without it.
     So a wait seems shorter than it is, if anything, and no sleep ends too early.
@@ -182,7 +182,7 @@ class _Beginnings:
         self._behind: dict[int, int] = {}  # of the job's clock, by processor
 
     def of(self, thread: int) -> int:
-        """Raises OSError where it has ended."""
+        """When a thread last ran; the present if the kernel does not tell."""
         now = self._clock.now()
         try:
             with open(f"/proc/{thread}/stat", encoding="utf-8", errors="replace") as file:
@@ -195,7 +195,7 @@ class _Beginnings:
             return now  # this kernel does not tell, or not us: it begins anew
 
     def close(self) -> None:
-        """Go back to the processors that we had."""
+        """Restore our own CPU affinity, which `of` changes."""
         if self._behind:
             os.sched_setaffinity(0, self._mine)
 
@@ -226,7 +226,7 @@ def _restarted(thread: int, arguments: list[int]) -> Call | None:
 
 
 def _length(thread: int, number: int, arguments: list[int]) -> int | None:
-    """How long a call waits at most, in nanoseconds; None: for ever, or another call goes on with what is left."""
+    """A call's timeout in nanoseconds; None if it has none, or if a restart needs no correction."""
     if number in _MILLISECONDS:
         wait = arguments[_MILLISECONDS[number]] & _FOREVER
         return wait * _MILLISECOND if wait <= _LONGEST else None
@@ -255,13 +255,13 @@ def _span(thread: int, address: int) -> int:
 
 
 def _tells(number: int, arguments: list[int]) -> bool:
-    """Whether a sleep is told what is left of it in the same place from which it takes its length."""
+    """Whether a sleep has its remaining time written over its requested time."""
     first, second, third, fourth = arguments
     return (number == _NANOSLEEP and first == second) or (number == _CLOCK_NANOSLEEP and third == fourth)
 
 
 def _shows(number: int, arguments: list[int]) -> bool:
-    """Whether this call ends when its thread is stopped; what waits until a given time goes on by itself."""
+    """Whether a dump makes this call return EINTR; sleeps until an absolute time restart by themselves."""
     if number == _CLOCK_NANOSLEEP:
         return not arguments[1]
     if number == _FUTEX:
@@ -270,7 +270,7 @@ def _shows(number: int, arguments: list[int]) -> bool:
 
 
 def _shortened(thread: int, number: int, arguments: list[int], left: int) -> Call:
-    """A call that waits for what is left of its time: no memory is changed, so it has to be one that counts in ms."""
+    """A call that waits for `left` nanoseconds; it counts in ms, as the program's memory must not change."""
     wait = -(-left // _MILLISECOND)
     if wait > _LONGEST:
         return number, arguments
@@ -290,7 +290,7 @@ def _shortened(thread: int, number: int, arguments: list[int], left: int) -> Cal
 def wait_on(images: int, waits: Waits) -> list[int]:
     """Have the threads of a dumped, stopped job go on waiting where it interrupted them; x86-64 only.
 
-    Returns those that wait for a time: they are for who lets the job go on.
+    Returns the threads with a known deadline; their calls are restarted when the job is resumed.
     """
     timed: list[int] = []
     if os.uname().machine != "x86_64":
@@ -343,13 +343,13 @@ def _fields(data: bytes | bytearray, at: int, end: int) -> dict[int, tuple[int, 
 
 
 def _padded(value: int, size: int) -> bytes:
-    """A number that takes up `size` bytes, so that nothing moves."""
+    """Encode a varint in exactly `size` bytes, so that it can replace another in place."""
     groups = [value >> 7 * place & 0x7F | 0x80 for place in range(size)]
     return bytes((*groups[:-1], groups[-1] & 0x7F))
 
 
 def _signalled(thread: int) -> bool:
-    """Whether a signal waits for it: then the call must end."""
+    """Whether an unblocked signal is pending for a thread, in which case EINTR is right."""
     with open(f"/proc/{thread}/status", encoding="utf-8", errors="replace") as file:
         fields = dict(line.split(":", 1) for line in file if line.startswith(("Sig", "Shd")))
     pending, blocked = (int(fields[name], 16) for name in ("SigPnd", "SigBlk"))

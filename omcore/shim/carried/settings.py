@@ -1,4 +1,4 @@
-"""What a program asked of its machine: which processors it may use, its priorities, and such.  CRIU leaves it behind.
+"""Carries CPU affinity, priorities and similar settings of threads, which CRIU leaves behind.
 
 Only what differs from the pod's first process counts: the rest is what this node gives to all.  What another node
 cannot give is remembered there, and given again where that is possible.
@@ -26,7 +26,7 @@ _FILES = {PERSONALITY: "personality", SLACK: "timerslack_ns", DUMP: "coredump_fi
 
 
 def look(thread: int) -> Settings:
-    """Those of a thread, 0: our own; what it does not tell is left out."""
+    """Read the settings of a thread (0: our own); unreadable ones are left out."""
     found: Settings = {}
     for name, read in _READ.items():
         try:
@@ -62,12 +62,12 @@ _READ: dict[str, Callable[[int], str]] = {
 
 
 def usual() -> Settings:
-    """Our own: what this node gives to all.  Not all files of the pod's first process are its own to read."""
+    """The node's default settings, which are our own; the shim may not read its personality from /proc."""
     return look(0) | {PERSONALITY: f"{syscalls.personality():08x}"}
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
-    """What is not as usual, by thread."""
+    """The settings that differ from `usual`, for each thread of these processes."""
     found = {}
     for thread in (thread for pid in pids for thread in processes.threads(pid)):
         own = {name: value for name, value in look(thread).items() if value != usual.get(name, value)}
@@ -77,19 +77,19 @@ def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
 
 
 class Missing:
-    """What this node could not give, and what a thread has in its place: it may find it at the next one."""
+    """Settings that this node could not apply, kept so that the next node can."""
 
     def __init__(self) -> None:
         self._wanted: dict[int, tuple[Settings, Settings]] = {}
 
     def note(self, thread: int, missing: Settings) -> None:
-        """Remember it."""
+        """Remember the settings that a thread did not get, and the values it has instead."""
         if missing:
             now = look(thread)
             self._wanted[thread] = missing, {name: now.get(name, "") for name in missing}
 
     def add(self, found: dict[int, Settings]) -> None:
-        """Put among what threads have what they would have, unless they changed that themselves."""
+        """Add the remembered settings to `found`, except those that the program has changed since."""
         for thread, (wanted, instead) in self._wanted.items():
             now = look(thread)
             if again := {name: value for name, value in wanted.items() if now.get(name) == instead[name]}:
@@ -97,7 +97,7 @@ class Missing:
 
 
 def load(saved: Any) -> dict[int, Settings]:
-    """Those of a relay state; raises ValueError for what is none."""
+    """Parse the settings in a relay state; raises ValueError if they are malformed."""
     if not isinstance(saved, dict):
         raise ValueError("settings: no table")
     for own in saved.values():
@@ -107,7 +107,7 @@ def load(saved: Any) -> dict[int, Settings]:
 
 
 def give(thread: int, wanted: Settings) -> Settings:
-    """Give a stopped thread what it had; returns what this node has not."""
+    """Apply settings to a stopped thread; returns those that this node cannot give."""
     missing = {}
     for name, value in wanted.items():
         try:

@@ -62,7 +62,7 @@ def parent_listens(found: list[processes.Task]) -> bool:
 def stand_still() -> None:
     """Stop all of the job before CRIU does, parents before their children: so none sees that a child was stopped.
 
-    What was stopped CRIU leaves stopped, also where it fails: then its traces can still be taken away.
+    CRIU leaves a stopped job stopped even if the dump fails, so the traces can be removed in that case too.
     """
     until = time.monotonic() + _STANDS_S
     told: set[int] = set()
@@ -82,8 +82,8 @@ def forget(
 ) -> list[int]:
     """Wait until these processes have stopped, remove the traces of that, and return those that stand.
 
-    `asleep`: whom the user had stopped; `waits`: in what the threads waited that CRIU interrupted; `frozen`: no signal
-    stops it, but a cgroup.
+    `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted; `frozen`: a cgroup holds
+    the job instead of a signal.
     """
     until = time.monotonic() + _STANDS_S
     standing = [task.pid for task in found if frozen or task.state == "T" or _stands(task.pid, until)]
@@ -105,7 +105,7 @@ def forget(
 
 
 def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_calls.Waits) -> None:
-    """Take the traces away from a thread of a process, held by the caller; raises SeizeError where it has ended."""
+    """Remove the traces of our SIGSTOP and SIGCONT from a held thread; raises SeizeError if it has ended."""
     wait_on(thread, waits)
     if thread == pid:
         _unsay(pid, asleep)
@@ -114,7 +114,7 @@ def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_cal
 
 
 def _stands(pid: int, until: float) -> bool:
-    """Whether it has come to its stop, with all its threads: it was told to a moment ago.
+    """Wait until all threads of a process have stopped; False if it ends or the time runs out.
 
     The first one may stand while others still compute, and CRIU saves no process that is stopped in part.
     """
@@ -139,7 +139,7 @@ def arrive(thread: int, until: float = 0.0) -> int:
 
 
 def wait_on(thread: int, waits: interrupted_calls.Waits) -> None:
-    """Have a held thread make its call again, where nothing shows of that; x86-64 only, see `interrupted_calls.py`."""
+    """Restart a held thread's call if the stop made it return EINTR; x86-64 only, see `interrupted_calls.py`."""
     machine = ptrace.MACHINES.get(os.uname().machine)
     if machine is None or "asked" not in machine.places:
         return

@@ -68,7 +68,7 @@ def _shared(pid: int) -> list[tuple[int, int, int, str, str]]:
 
 
 def give_back(all_of_them: list[Segment], known: list[Place], waits: Waits) -> None:
-    """Make what is missing, with the bytes that the running processes have, and have them attach it.
+    """Recreate missing segments from the memory of the running processes, and have those attach them.
 
     Raises SeizeError or OSError; then they go on with the memory files.
     """

@@ -52,7 +52,7 @@ def connections(tasks: Iterable[Task]) -> list[Connection]:
 
 
 def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
-    """End the repair mode that a dump left; `before` says what it changed besides."""
+    """Take sockets out of the repair mode that a dump left, and restore the options noted in `before`."""
     reuse = {(one.pid, one.fd): one.reuse for one in before}
     for pid, fd in _sockets(tasks):
         borrowed = processes.borrow(pid, fd)

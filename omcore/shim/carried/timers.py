@@ -34,7 +34,7 @@ def find(pids: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
-    """How those of a stopped job stand; what has been closed is left out."""
+    """Read the state of a stopped job's timers; closed ones are left out."""
     timers = []
     for pid, number in found:
         fd = processes.borrow(pid, number)
@@ -55,7 +55,7 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
 
 
 def set_again(timers: list[Timer], clock: Clock) -> None:
-    """Set those of a restored job that still stands still."""
+    """Rearm the timers of a restored job before it goes on."""
     for pid, number, kind, flags, until, every, ticks in timers:
         fd = processes.borrow(pid, number)
         if fd < 0:
