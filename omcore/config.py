@@ -100,11 +100,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     log_level: Level = "info"
     homes: Nodes = ()  # of a system engine: nodes whose users and jobs are taken here; "*": of all members
     root_peers: Nodes = ()  # of a system engine: nodes between which, named by both, jobs of root move
-    remote_pull: bool = False  # of a system engine: a node may order that a job comes to itself
-    may_host: Nodes = ()  # of a system engine: those that may all the same
+    remote_pull: bool = False  # of a system engine: other nodes may order a job of this one to any node
+    may_host: Nodes = ()  # of a system engine: nodes to which they may order it all the same
     views: Views = "full"  # of a system engine: users see others' command lines as /proc shows them, or only "names"
     keep_files_bytes: FileBytes = 4096 * MIB  # of files that came along with guests; 0: none come
     keep_log_bytes: LogBytes = 1 * MIB  # of each job's output, for `omview logs`
+    users: Users = ()  # of a system engine: accounts that may run programs although they are no people with a shell
 
 
 ALLOWED = {
@@ -141,6 +142,7 @@ ALLOWED = {
     "compress": '"off", "zstd" or "auto"',
     "log_level": '"debug", "info", "warning" or "error"',
     **dict.fromkeys(("homes", "root_peers", "may_host"), 'a list of numbers or keys of nodes, or ["*"] for all'),
+    "users": 'a list of user names or numbers, e.g. ["backup", "998"]',
     "remote_pull": "true or false",
     "views": '"full" or "names"',
     "keep_files_bytes": "a whole number of bytes from 0 up",

@@ -181,7 +181,6 @@ class Parts(ABC):
         )
         self.alerts = Alerting(
             context,
-            self.permissions,
             rules,
             jobs.jobs,
             jobs.moving,
@@ -208,7 +207,7 @@ class Parts(ABC):
             self.matrix,
             self.rebalance,
             self.overview,
-            Follow(context, permissions, self.overview, self.alerts, self.rebalance.best),
+            Follow(context, self.overview, self.alerts, self.rebalance.best),
             OneProcess(context, permissions),
             self.sessions,
             self.hardware,
@@ -240,8 +239,7 @@ class Parts(ABC):
         )
         self.processes = ProcessSensor(number)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)
-        self.lists.everybody = self.permissions.eye(None)
-        self.lists.eye_of = self.permissions.eye
+        self.lists.everybody = lambda: self.permissions.sight(None).eye
         self.answers.add(self.placement, self.balancer, self.lists)
 
     def _listed(self) -> dict[int, NodeId]:

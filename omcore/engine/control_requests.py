@@ -9,6 +9,7 @@ from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.control_socket import Channel
 from omcore.runtime.handlers import Answers, Caller
+from omcore.runtime.user_shares import working_for
 from omcore.types import Actor
 from omcore.users.permissions import Permissions
 from omcore.users.rules import ROOT
@@ -25,14 +26,22 @@ class FrontEnds:
     async def handle(self, request: Any, channel: Channel) -> None:
         """Answer one request; errors are told by the caller."""
         actor = self._permissions.actor(channel.uid)
-        with self._context.audit.request(actor, request):
-            self._allow(actor, request)
-            await self._answers.to_front_end(Caller(actor, channel), request)
+        caller = Caller(actor, channel, self._permissions.sight(actor, channel.confinement.blind))
+        user = channel.share.user if channel.share.limited else None
+        with self._context.audit.request(actor, request), working_for(user):
+            self._allow(actor, request, channel.confinement.sandbox)
+            await self._answers.to_front_end(caller, request)
 
-    def _allow(self, actor: Actor, request: Any) -> None:
+    def _allow(self, actor: Actor, request: Any, sandbox: str) -> None:
         """Whether this user may ask that of a system engine at all; raises `Refused`."""
         if isinstance(request, requests.Drain) and request.what == "look":
             return  # it only tells
-        if self._permissions.system and actor.uid != ROOT and requests.who_may(type(request)) is requests.Who.ROOT:
+        who = requests.who_may(type(request))
+        if self._permissions.system and actor.uid != ROOT and who is requests.Who.ROOT:
             text = f"Only root may do that: this is the engine of all users of {self._context.info.name}."
             raise Refused(text, "Say it with sudo; or run an engine of your own: omview serve --daemon")
+        if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
+            text = f"This program {sandbox}, so the engine of all users lets it only look."
+            raise Refused(text, "Run the command in an ordinary login.")
+        if isinstance(request, requests.Run | requests.Adopt):
+            self._permissions.check_runs(actor)

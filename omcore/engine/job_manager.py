@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from omcore.handoff.takeover import receivers
 from omcore.jobs.guests import reserve
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.ownership import account_for
+from omcore.jobs.ownership import account_for, keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
@@ -58,7 +59,7 @@ from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
 
-KEEP_ENDED = 50
+KEEP_ENDED = 50  # of each user
 KEEP_ENDED_S = 24 * 3600.0
 FIND_S = 3.0
 """How long a starting engine waits for its pods before it answers faces and nodes."""
@@ -193,8 +194,10 @@ class JobManager:
     def _forget_old(self) -> None:
         ended = sorted((j for j in self.homes.values() if j.ended.is_set()), key=lambda job: job.meta.ended)
         old = time.time() - KEEP_ENDED_S
-        for index, job in enumerate(ended):
-            if (index < len(ended) - KEEP_ENDED or job.meta.ended < old) and not job.needed:
+        newer = Counter(job.meta.uid for job in ended)
+        for job in ended:
+            newer[job.meta.uid] -= 1
+            if (newer[job.meta.uid] >= KEEP_ENDED or job.meta.ended < old) and not job.needed:
                 job.close()
                 del self.homes[job.id]
                 self.jobs.homes_store.forget(job.id)
@@ -283,6 +286,11 @@ class JobManager:
         self._reachability.forget(source)
 
     def runs(self, job: JobId) -> None:
+        if job in self.homes and self.jobs.permissions.system:
+            try:  # an adopted process brings its own
+                keep_cgroups(self.jobs, job, self.records.owner(job))
+            except OSError as error:
+                log.error("control groups not noted job=%s error=%s", job[:8], error)
         if job in self.held:
             self.examining.measure(job, self._context.now())
             self.part_runner.doors.follow(job)

@@ -121,7 +121,9 @@ class Node(Parts):
         self._sense()
         await self.jobs.start()
         front_ends = FrontEnds(self.context, self.permissions, self.answers)
-        self.control = ControlServer(self.places.socket, front_ends.handle, everybody=self.permissions.system)
+        self.control = ControlServer(
+            self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up
+        )
         await self.control.start()
         self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
         await self.deputies.start()
@@ -153,6 +155,7 @@ class Node(Parts):
         audit = Trail(state, cluster, Audit(places.state))
         if first:
             audit.note("key made", key=audit.key(state.me))
+        await asyncio.to_thread(audit.rights, config)
         gossip = self._new_gossip(info.number)
         context = Context(self.kind, config, places, state, cluster, gossip, audit, self._post, self._answer)
         if self.criu is None:

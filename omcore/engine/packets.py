@@ -10,7 +10,7 @@ from omcore.engine.gossip_loop import GossipLoop
 from omcore.errors import NotTrusted, ProtocolError
 from omcore.protocol import messages
 from omcore.protocol.messages import GOSSIP_KIND, PEER
-from omcore.runtime.context import Context
+from omcore.runtime.context import LOOK_ONLY, Context
 from omcore.transport.base import Packet, Transport
 from omcore.trust.guard import Guard, Verdict
 from omcore.types import Drop, NodeId
@@ -25,7 +25,7 @@ NO = {
     Verdict.UNSURE: "{name} was started a moment ago and does not know yet whether its roster is current.",
 }
 NO_HINT = {
-    Verdict.ROLE: "Its pass says so. It may leave, and join again with an invitation without --look.",
+    Verdict.ROLE: LOOK_ONLY,
     Verdict.SHARE: "Its owner can change that in its config.toml.",
     Verdict.UNSURE: "Try again when a keyholder is up: omview key show",
 }
@@ -86,7 +86,8 @@ class Packets:
 
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
         """Whether to work on a question; a no is told where the one who asks may be an honest engine."""
-        verdict = self._guard.judge(sender, PEER.kinds.get(call.body[0]) if call.body else None, self._context.now())
+        kind = PEER.kinds.get(call.body[0]) if call.body else None
+        verdict = self._guard.judge(sender, kind, self._context.now(), question=True)
         if verdict in NO:
             text = NO[verdict].format(name=self._context.info.name)
             self._context.post(sender, messages.Answer(call.number, b"", NotTrusted.__name__, text, NO_HINT[verdict]))

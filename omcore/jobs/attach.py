@@ -90,7 +90,7 @@ class Attach:
 
     async def _run(self, caller: Caller, request: requests.Run) -> None:
         line = caller.channel
-        job = await self._starting.run(request.spec, caller.actor, line.gid)
+        job = await self._starting.run(request.spec, caller.actor, line.gid, line.confinement)
         await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0)

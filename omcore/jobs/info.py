@@ -6,6 +6,7 @@ from typing import get_args
 
 import msgspec
 
+from omcore.runtime.foreign_words import plain_name
 from omcore.text import clean
 from omcore.types import Files, replace
 
@@ -42,7 +43,7 @@ def checked_about(about: About) -> About:
         room -= len(words[-1]) + 1
     return replace(
         about,
-        name=clean(about.name, NAME_CHARS),
+        name=plain_name(about.name[:NAME_CHARS]),
         command=tuple(words),
         user=clean(about.user, NAME_CHARS),
         cwd=clean(about.cwd, CWD_CHARS),

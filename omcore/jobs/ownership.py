@@ -5,16 +5,18 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 
 from omcore.config import address_range
-from omcore.errors import Refused
+from omcore.errors import Refused, RemoteProtocolError
 from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.network_options import Ties
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import valid_job_id
+from omcore.jobs.store import replace_file, valid_job_id
+from omcore.protocol.codec import pack, unpack
 from omcore.text import clean
-from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec
+from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
 from omcore.users.rules import ROOT, owns
 
+CGROUPS = "cgroups"
 NO_LAZY = (
     "The memory of a user's job cannot follow it: only root may fetch a program's memory while it runs, and CRIU never"
     " works as root on a user's image"
@@ -39,10 +41,26 @@ def account_for(jobs: Jobs, home: NodeId, actor: Actor | None, job: JobId | None
         raise Refused(f"{here} takes no jobs of root from {name}.", hint)
     if home == context.me and actor is not None:
         meta = jobs.homes[job].meta if job in jobs.homes else None
-        return permissions.account(actor, meta.gid if meta and meta.gid >= 0 else None)
+        account = permissions.account(actor, meta.gid if meta and meta.gid >= 0 else None)
+        if account is None or meta is None:
+            return account
+        return replace(account, cgroups=_kept_cgroups(jobs, meta.id) or _kept_cgroups(jobs, meta.part_of))
     permissions.admit(actor, here, home, number, name)
     assert actor is not None
     return permissions.account(actor)
+
+
+def keep_cgroups(jobs: Jobs, job: JobId, account: Account | None) -> None:
+    """Note at a job's home which control groups limit it, so that a trip does not free it.  Raises OSError."""
+    if account is not None and account.cgroups:
+        replace_file(jobs.homes_store.directory(job) / CGROUPS, pack(account.cgroups))
+
+
+def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:
+    try:
+        return unpack((jobs.homes_store.root / job / CGROUPS).read_bytes(), tuple[str, ...])
+    except (FileNotFoundError, RemoteProtocolError):  # a power cut may leave it empty
+        return ()
 
 
 def check_owner(jobs: Jobs, job: JobId, actor: Actor) -> None:

@@ -18,7 +18,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
 from omcore.jobs.network_options import Ties, ties_of
-from omcore.jobs.ownership import account_for, check_request
+from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
@@ -36,6 +36,7 @@ from omcore.types import (
     RunSpec,
     replace,
 )
+from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S = 20.0
 COMMAND_CHARS = 2048
@@ -56,7 +57,7 @@ class JobStarter:
     def handlers(self) -> Handlers:
         return Handlers(nodes={Launch: self._launch})
 
-    async def run(self, spec: RunSpec, actor: Actor, gid: int) -> HomeJob:
+    async def run(self, spec: RunSpec, actor: Actor, gid: int, caller: Confinement = FREE) -> HomeJob:
         """Start a job of this user whose home is here, here or on the node `spec.on`, which may be "best".
 
         `gid`: his group, as the kernel tells it.  Raises `OmError`.
@@ -65,6 +66,8 @@ class JobStarter:
         account = self._jobs.permissions.account(actor, gid)
         if account is not None:
             check_request(self._jobs, spec, ties)
+            account = replace(account, cgroups=caller.cgroups)
+            spec = replace(spec, limits=within(spec.limits, caller.limits))
         if not spec.command or not spec.command[0] or any("\0" in word for word in spec.command):
             raise UsageError("There is no command to run.", "omview run -- COMMAND ARG...")
         ties = await self._tied(ties)
@@ -94,6 +97,7 @@ class JobStarter:
         )
         try:
             self._jobs.homes_store.save(meta)
+            keep_cgroups(self._jobs, job, account)
             home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, owner, token), new=True)
         except OSError as error:
             self._jobs.homes_store.forget(job)
@@ -131,6 +135,7 @@ class JobStarter:
             raise
         home.launching = False
         home.streams.started = True
+        self._context.audit.started(actor, home.id, home.meta.name, owner)
         self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(owner)}")
         self._context.changed()
 

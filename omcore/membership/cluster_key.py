@@ -55,6 +55,7 @@ class ClusterKeyRotation:
         except OmError:
             return False
         await self.mark_keyholder(key)
+        context.audit.note("key shared", node=context.cluster.name(key), key=context.audit.key(key))
         return True
 
     async def accept(self, word: str) -> str:

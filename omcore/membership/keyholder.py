@@ -64,6 +64,7 @@ class ClusterSigner:
         self._counts = counts
         self._restart = restart
         self._asked: dict[NodeId, deque[float]] = {}
+        self._rekeyed: dict[NodeId, deque[float]] = {}
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -272,6 +273,7 @@ class ClusterSigner:
         return self._page(entries)
 
     def _rekey_for(self, sender: NodeId, question: messages.AskRekey) -> messages.RosterPage:
+        self._count(sender, self._rekeyed)
         entries = self._node_key.sign_for(sender, _checked(question.node))
         self._context.spawn(self._spread(entries))
         return self._page(entries)
@@ -296,10 +298,17 @@ class ClusterSigner:
         """A keyholder signs for members as far as its owner wants it, and a few times an hour."""
         context = self._context
         if context.config.invites != "members":
+            context.audit.note(
+                "limit", node=context.cluster.name(sender), key=context.audit.key(sender), what="invites"
+            )
             raise UsageError(
                 f"{context.info.name} signs for its own owner only.", "Run it on a keyholder: omview key show"
             )
-        asked = self._asked.setdefault(sender, deque(maxlen=PER_HOUR))
+        self._count(sender, self._asked)
+
+    def _count(self, sender: NodeId, signed: dict[NodeId, deque[float]]) -> None:
+        context = self._context
+        asked = signed.setdefault(sender, deque(maxlen=PER_HOUR))
         now = context.now()
         if len(asked) == PER_HOUR and now - asked[0] < 3600:
             context.audit.note(
@@ -319,6 +328,7 @@ class ClusterSigner:
         if entry is None or entry.gone:
             self._allow(sender)
             entry = roster.admit(key, question.node, sender, time.time(), _role(question.role))
+            self._asked[question.node] = self._asked[sender]  # or each node that it brings would be five more
             await self._news.signed(entry.raw)
             context.audit.note("joined", key=context.audit.key(question.node), via=context.cluster.name(sender))
         return self._page(entry.raw)
@@ -336,9 +346,14 @@ class ClusterSigner:
             raise UsageError(
                 f"{context.info.name} does not remove itself.", f"Run on {context.info.name}: omview leave"
             )
-        self._allow(sender)
         name = context.cluster.name(key)
-        entries = await self._sign_removals(self._and_invited(key, question.with_invited), sender)
+        if self._and_invited(key, question.with_invited) != [key]:
+            raise NotTrusted(
+                "Only a keyholder removes a node together with those that it brought.",
+                f"Run on {context.info.name}: omview forget --with-invited {context.cluster.number(key)}",
+            )
+        self._allow(sender)
+        entries = await self._sign_removals([key], sender)
         await self._news.signed(entries)
         context.cluster.event("left", name, f"was removed by {context.cluster.name(sender)}")
         context.audit.note("forgotten", node=name, key=context.audit.key(key), via=context.cluster.name(sender))

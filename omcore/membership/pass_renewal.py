@@ -57,6 +57,8 @@ class PassRenewal:
             return
         try:
             await self._news.signed(b"".join(roster.renew(key, one, wall).raw for one in nodes))
+            for one in nodes:
+                context.audit.note("renewed", node=context.cluster.name(one), key=context.audit.key(one))
         except OmError as error:
             log.warning("passes not renewed error=%s", error)
 

@@ -82,7 +82,10 @@ class RosterNews:
         key = context.state.cluster_key()
         living = (one for one in self._signers.keyholders() if not context.is_lost(one))
         if key is not None and context.me == min([context.me, *living]):
-            await self.signed(b"".join(entry.raw for entry in roster.renumber(key, time.time())))
+            entries = roster.renumber(key, time.time())
+            for entry in entries:
+                context.audit.note("renumbered", key=context.audit.key(entry.node), number=entry.number)
+            await self.signed(b"".join(entry.raw for entry in entries))
 
     async def changed(self) -> None:
         """The roster has changed: keep it, and act on it."""

@@ -12,8 +12,9 @@ from omcore.migration.at_home import AtHome
 from omcore.migration.takeover import Takeovers
 from omcore.protocol import messages, requests
 from omcore.protocol.requests import CONTROL
+from omcore.runtime.foreign_words import marked
 from omcore.runtime.handlers import Handlers
-from omcore.types import Actor, JobId, JobView, NodeId, NodeState
+from omcore.types import Actor, JobId, JobView, NodeId, NodeState, replace
 
 MIGRATE_S = 600.0
 ANSWER_S = 15.0
@@ -84,7 +85,7 @@ class ToHome:
                 watching.cancel()
                 await asyncio.wait({watching})
                 context.spawn(self._known.ask(home))
-        return CONTROL.decode(answer.answer) if answer.answer else None
+        return marked(CONTROL.decode(answer.answer), context.cluster.name(home)) if answer.answer else None
 
     def _home_of(self, job: JobId) -> NodeId:
         ours = self._jobs.homes.get(job)
@@ -117,22 +118,25 @@ class ToHome:
         actor = self._permissions.admitted(question.actor, sender, cluster)
         self._at_home.check(request, actor)
         moves = isinstance(request, requests.Migrate | requests.MovePart)
-        if moves and request.to != "home" and cluster.find(request.to) == sender:
-            self._pulled(sender, request.job)
+        if moves and request.to != "home":
+            dest = cluster.find(request.to)
+            self._pulled(sender, request.job, dest)
+            request = replace(request, to=dest)  # a name may be another node's by the time that the job moves
         answer = await self._at_home.obey(request, actor)
         return messages.Forwarded(b"" if answer is None else CONTROL.encode(answer))
 
-    def _pulled(self, sender: NodeId, job: JobId) -> None:
-        """May a node order that a job comes to itself?  Its word for the owner would bring it his memory.
+    def _pulled(self, sender: NodeId, job: JobId, dest: NodeId) -> None:
+        """May a node order a job there?  Its word for the owner would bring his memory to itself, or to a friend.
 
         One that has just sent it away, to be emptied, had that already, and has it back.
         """
-        if (meta := self._jobs.home_of(job).meta).lent == (sender, meta.moves):
+        meta, cluster = self._jobs.home_of(job).meta, self._context.cluster
+        if dest == self._context.me or (dest == sender and meta.lent == (sender, meta.moves)):
             return
-        cluster = self._context.cluster
-        if not self._permissions.may_pull(sender, cluster.number(sender)):
-            name, here = cluster.name(sender), self._context.info.name
+        if not self._permissions.may_pull(dest, cluster.number(dest)):
+            where = "comes to itself" if dest == sender else f"goes to {cluster.name(dest)}"
+            here = self._context.info.name
             raise Refused(
-                f"{name} may not order that a job of {here} comes to itself.",
-                f"Its owner can, on {here}; or root there adds {name} to may_host in config.toml.",
+                f"{cluster.name(sender)} may not order that a job of {here} {where}.",
+                f'Its owner can, on {here}; or root there adds "{cluster.number(dest)}" to may_host in config.toml.',
             )

@@ -38,9 +38,7 @@ from omcore.types import (
     RuleView,
     replace,
 )
-from omcore.users.permissions import Permissions
-from omcore.users.rules import ROOT
-from omcore.users.visibility import alerts_seen
+from omcore.users.visibility import Sight, alerts_seen, seen
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +57,6 @@ class Alerting:
     def __init__(
         self,
         context: Context,
-        permissions: Permissions,
         rules: Iterable[Rule],
         jobs: Jobs,
         moving: Migrator,
@@ -70,7 +67,6 @@ class Alerting:
     ) -> None:
         """`follow` lists processes of nodes (see `ProcessLists`); `best_of` names the move that helps most."""
         self._context = context
-        self._permissions = permissions
         self._jobs = jobs
         self._moving = moving
         self._overview = overview
@@ -90,8 +86,10 @@ class Alerting:
         return Handlers(front_ends={requests.AskAlerts: self._answer})
 
     async def _answer(self, caller: Caller, request: requests.AskAlerts) -> requests.Alerts:
-        rules = (await self.tried(request.rule),) if request.rule else self.rules()
-        if caller.actor.uid != ROOT and self._permissions.names_only:
+        if request.rule:
+            return requests.Alerts((await self.tried(request.rule, caller.sight),))
+        rules = self.rules()
+        if not caller.sight.whole:
             rules = tuple(replace(rule, holds=alerts_seen(rule.holds)) for rule in rules)
         return requests.Alerts(rules)
 
@@ -111,7 +109,7 @@ class Alerting:
             await self._overview.poll()  # what its jobs use elsewhere
         for watch in self._watches:
             if watch.rule.about in due:
-                new, again = watch.judge(self._true_of(watch.rule), self._context.now())
+                new, again = watch.judge(self._true_of(watch.rule, Sight()), self._context.now())
                 if new or again:
                     await self._speak(watch.rule, new, again)
         alive = {(watch.rule.text, thing) for watch in self._watches for thing, _, _ in watch.holding()}
@@ -128,7 +126,8 @@ class Alerting:
 
     # -- facts
 
-    def _true_of(self, rule: Rule) -> list[Thing]:
+    def _true_of(self, rule: Rule, sight: Sight) -> list[Thing]:
+        """Return what a rule matches.  It sees no more than `sight`, or its answers would spell out the rest."""
         if rule.of_node is not None:
             return [
                 Thing("", 0, node.number, node.name, node.number)
@@ -136,7 +135,7 @@ class Alerting:
                 if rule.of_node(node)
             ]
         assert rule.of_process is not None
-        jobs = self._at_home()
+        jobs = sight.jobs(self._at_home())
         if rule.about == "jobs":
             return [
                 Thing(job.id, 0, 0, job.name, job.node)
@@ -144,7 +143,8 @@ class Alerting:
                 if rule.of_process(self._seen(root_of(job), job))
             ]
         by_id = {job.id: job for job in jobs}
-        rows = [self._seen(row, by_id.get(row.job) if row.job else None) for row in self._processes.values()]
+        processes = seen(sight.eye, self._processes.values())
+        rows = [self._seen(row, by_id.get(row.job) if row.job else None) for row in processes]
         here = self._context.info.number
         return [Thing("", row.proc.key.pid, here, row.proc.name, here) for row in rows if rule.of_process(row)]
 
@@ -259,16 +259,16 @@ class Alerting:
             for watch in self._watches
         )
 
-    async def tried(self, text: str) -> RuleView:
+    async def tried(self, text: str, sight: Sight) -> RuleView:
         """Return what a rule would mean: what it matches now, and when it would have fired in the last day.
 
         Nothing is changed.  The history has only load, CPU, memory, jobs and guests of nodes.
         """
         rule = parse_rule(text)
-        if rule.about == "processes" and not self._processes:
+        if rule.about == "processes" and (self._listing is None or not self._processes):
             await self._once()
         watch = Watch(rule)
-        watch.judge(self._true_of(rule), self._context.now())
+        watch.judge(self._true_of(rule, sight), self._context.now())
         holds = tuple(self._views(watch)[:SHOWN])
         if rule.about != "nodes":
             return RuleView(rule.text, rule.about, rule.deeds, False, holds)
@@ -279,8 +279,8 @@ class Alerting:
         return RuleView(rule.text, rule.about, rule.deeds, False, holds, past_alerts(rule, then)[:PAST_SHOWN], PAST_S)
 
     async def _once(self) -> None:
-        async for delta in self._follow((self._context.info.number,), True):
-            self._processes.update((row.key, row) for row in delta.changed)
+        deltas = self._follow((self._context.info.number,), True)
+        self._processes = {row.key: row async for delta in deltas for row in delta.changed}
 
 
 def configured_rules(config: Config) -> tuple[Rule, ...]:

@@ -41,18 +41,19 @@ class LookingBack:
             front_ends={
                 requests.AskHistory: lambda _, __: requests.Histories(self._context.cluster.history()),
                 requests.AskPast: self._figures,
-                requests.AskThen: lambda caller, request: self.of(request, self._permissions.eye(caller.actor)),
+                requests.AskThen: lambda caller, request: self.of(request, caller.sight.eye),
             },
         )
 
     async def _answer(self, _: NodeId, question: messages.AskThen) -> messages.Then:
-        return messages.Then(await self.here(question, self._permissions.eye(None)))
+        return messages.Then(await self.here(question, self._permissions.sight(None).eye))
 
-    async def _figures(self, _: Caller, wanted: requests.AskPast) -> PastView:
+    async def _figures(self, caller: Caller, wanted: requests.AskPast) -> PastView:
         span_s = min(max(wanted.span_s, 60.0), KEEP_S)
         until = time.time() - min(max(wanted.age_s, 0.0), KEEP_S)
         fresh = self._recorder.events
-        return await asyncio.to_thread(self._past.read, until, span_s, wanted.columns, wanted.figures, fresh)
+        past = await asyncio.to_thread(self._past.read, until, span_s, wanted.columns, wanted.figures, fresh)
+        return replace(past, events=caller.sight.events(past.events))
 
     async def keep(self, at: int, nodes: Sequence[Figures], events: Sequence[PastEvent]) -> None:
         """Write a minute that is over to the history, with the programs that were busiest."""

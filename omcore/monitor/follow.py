@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from omcore.linux.user_name import user_name
 from omcore.monitor.alerts import Alerting
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import Actor, ClusterView, JobView, NodeView, ProposedMove, replace
-from omcore.users.permissions import Permissions
-from omcore.users.rules import ROOT
-from omcore.users.visibility import alerts_seen, jobs_seen
+from omcore.types import ClusterView, JobView, NodeView, ProposedMove, replace
+from omcore.users.visibility import Sight, alerts_seen
 
 VIEW_S = 1.0
 STEP_S = 0.1
@@ -29,14 +26,12 @@ class Follow:
     def __init__(
         self,
         context: Context,
-        permissions: Permissions,
         overview: Overview,
         alerts: Alerting,
         best: Callable[[Sequence[NodeView], Sequence[JobView]], ProposedMove | None],
     ) -> None:
         """`best`: the move that helps most, see `Rebalancing`."""
         self._context = context
-        self._permissions = permissions
         self._overview = overview
         self._alerts = alerts
         self._best = best
@@ -48,7 +43,7 @@ class Follow:
         context, overview = self._context, self._overview
         if request.once:
             await overview.poll()
-            yield self._shown(self._view(), caller.actor)
+            yield _shown(self._view(), caller.sight)
             return
         polled = asyncio.create_task(overview.poll())
         try:
@@ -57,7 +52,7 @@ class Follow:
                 changed = context.news
                 started = context.now()
                 view = self._view()
-                yield self._shown(view, caller.actor)
+                yield _shown(view, caller.sight)
                 moving = any(move.total_s is None for move in view.moves)
                 await asyncio.sleep(STEP_S)
                 left = VIEW_S - (context.now() - started)
@@ -78,10 +73,15 @@ class Follow:
         view = self._overview.view()
         return replace(view, best_move=self._best(view.nodes, view.jobs), alerts=self._alerts.holding())
 
-    def _shown(self, view: ClusterView, actor: Actor) -> ClusterView:
-        """The cluster as this user may see it."""
-        permissions = self._permissions
-        if actor.uid == ROOT or not (permissions.names_only or permissions.hides):
-            return view
-        jobs = jobs_seen(view.jobs, user_name(actor.uid), permissions.hides)
-        return replace(view, jobs=jobs, alerts=alerts_seen(view.alerts))
+
+def _shown(view: ClusterView, sight: Sight) -> ClusterView:
+    """The cluster as a user may see it."""
+    if sight.whole:
+        return view
+    return replace(
+        view,
+        jobs=sight.jobs(view.jobs),
+        moves=sight.moves(view.moves),
+        events=sight.events(view.events),
+        alerts=alerts_seen(view.alerts),
+    )

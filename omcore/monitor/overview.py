@@ -16,6 +16,8 @@ from omcore.protocol import messages
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.node_views import node_views
+from omcore.runtime.user_shares import working_for
+from omcore.trust.passes import Role
 from omcore.types import (
     ClusterView,
     JobId,
@@ -26,6 +28,7 @@ from omcore.types import (
     NodeView,
     replace,
 )
+from omcore.users.visibility import FIGURES, Sight, withheld
 
 log = logging.getLogger(__name__)
 
@@ -56,9 +59,23 @@ class Overview:
     def handlers(self) -> Handlers:
         return Handlers(nodes={messages.AskJobs: self._answer})
 
-    def _answer(self, _: NodeId, __: messages.AskJobs) -> messages.Jobs:
-        moves = self._moving.moves(self._context.now())[:MOVES_TOLD]
-        return messages.Jobs(self._jobs.views_for_peers(), self._examining.figures(), moves, self._heirs.orphans())
+    def _answer(self, asker: NodeId, _: messages.AskJobs) -> messages.Jobs:
+        context = self._context
+        works = context.role(asker) is Role.WORK and context.config.share == "work"
+        sight = self._jobs.permissions.sight(None) if works else FIGURES
+        return messages.Jobs(
+            sight.jobs(self._jobs.views_for_peers()),
+            tuple(self._figures_for(asker, sight, one) for one in self._examining.figures()),
+            sight.moves(self._moving.moves(context.now())[:MOVES_TOLD]),
+            sight.jobs(self._heirs.orphans()),
+        )
+
+    def _figures_for(self, asker: NodeId, sight: Sight, figures: messages.Figures) -> messages.Figures:
+        """A job's home hears all of it, for its owner."""
+        held = self._jobs.held.get(figures.job)
+        if sight.whole or (held is not None and held.home() == asker):
+            return figures
+        return replace(figures, pid=0 if sight.hides else figures.pid, why_not=withheld(figures.why_not))
 
     async def poll(self) -> None:
         """Ask every living node for its jobs; called while somebody looks."""
@@ -68,9 +85,12 @@ class Overview:
         await asyncio.gather(*(self._poll(node) for node in alive - self._polling))
 
     async def _poll(self, node: NodeId) -> None:
+        # The answer serves all users, so one who has to wait does so before others rely on his question.
+        await self._context.wait_turn(node, messages.AskJobs)
         self._polling.add(node)
         try:
-            self._remote_jobs[node] = await self._context.ask(node, messages.AskJobs(), messages.Jobs, 3)
+            with working_for(None):
+                self._remote_jobs[node] = await self._context.ask(node, messages.AskJobs(), messages.Jobs, 3)
             self._told_at[node] = self._context.now()
         except OmError as error:  # also what it says itself: one node's trouble must not hide the jobs of the others
             log.info("no jobs told by=%s error=%s", self._context.cluster.name(node), error)

@@ -15,7 +15,7 @@ from typing import Protocol
 from omcore.protocol import requests
 from omcore.protocol.messages import Processes, WatchProcesses
 from omcore.runtime.handlers import Handlers
-from omcore.types import Actor, NodeId, ProcDelta, ProcKey, ProcView
+from omcore.types import NodeId, ProcDelta, ProcKey, ProcView
 from omcore.users.visibility import Eye, seen
 
 RENEW_S = 2.0
@@ -134,14 +134,13 @@ class ProcessLists:
         self._watched: dict[int, _Watched] = {}
         self._watches = itertools.count(first)
         self._members = members
-        self.everybody: Eye | None = None  # how other nodes see our rows
-        self.eye_of: Callable[[Actor], Eye | None] = lambda actor: None  # how users of this machine do
+        self.everybody: Callable[[], Eye | None] = lambda: None  # how other nodes see our rows
 
     def handlers(self) -> Handlers:
         return Handlers(
             front_ends={
                 requests.FollowProcesses: lambda caller, request: self.follow(
-                    request.nodes, request.once, self.eye_of(caller.actor)
+                    request.nodes, request.once, caller.sight.eye
                 ),
             }
         )
@@ -246,7 +245,7 @@ class ProcessLists:
 
     def _page(self, node: NodeId, served: _Served, changed: tuple[ProcView, ...], gone: tuple[ProcKey, ...]) -> None:
         full, served.fresh = served.fresh, False
-        rows = seen(self.everybody, self._own.values() if full else changed)
+        rows = seen(self.everybody(), self._own.values() if full else changed)
         pages = list(_pages(rows, () if full else gone))
         for index, (some, some_gone) in enumerate(pages or ([((), ())] if full else [])):
             served.serial += 1

@@ -13,7 +13,6 @@ from collections import deque
 from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.errors import OmError, Refused, UsageError
-from omcore.linux.user_name import user_name
 from omcore.monitor.overview import Overview
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
@@ -77,15 +76,15 @@ class Sessions:
 
     async def _answer(self, _: NodeId, __: messages.AskSessions) -> messages.Sessions:
         told = await self.here()
-        if self._permissions.eye(None) is None:
+        if self._permissions.sight(None).whole:
             return told
         return messages.Sessions(sessions_seen(told.sessions, ""), told.events)
 
     async def _seen(self, caller: Caller, request: requests.AskSessions) -> requests.SessionsSeen:
         seen = await self.everywhere(request.node)
-        if self._permissions.eye(caller.actor) is None:
+        if caller.sight.whole:
             return seen
-        own = sessions_seen(seen.sessions, user_name(caller.actor.uid), self._context.info.number)
+        own = sessions_seen(seen.sessions, caller.sight.user, self._context.info.number)
         return replace(seen, sessions=own)
 
     # -- our own

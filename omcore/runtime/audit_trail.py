@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
+import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from omcore.audit import Audit
-from omcore.errors import OmError, ProtocolError
+from omcore.audit import Audit, Value, read_rights
+from omcore.config import Config
+from omcore.errors import NotTrusted, OmError, ProtocolError, Refused
 from omcore.language.node_settings import MOST_WORDS
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import Codec
@@ -17,7 +21,11 @@ from omcore.text import USER_LIMIT, clean
 from omcore.trust.guard import Verdict
 from omcore.trust.keys import fingerprint
 from omcore.trust.state import State
-from omcore.types import Actor, NodeId
+from omcore.types import Actor, JobId, NodeId
+from omcore.users.accounts import actor_of, person_of
+
+RIGHTS = ("share", "invites", "guests", "homes", "root_peers", "remote_pull", "may_host", "views", "users")
+"""The settings that say who may do what."""
 
 
 class Trail:
@@ -37,13 +45,38 @@ class Trail:
     def refused(self, key: NodeId, address: str) -> None:
         """A stranger was at the door."""
         shown = fingerprint(bytes.fromhex(key))
-        self._audit.note_seldom("refused", key=shown, address=address, why="its key is not in the roster")
+        cut = any(self._state.roster.key(node) == key for node in self._cluster.infos)
+        why = "it is a member that is cut off for now" if cut else "its key is not in the roster"
+        self._audit.note_seldom("refused", key=shown, address=address, why=why)
+
+    def hung_up(self, uid: int, why: str) -> None:
+        """The control socket ended a user's connection."""
+        self._audit.note_of(_user(uid, refused=True), "refused", actor=_who(actor_of(uid)), via="local", why=why)
+
+    def started(self, actor: Actor, job: JobId, name: str, node: NodeId) -> None:
+        """Somebody at this machine has started a job."""
+        self._audit.note_of(
+            _user(actor.uid), "started", actor=_who(actor), job=job, name=name, node=self._cluster.name(node)
+        )
+
+    def rights(self, config: Config) -> None:
+        """Note the settings that say who may do what, if they differ from those of the last start."""
+        noted = [_rights(Config()), *(line for line in read_rights(self._state.directory) if line["event"] == "rights")]
+        if (now := _rights(config))["digest"] != noted[-1].get("digest"):
+            self.note("rights", **now)
 
     def dropped(self, counts: Counter[tuple[NodeId, Verdict]]) -> None:
         """So often each member sent what was not taken, since the start; what is new is noted."""
         new = counts - self._dropped
         for (node, why), count in new.items():
-            self.note("dropped", node=self._cluster.name(node), key=self.key(node), why=why.value, count=count)
+            self._audit.note_of(
+                _node(node, refused=True),
+                "dropped",
+                node=self._cluster.name(node),
+                key=self.key(node),
+                why=why.value,
+                count=count,
+            )
         if new or len(self._dropped) != len(counts):
             self._dropped = Counter(counts)
 
@@ -57,6 +90,8 @@ class Trail:
                 told = {"what": "signal", "target": f"process {question.key.pid}", "signal": question.signum}
             case messages.TellTerminal():
                 told = {"what": "tell", "target": f"process {question.key.pid}"}
+            case messages.LookInside():
+                told = {"what": "look inside", "target": f"process {question.key.pid}"}
             case messages.SetNode():
                 told = {"what": "set", "target": self._cluster.me.name, "to": _joined(question.words)}
             case messages.AskDrain() if question.what not in ("look", "plan"):
@@ -67,6 +102,8 @@ class Trail:
                 told = None
         with self._result(
             told,
+            question,
+            lambda refused: _node(sender, refused),
             actor=_who(getattr(question, "actor", None)),
             via=self._cluster.name(sender),
             key=self.key(sender),
@@ -77,21 +114,52 @@ class Trail:
     def request(self, actor: Actor, message: Any) -> Iterator[None]:
         """Note what somebody at this machine told us to do, and how that went."""
         told = _words(message)
-        with self._result(told, actor=_who(actor), via="local", key=""):
+        with self._result(
+            told, message, lambda refused: _user(actor.uid, refused), actor=_who(actor), via="local", key=""
+        ):
             yield
 
     @contextmanager
-    def _result(self, told: dict[str, str | int] | None, actor: str, via: str, key: str) -> Iterator[None]:
+    def _result(
+        self,
+        told: dict[str, str | int] | None,
+        message: object,
+        source: Callable[[bool], str],
+        actor: str,
+        via: str,
+        key: str,
+    ) -> Iterator[None]:
+        """Note an order with its result, and a mere question if it is refused."""
         result = "cancelled"
         try:
             yield
             result = "done"
         except OmError as error:
             result = f"refused: {error.text}"
+            if told is None and isinstance(error, Refused | NotTrusted):
+                what = re.sub(r"\B(?=[A-Z])", " ", type(message).__name__).lower()
+                told = {"what": what, "target": getattr(message, "job", "")}
             raise
         finally:
             if told is not None:
-                self.note("order", actor=actor, via=via, key=key, **told, result=result)
+                whose = source(result.startswith("refused"))
+                self._audit.note_of(whose, "order", actor=actor, via=via, key=key, **told, result=result)
+
+
+def _user(uid: int, refused: bool = False) -> str:
+    """A user as a source of lines.  Refusals are easy to cause, so they cannot push out his own deeds either."""
+    return "" if uid in (0, os.getuid()) else f"user-{person_of(uid)}{'-refused' * refused}"
+
+
+def _node(node: NodeId, refused: bool) -> str:
+    return f"node-{node[:16]}{'-refused' * refused}"
+
+
+def _rights(config: Config) -> dict[str, Value]:
+    """The digest shows a change also in a list that is too long for a line."""
+    values = {name: getattr(config, name) for name in RIGHTS}
+    shown = {name: " ".join(value) if isinstance(value, tuple) else value for name, value in values.items()}
+    return {**shown, "digest": hashlib.blake2b(repr(values).encode(), digest_size=6).hexdigest()}
 
 
 def _who(actor: Actor | None) -> str:
@@ -137,6 +205,10 @@ def _words(message: Any) -> dict[str, str | int] | None:
         case requests.SignalProcess():
             target = f"process {message.key.pid} of node {message.key.node}"
             return {"what": "signal", "target": target, "signal": message.signum}
+        case requests.AskInside():
+            return {"what": "look inside", "target": f"process {message.key.pid} of node {message.key.node}"}
+        case requests.Stop():
+            return {"what": "stop", "target": "engine"}
         case requests.TellTerminal():
             return {"what": "tell", "target": f"process {message.key.pid} of node {message.key.node}"}
         case _:

@@ -12,19 +12,23 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Generic, NamedTuple, TypeVar
 
 from omcore.config import Config
-from omcore.errors import OmError, PeerUnreachable
+from omcore.errors import NotTrusted, OmError, PeerUnreachable
 from omcore.gossip.gossip import Gossip
 from omcore.paths import Paths
 from omcore.patience import patience
+from omcore.protocol.messages import ROWS, Who
 from omcore.runtime.audit_trail import Trail
 from omcore.runtime.cluster import Cluster
+from omcore.runtime.foreign_words import marked
 from omcore.runtime.rpc import Answerer, Calls
 from omcore.runtime.tasks import Tasks
+from omcore.runtime.user_shares import Turns, asking
 from omcore.trust.passes import Role
 from omcore.trust.state import State
 from omcore.types import LoadSample, NodeId, NodeInfo, NodeSettings, NodeState
 
 T = TypeVar("T")
+LOOK_ONLY = "Its pass says so. It may leave, and join again with an invitation without --look."
 AT_ONCE = 16
 """Nodes that are asked at the same time.  More would be heard sooner, but an answer of a large cluster is 200 KB."""
 
@@ -60,6 +64,7 @@ class Context:
         self.gossip = gossip  # another number makes another one: read it here each time
         self.audit = audit
         self._post = post
+        self._turns = Turns()
         self.tasks = Tasks()
         self.spawn = self.tasks.spawn
         self.calls = Calls(self.post, answer, secrets.randbits(30), cluster.other_version, self.patience)
@@ -102,7 +107,19 @@ class Context:
 
     async def ask(self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
         """What a node answers, this one included.  Raises its error, or `PeerUnreachable`."""
-        return await self.calls.ask(node, question, answer, within_s, self.cluster.name(node))
+        name = self.cluster.name(node)
+        if node == self.me:
+            return await self.calls.ask(node, question, answer, within_s, name)
+        if ROWS[type(question)].who is Who.WORK and self.role(self.me) is Role.LOOK:
+            raise NotTrusted(f"{name} lets your node look only.", LOOK_ONLY)
+        await self.wait_turn(node, type(question))
+        return marked(await self.calls.ask(node, question, answer, within_s, name, foreign=True), name)
+
+    async def wait_turn(self, node: NodeId, kind: type) -> None:
+        """Wait if the user for whom this task works has had his share of what that node lets this one ask."""
+        if user := asking.get():
+            rate = ROWS[kind].rate
+            await asyncio.sleep(self._turns.take((node, rate), rate.value, user[0], self.now()))
 
     def others(self) -> tuple[NodeId, ...]:
         """All nodes but this one, by number."""

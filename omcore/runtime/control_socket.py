@@ -12,24 +12,31 @@ import logging
 import os
 import socket
 import struct
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from omcore.errors import ConfigError, OmError, RemoteProtocolError
-from omcore.protocol.codec import MAX_CONTROL_BYTES, PROTO
+from omcore.errors import ConfigError, OmError, Refused, RemoteProtocolError
+from omcore.protocol import requests
+from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, PROTO
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
+from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
+from omcore.users.accounts import person_of
+from omcore.users.confinement import FREE, Confinement, confinement_of
 
 log = logging.getLogger(__name__)
 
 HEAD = struct.Struct(">II")
 MAX_CONNECTIONS = 256
 MAX_REQUESTS = 64
-USER_CONNECTIONS, KEPT_FOR_ROOT = 64, 16
+USER_CONNECTIONS = 64
 """Of each user of a system engine: a job in his terminal needs one."""
-USER_BURST, USER_REQUESTS = 200.0, 50.0  # at once, a second
+ASSURED_CONNECTIONS = 8
+"""A user gets so many although others hold `MAX_CONNECTIONS`, until there are three times as many."""
+TERMINALS = (requests.Run, requests.Attach, requests.AskLogs)
+TYPED = (requests.Consumed, requests.Input, requests.Resize, requests.SendSignal, requests.CloseOutput)
+"""All that may follow a request, and only one of `TERMINALS`."""
 HELLO_S = 30.0
 """How long a front end may take to greet."""
 CREDENTIALS = struct.Struct("3i")
@@ -70,29 +77,40 @@ async def read_frame(reader: asyncio.StreamReader) -> tuple[int, Any]:
     return request, CONTROL.decode(await reader.readexactly(length))
 
 
-class Bucket:
-    """Limits how fast somebody may ask: `most` at once, then `per_s` a second.  Time in seconds is an argument."""
-
-    def __init__(self, most: float, per_s: float) -> None:
-        self._ahead_s, self._each_s = most / per_s, 1.0 / per_s
-        self._due = float("-inf")  # when the next would be asked at an even pace
-
-    def take(self, now: float) -> float:
-        """Count one request; return the seconds that it has to wait."""
-        self._due = max(self._due, now - self._ahead_s) + self._each_s
-        return max(0.0, self._due - now)
-
-
 class Channel:
     """One request of a front end: `receive` returns what it sends later, `send` answers it."""
 
-    def __init__(self, number: int, uid: int, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, number: int, connection: _Connection, request: object, size: int) -> None:
         self.number = number
-        self.uid = uid
-        self.gid = peer_gid(writer.get_extra_info("socket"))
-        self._writer = writer
-        self.inbox: asyncio.Queue[Any] = asyncio.Queue(256)
+        self.uid = connection.uid
+        self.gid = connection.gid
+        self.share = connection.share
+        self.confinement = connection.confinement
         self.task: asyncio.Task[None] | None = None
+        self._writer = connection.writer
+        self._expects = TYPED if isinstance(request, TERMINALS) else ()
+        self._inbox: asyncio.Queue[tuple[Any, int]] = asyncio.Queue(256)
+        self._held_bytes = 0
+        self._hold(size)
+        self.share.requests += 1
+
+    def _hold(self, size: int) -> None:
+        self._held_bytes += size
+        self.share.held_bytes += size
+
+    async def put(self, message: object, size: int) -> None:
+        """Queue what the front end sent under this request; raises `RemoteProtocolError` if none is expected."""
+        if not isinstance(message, self._expects):
+            raise RemoteProtocolError(f"{type(message).__name__} does not belong to that request")
+        self._hold(size)
+        await self._inbox.put((message, size))
+
+    def end(self) -> None:
+        """Give back what the request held."""
+        self.share.requests -= 1
+        self._hold(-self._held_bytes)
+        while not self._inbox.empty():  # the connection may wait for room in it
+            self._inbox.get_nowait()
 
     @property
     def pid(self) -> int:
@@ -103,6 +121,7 @@ class Channel:
         """Queue a message without waiting, for callers that limit the queue themselves."""
         if not self._writer.is_closing():
             self._writer.write(frame(self.number, message))
+            self.share.wrote()
 
     async def send(self, message: object) -> None:
         """Send a message, waiting for a slow front end."""
@@ -111,7 +130,9 @@ class Channel:
 
     async def receive(self) -> Any:
         """Return the next message of the front end for this request."""
-        return await self.inbox.get()
+        message, size = await self._inbox.get()
+        self._hold(-size)
+        return message
 
 
 Handler = Callable[[Any, Channel], Awaitable[None]]
@@ -123,11 +144,18 @@ class ControlServer:
     Serves its own user and root; with `everybody` all users of this machine, and says whose request it is.
     """
 
-    def __init__(self, path: Path, handler: Handler, everybody: bool = False) -> None:
+    def __init__(
+        self,
+        path: Path,
+        handler: Handler,
+        everybody: bool = False,
+        hung_up: Callable[[int, str], None] = lambda uid, why: None,
+    ) -> None:
+        """`hung_up` hears of each user whose connection was ended, and why."""
+        self._hung_up = hung_up
         self._path = path
         self._everybody = everybody
-        self._users: Counter[int] = Counter()  # connections of each uid
-        self._paces: dict[int, Bucket] = {}
+        self._shares: dict[int, Share] = {}
         self._handler = handler
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
@@ -147,7 +175,7 @@ class ControlServer:
             sock.bind(str(self._path))
         finally:
             os.umask(mask)
-        self._server = await asyncio.start_unix_server(self.serve, sock=sock, limit=MAX_CONTROL_BYTES)
+        self._server = await asyncio.start_unix_server(self.serve, sock=sock, limit=CHUNK)
 
     async def _answered(self) -> bool:
         try:
@@ -169,94 +197,128 @@ class ControlServer:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer one front end, over whatever connection, until it hangs up."""
         uid = peer_uid(writer.get_extra_info("socket"))
-        if not self._welcome(uid):
-            log.warning("control refused uid=%d connections=%d", uid, len(self._writers))
+        share = self._share_of(uid)
+        if not self._welcome(share):
+            self._hung_up(uid, "no further connection is allowed")
             writer.close()
             return
         self._writers.add(writer)
-        self._users[uid] += 1
-        channels: dict[int, Channel] = {}
+        share.writers.add(writer)
         try:
-            await self._talk(reader, writer, uid, channels)
+            await _Connection(reader, writer, uid, share).talk(self._handler)
         except (asyncio.IncompleteReadError, ConnectionError, TimeoutError):
             pass
         except RemoteProtocolError as error:
-            log.warning("control nonsense uid=%d error=%s", uid, error)
+            self._hung_up(uid, error.text)
         finally:
             self._writers.discard(writer)
-            self._users[uid] -= 1
-            if not self._users[uid]:
-                del self._users[uid]
-                self._paces.pop(uid, None)
-            tasks = [channel.task for channel in channels.values() if channel.task]
-            for task in tasks:
-                task.cancel()
+            share.writers.discard(writer)
+            if share.limited:
+                writer.transport.abort()  # close() would keep unread answers, and nothing counts them any more
             writer.close()
 
-    def _welcome(self, uid: int) -> bool:
+    def _share_of(self, uid: int) -> Share:
+        """Return a user's share.  It outlives his connections until his pace has recovered."""
+        now = asyncio.get_running_loop().time()
+        self._shares = {
+            user: one for user, one in self._shares.items() if one.writers or one.requests or not one.pace.is_full(now)
+        }
+        limited = uid not in (os.getuid(), 0)
+        user = person_of(uid) if limited else uid
+        return self._shares.setdefault(user, Share(user, limited))
+
+    def _welcome(self, share: Share) -> bool:
         """True if this user may have another connection: each has a share, and root always has room."""
-        if uid in (os.getuid(), 0):
-            return len(self._writers) < MAX_CONNECTIONS
-        room = len(self._writers) < MAX_CONNECTIONS - KEPT_FOR_ROOT
-        return self._everybody and room and self._users[uid] < USER_CONNECTIONS
+        own = len(share.writers)
+        if not share.limited:
+            return own < MAX_CONNECTIONS
+        room = len(self._writers) < MAX_CONNECTIONS * (3 if own < ASSURED_CONNECTIONS else 1)
+        return self._everybody and room and own < USER_CONNECTIONS
 
-    async def _hold_back(self, uid: int) -> None:
-        """Wait if a user asks too fast; the engine's own user and root have no limit."""
-        if uid in (os.getuid(), 0):
-            return
-        pace = self._paces.setdefault(uid, Bucket(USER_BURST, USER_REQUESTS))
-        if (wait_s := pace.take(asyncio.get_running_loop().time())) > 0:
-            await asyncio.sleep(wait_s)
 
-    async def _talk(
-        self,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        uid: int,
-        channels: dict[int, Channel],
-    ) -> None:
-        async with asyncio.timeout(HELLO_S):
-            _, hello = await read_frame(reader)
-        if not isinstance(hello, Hello) or hello.proto != PROTO:
-            writer.write(frame(0, Failed("ProtocolError", "This engine speaks another version of omview.")))
-            await writer.drain()
+class _Connection:
+    """One front end, with its open requests."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, uid: int, share: Share) -> None:
+        self._reader = reader
+        self.writer = writer
+        self.uid = uid
+        self.gid = peer_gid(writer.get_extra_info("socket"))
+        self.share = share
+        self.confinement: Confinement = FREE
+        self._channels: dict[int, Channel] = {}
+
+    async def talk(self, handler: Handler) -> None:
+        """Answer until it hangs up; raises as `read_frame`."""
+        if not await self._greet():
             return
-        writer.write(frame(0, Hello()))
-        while True:
-            number, message = await read_frame(reader)
-            channel = channels.get(number)
-            if channel is None:
-                if isinstance(message, Cancel):
-                    continue  # the answer was under way already
-                if len(channels) >= MAX_REQUESTS:
-                    raise RemoteProtocolError("too many requests at once")
-                await self._hold_back(uid)
-                channel = channels[number] = Channel(number, uid, writer)
-                channel.task = asyncio.create_task(self._answer(message, channel, channels))
-                channel.task.add_done_callback(partial(_answered, channel))
-            elif isinstance(message, Cancel):
+        try:
+            while True:
+                await self._take(handler, *await self._read())
+                if self.share.limited:
+                    await asyncio.sleep(0)  # frames that are buffered would be read without a turn for anybody else
+        finally:
+            for channel in self._channels.values():
                 if channel.task:
                     channel.task.cancel()
-            else:
-                await channel.inbox.put(message)
 
-    async def _answer(self, message: Any, channel: Channel, channels: dict[int, Channel]) -> None:
+    async def _greet(self) -> bool:
+        await self.share.wait_turn()
+        async with asyncio.timeout(HELLO_S):
+            _, hello, _ = await self._read()
+        if not isinstance(hello, Hello) or hello.proto != PROTO:
+            self.writer.write(frame(0, Failed("ProtocolError", "This engine speaks another version of omview.")))
+            await self.writer.drain()
+            return False
+        if self.share.limited and not self.writer.is_closing():
+            sock = self.writer.get_extra_info("socket")
+            self.confinement = confinement_of(sock, peer_pid(sock), self.uid)
+        self.writer.write(frame(0, Hello()))
+        return not self.writer.is_closing()
+
+    async def _read(self) -> tuple[int, Any, int]:
+        """Return the next request number, message, and its size in memory.  A frame is judged before it is read."""
+        length, number = HEAD.unpack(await self._reader.readexactly(HEAD.size))
+        first = await self._reader.readexactly(1) if 0 < length <= MAX_CONTROL_BYTES else b""
+        if not first or length > self.share.longest(CONTROL.kinds.get(first[0], object)):
+            raise RemoteProtocolError(f"a frame of {length} bytes")
+        with self.share.holding(length):
+            message = CONTROL.decode(first + await self._reader.readexactly(length - 1))
+        return number, message, length + decoded_bytes(message)
+
+    async def _take(self, handler: Handler, number: int, message: Any, size: int) -> None:
+        channel = self._channels.get(number)
+        if isinstance(message, Cancel):
+            if channel is not None and channel.task:
+                channel.task.cancel()
+        elif channel is not None:
+            await channel.put(message, size)
+        elif not isinstance(message, TYPED):  # else the end of its request was under way already
+            if len(self._channels) >= MAX_REQUESTS:
+                raise RemoteProtocolError("too many requests at once")
+            with self.share.holding(size):
+                await self.share.wait_turn(1 + size // CHUNK)  # a long request takes as long to decode as many
+            channel = self._channels[number] = Channel(number, self, message, size)
+            channel.task = asyncio.create_task(_answer(handler, message, channel))
+            channel.task.add_done_callback(partial(self._answered, channel))
+
+    def _answered(self, channel: Channel, task: asyncio.Task[None]) -> None:
+        """Forget a request; log an unforeseen error, and tell the front end that waits for the answer."""
+        del self._channels[channel.number]
+        channel.end()
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.error("a request failed", exc_info=error)
+            channel.write(
+                Failed("OmError", f"The engine failed: {type(error).__name__}.", "Its log says more: omview doctor")
+            )
+
+
+async def _answer(handler: Handler, message: Any, channel: Channel) -> None:
+    with contextlib.suppress(ConnectionError):
         try:
-            await self._handler(message, channel)
+            if channel.share.limited and channel.share.requests > OPEN_REQUESTS:
+                raise Refused(f"You have {OPEN_REQUESTS} requests open at this engine.", "End some, and try again.")
+            await handler(message, channel)
             await channel.send(Done())
         except OmError as error:
-            with contextlib.suppress(ConnectionError):
-                await channel.send(Failed(type(error).__name__, error.text, error.hint))
-        except ConnectionError:
-            pass
-        finally:
-            channels.pop(channel.number, None)
-
-
-def _answered(channel: Channel, task: asyncio.Task[None]) -> None:
-    """Log an unforeseen error of a request, and tell the front end that waits for the answer."""
-    if not task.cancelled() and (error := task.exception()) is not None:
-        log.error("a request failed", exc_info=error)
-        channel.write(
-            Failed("OmError", f"The engine failed: {type(error).__name__}.", "Its log says more: omview doctor")
-        )
+            await channel.send(Failed(type(error).__name__, error.text, error.hint))

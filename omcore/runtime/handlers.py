@@ -14,6 +14,7 @@ from omcore.protocol.messages import Nothing
 from omcore.protocol.requests import Text
 from omcore.runtime.control_socket import Channel
 from omcore.types import Actor, NodeId
+from omcore.users.visibility import Sight
 
 
 class Caller(msgspec.Struct, frozen=True):
@@ -21,6 +22,7 @@ class Caller(msgspec.Struct, frozen=True):
 
     actor: Actor
     channel: Channel
+    sight: Sight = Sight()
 
 
 class Handlers(msgspec.Struct, frozen=True):

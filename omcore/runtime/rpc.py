@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from omcore import errors
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError
 from omcore.protocol.messages import PEER, Answer, Call
+from omcore.runtime.foreign_words import said_by
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)
@@ -44,10 +45,12 @@ class Calls:
         self._seen: dict[NodeId, OrderedDict[int, Answer | None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def ask(self, node: NodeId, question: object, kind: type[T], timeout: float, name: str = "") -> T:
+    async def ask(
+        self, node: NodeId, question: object, kind: type[T], timeout: float, name: str = "", foreign: bool = False
+    ) -> T:
         """Return a node's answer; raises its error, or `PeerUnreachable` after `timeout` seconds.
 
-        Slow nodes get more time.
+        Slow nodes get more time.  The hint of a `foreign` node's error says whose it is.
         """
         if why := self._hopeless(node):
             raise PeerUnreachable(why, "Update the older omview: omview version")
@@ -64,7 +67,7 @@ class Calls:
                 left = deadline - asyncio.get_running_loop().time()
                 done, _ = await asyncio.wait({future}, timeout=max(0.0, min(pause, left)))
                 if done:
-                    return _open(future.result(), kind)
+                    return _open(future.result(), kind, name if foreign else "")
                 if left <= pause:
                     raise PeerUnreachable(
                         f"{name or node[:8]} did not answer within {timeout:.0f} s.", "Is it up? See: omview nodes"
@@ -115,11 +118,11 @@ class Calls:
             task.cancel()
 
 
-def _open(answer: Answer, kind: type[T]) -> T:
+def _open(answer: Answer, kind: type[T], speaker: str = "") -> T:
     if answer.error:
         error = getattr(errors, answer.error, OmError)
         known = isinstance(error, type) and issubclass(error, OmError)
-        raise (error if known else OmError)(answer.text[:400], answer.hint[:400])
+        raise (error if known else OmError)(answer.text[:400], said_by(speaker, answer.hint[:400]))
     body = PEER.decode(answer.body)
     if not isinstance(body, kind):
         raise RemoteProtocolError(f"an answer of kind {type(body).__name__}")

@@ -7,6 +7,8 @@ import logging
 from collections.abc import Coroutine
 from typing import Any
 
+from omcore.runtime.user_shares import working_for
+
 log = logging.getLogger(__name__)
 
 CLOSE_TRIES, CLOSE_S = 3, 5.0
@@ -20,7 +22,8 @@ class Tasks:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work` as long as the engine lives; what it did not foresee is logged, not swallowed."""
-        task = asyncio.create_task(work)
+        with working_for(None):
+            task = asyncio.create_task(work)
         self.keep(task)
         task.add_done_callback(_log_failure)
         return task

@@ -64,11 +64,15 @@ class Guard:
         self._share = share
         self._keys: dict[NodeId, _Key] = {}
 
-    def judge(self, sender: NodeId, kind: type | None, now: float) -> Verdict:
-        """Return whether to accept a message of `kind` (None: unknown) from `sender`, and count refusals."""
+    def judge(self, sender: NodeId, kind: type | None, now: float, question: bool = False) -> Verdict:
+        """Return whether to accept a message of `kind` (None: unknown) from `sender`, and count refusals.
+
+        A `question` beyond the sender's role may be a person's honest wish, unless it comes faster than people type.
+        """
         verdict = self._judge(sender, kind, now)
         if verdict is not Verdict.OK:
-            self.drop(sender, verdict, now)
+            honest = question and verdict is Verdict.ROLE and self._take(sender, Rate.TALK, now)
+            self.drop(sender, verdict, now, honest)
         return verdict
 
     def _judge(self, sender: NodeId, kind: type | None, now: float) -> Verdict:
@@ -93,11 +97,11 @@ class Guard:
         key.left[rate] = (tokens - taken, max(at, now))
         return taken
 
-    def drop(self, sender: NodeId, why: Verdict, now: float) -> None:
+    def drop(self, sender: NodeId, why: Verdict, now: float, honest: bool = False) -> None:
         """Count a dropped message; after twenty in a minute the key is cut off."""
         self.dropped[sender, why] += 1
         self.on_drop(sender, why)
-        if why not in _BAD:
+        if honest or why not in _BAD:
             return
         key = self._keys.setdefault(sender, _Key())
         key.bad.append(now)

@@ -228,7 +228,7 @@ def accept_joined(token: Token, answer: bytes, me: NodeId, now: float) -> Roster
     """
     joined = decode_answer(answer)
     if isinstance(joined, JoinRefused):
-        raise NotTrusted(f"Not admitted: {joined.text}", joined.hint)
+        raise NotTrusted(f"Not admitted: {joined.text}", joined.hint and f"the inviter says: {joined.hint}")
     if len(joined.cluster_public) != 32 or cluster_id(joined.cluster_public) != token.cluster:
         raise NotTrusted("Another cluster answered than the one the token names", "ask for a new token")
     entry = parse(joined.entry)

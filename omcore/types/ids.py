@@ -36,6 +36,7 @@ class Account(msgspec.Struct, frozen=True):
     uid: int
     gid: int
     groups: tuple[int, ...] = ()
+    cgroups: tuple[str, ...] = ()  # directories of the control groups whose limits hold for his job
 
 
 class ProcKey(msgspec.Struct, frozen=True):

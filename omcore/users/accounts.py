@@ -6,13 +6,14 @@ import contextlib
 import os
 import pwd
 import re
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 
 from omcore.types import Account, Actor
+from omcore.users import cgroups
 from omcore.users.rules import Known
 
-SHELLS, LOGIN = Path("/etc/shells"), Path("/etc/login.defs")
+SHELLS, LOGIN, SUBUID = Path("/etc/shells"), Path("/etc/login.defs"), Path("/etc/subuid")
 
 
 def actor_of(uid: int) -> Actor:
@@ -34,6 +35,22 @@ def account_of(uid: int, gid: int | None = None) -> Account | None:
         return None if gid is None else Account(uid, gid)
     groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
     return Account(uid, entry.pw_gid, tuple(sorted(set(groups))))
+
+
+def person_of(uid: int) -> int:
+    """Return the user who answers for a uid: he may act under all that /etc/subuid gives him."""
+    with contextlib.suppress(OSError, KeyError):
+        for owner, uids in _subordinates(SUBUID, SUBUID.stat().st_mtime_ns):
+            if uid in uids and not actor_of(uid).name:
+                # Containers of root's get no share of root's, which has no limits.
+                return (int(owner) if owner.isdecimal() else pwd.getpwnam(owner).pw_uid) or uids.start
+    return uid
+
+
+@lru_cache(maxsize=1)
+def _subordinates(path: Path, _changed: int) -> list[tuple[str, range]]:
+    lines = re.findall(r"^([^:\n]+):(\d+):(\d+)$", path.read_text(errors="replace"), re.MULTILINE)
+    return [(owner, range(int(first), int(first) + int(count))) for owner, first, count in lines]
 
 
 def known(actor: Actor) -> Known:
@@ -88,7 +105,7 @@ def account_of_process(pid: int) -> Account | None:
     found = dict(re.findall(r"^(Uid|Gid|Groups):[\t ]*(.*)$", _status(pid), re.MULTILINE))
     if not found or (uid := int(found["Uid"].split()[0])) == 0:
         return None
-    return Account(uid, int(found["Gid"].split()[0]), tuple(map(int, found["Groups"].split())))
+    return Account(uid, int(found["Gid"].split()[0]), tuple(map(int, found["Groups"].split())), cgroups.of_process(pid))
 
 
 def _status(pid: int) -> str:

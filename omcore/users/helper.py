@@ -62,7 +62,7 @@ class Helper:
         The caller closes the socket.
         """
         who = [account.uid, account.gid, list(account.groups)] if account else None
-        body = frames.pack({"as": who, "deed": deed, **words})
+        body = frames.pack({"as": who, "cgroups": list(account.cgroups) if account else [], "deed": deed, **words})
         ours, theirs = socket.socketpair()
         try:
             with theirs:

@@ -13,7 +13,7 @@ import sys
 from omcore.linux import syscalls
 from omcore.protocol import frames
 from omcore.shim import main
-from omcore.users import actions
+from omcore.users import actions, cgroups
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -111,6 +111,7 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
             os.dup2(log, 2)
             for fd in (engine, log, we_say, we_hear):
                 os.close(fd)
+            _limit(task)
             become(task["as"])
             syscalls.set_dumpable()
             maps = [shim_says, shim_hears]
@@ -123,6 +124,15 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
         _map(pid, task["as"])
         os.write(we_say, b"m")
     return {}
+
+
+def _limit(task: dict[str, Any]) -> None:
+    """Join the control groups of a pod's owner; without them there is no pod, and the engine hears why."""
+    try:
+        cgroups.enter(task["cgroups"], task["as"][0])
+    except OSError as error:
+        os.write(1, f"your control group does not take it: {error.strerror}".encode())
+        raise
 
 
 def _map(pid: int, who: list[Any]) -> None:

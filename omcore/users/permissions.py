@@ -7,20 +7,32 @@ import asyncio
 import contextlib
 import os
 from signal import SIGKILL
+from typing import Protocol
 
 from omcore.config import Config
 from omcore.errors import OmError, Refused, UsageError
 from omcore.linux.proc import stat
 from omcore.linux.user_name import user_name
 from omcore.paths import MOUNTS
-from omcore.runtime.cluster import Cluster
 from omcore.sensors.process_details import look_inside
 from omcore.text import USER_LIMIT, clean
-from omcore.types import Account, Actor, NodeId, ProcKey, ProcSection
+from omcore.types import Account, Actor, NodeId, NodeInfo, ProcKey, ProcSection
 from omcore.users import accounts, helper
 from omcore.users.helper import Helper
-from omcore.users.rules import QUESTIONS, ROOT, Deed, Question, listed, ruling, why_not_actor
-from omcore.users.visibility import Eye, eye_of, proc_hides
+from omcore.users.rules import QUESTIONS, ROOT, Deed, Question, listed, ruling, why_not_actor, why_not_run
+from omcore.users.visibility import Sight, proc_hides
+
+
+class Nodes(Protocol):
+    """The known nodes; see `runtime/cluster.py`."""
+
+    me: NodeInfo
+
+    def number(self, node: NodeId) -> int:
+        """Its number in the roster."""
+
+    def name(self, node: NodeId) -> str:
+        """What it is called."""
 
 
 class Permissions:
@@ -55,20 +67,25 @@ class Permissions:
         if (refusal := why_not_actor(actor, accounts.known(actor), me, name, trusted)) is not None:
             raise refusal
 
-    def admitted(self, actor: Actor | None, sender: NodeId, cluster: Cluster) -> Actor:
+    def admitted(self, actor: Actor | None, sender: NodeId, cluster: Nodes) -> Actor:
         """As which user to do what another node asks for this one; raises `Refused` where its word does not count."""
         self.admit(actor, cluster.me.name, sender, cluster.number(sender), cluster.name(sender))
         return actor if actor is not None and self.system else self.actor(os.getuid())
 
-    def eye(self, actor: Actor | None) -> Eye | None:
-        """How this user sees the processes of the machine (None: users of other nodes); None: all, as they are.
+    def check_runs(self, actor: Actor) -> None:
+        """Return if programs are run for this user of this machine; raises `Refused`."""
+        if self.system and (refusal := why_not_run(actor, accounts.known(actor), self._config.users)) is not None:
+            raise refusal
 
-        His own whole, others as /proc shows them to him, or by their names, as `views` says.
+    def sight(self, actor: Actor | None, blind: bool = False) -> Sight:
+        """What this user sees of the machine's programs (None: users of other nodes).
+
+        His own whole, others as /proc shows them to him (`blind`: not at all), or by their names, as `views` says.
         """
         if not self.system or (actor is not None and actor.uid == ROOT):
-            return None
+            return Sight()
         user = user_name(actor.uid) if actor is not None else ""
-        return eye_of(clean(user, USER_LIMIT), self.hides, self.names_only)
+        return Sight(clean(user, USER_LIMIT), blind or self.hides, self.names_only)
 
     @property
     def hides(self) -> bool:
@@ -81,7 +98,7 @@ class Permissions:
         return self.system and self._config.views == "names"
 
     def may_pull(self, node: NodeId, number: int) -> bool:
-        """Whether this node may order that a job comes to itself."""
+        """Whether other nodes may order a job of this one to that node."""
         config = self._config
         return not self.system or config.remote_pull or listed(config.may_host, node, number)
 

@@ -18,6 +18,7 @@ from omcore.text import USER_LIMIT, clean
 from omcore.types import Actor, replace
 
 ROOT = 0
+NOBODY = 65534
 
 
 class Deed(Enum):
@@ -100,6 +101,23 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
     if known.shells and known.login_shell not in known.shells:
         return Refused(f"{who} may not log in to {node}.", "His shell there is none that logs in (/etc/shells).")
     return None
+
+
+def why_not_run(actor: Actor, known: Known, users: tuple[str, ...]) -> Refused | None:
+    """Why a user of this machine gets no program run; None: he does.  `users`: those whom root lets all the same.
+
+    There is no highest uid here, because directory services number people far above that of /etc/login.defs.
+    """
+    shell = known.login_shell
+    logs_in = shell in known.shells if known.shells else shell.rpartition("/")[2] not in ("", "nologin", "false")
+    person = logs_in and actor.uid >= known.least_uid and actor.uid != NOBODY
+    if person or actor.uid == ROOT or actor.name in users or str(actor.uid) in users:
+        return None
+    who = clean(actor.name, USER_LIMIT) or str(actor.uid)
+    return Refused(
+        f"The engine of all users runs programs for people with a login shell, and {who} is none.",
+        f'root can allow it with users = ["{who}"] in /etc/omview/config.toml, from the engine\'s next start.',
+    )
 
 
 def _clash(actor: Actor, known: Known, node: str, sender: str) -> str:

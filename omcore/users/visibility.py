@@ -3,11 +3,76 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import TypeVar
 
-from omcore.types import AlertView, JobView, PastProgram, ProcKey, ProcView, SessionView, replace
+import msgspec
+
+from omcore.types import (
+    AlertView,
+    EventView,
+    JobView,
+    MoveView,
+    PastEvent,
+    PastProgram,
+    ProcKey,
+    ProcView,
+    SessionView,
+    replace,
+)
 
 Eye = Callable[[ProcView], ProcView | None]
 """How somebody sees a row; None: not at all."""
+
+
+Event = TypeVar("Event", EventView, PastEvent)
+
+
+class Sight(msgspec.Struct, frozen=True):
+    """What somebody may see: all of `user`'s programs, and of others nothing (`hides`), their `names`, or all."""
+
+    user: str = ""
+    hides: bool = False
+    names: bool = False
+
+    @property
+    def whole(self) -> bool:
+        """True if nothing is kept back."""
+        return not (self.hides or self.names)
+
+    @property
+    def eye(self) -> Eye | None:
+        """The filter for rows of processes."""
+        return eye_of(self.user, self.hides, self.names)
+
+    def jobs(self, jobs: Iterable[JobView]) -> tuple[JobView, ...]:
+        """Filter jobs."""
+        return tuple(jobs) if self.whole else jobs_seen(jobs, self.user, self.hides)
+
+    def moves(self, moves: Iterable[MoveView]) -> tuple[MoveView, ...]:
+        """Filter moves."""
+        return tuple(
+            move if self.whole or move.user == self.user else replace(move, error=withheld(move.error), hint="")
+            for move in moves
+        )
+
+    def events(self, events: Iterable[Event]) -> tuple[Event, ...]:
+        """Leave out what alert rules found among jobs and processes, and what names the files of jobs."""
+        if self.whole:
+            return tuple(events)
+        return tuple(
+            replace(one, text=withheld(one.text)) if one.kind in ("refused", "taken back") else one
+            for one in events
+            if one.kind != "kept" and not (one.kind == "alert" and one.text.startswith(("jobs ", "processes ")))
+        )
+
+
+FIGURES = Sight(hides=True)
+"""What members see that may only look."""
+
+
+def withheld(reason: str) -> str:
+    """Return what stands in the place of why a job cannot move, which names its files and processes."""
+    return reason and "its owner is told why: omview can-move"
 
 
 def proc_hides(mountinfo: str) -> bool:
@@ -57,9 +122,10 @@ def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[
     """Jobs of others by their names alone; where /proc hides processes, without program and PID, too."""
 
     def see(job: JobView) -> JobView:
+        job = replace(job, why_not=withheld(job.why_not), note="")
         return replace(job, command=(), pid=0) if hides else replace(job, command=job.command[:1])
 
-    return tuple(job if job.user == user else see(job) for job in jobs)
+    return tuple(job if user and job.user == user else see(job) for job in jobs)
 
 
 def alerts_seen(alerts: Iterable[AlertView]) -> tuple[AlertView, ...]:

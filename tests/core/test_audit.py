@@ -78,3 +78,23 @@ def test_lines_that_are_none_are_passed_over(tmp_path: Path) -> None:
     text = "\n".join(["{", "[]", "7", '{"event": 7}', "\xff", json.dumps(good), '{"event": "cut'])
     (tmp_path / AUDIT).write_bytes(text.encode("latin-1"))
     assert list(read_audit(tmp_path)) == [good]
+
+
+def test_nobody_pushes_out_anothers_lines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("omcore.audit.ALLOWANCE_BYTES", 200)
+    audit = Audit(tmp_path, clock=lambda: 0.0, max_bytes=1000)
+    audit.note_of("ana", "order", actor="ana")
+    for number in range(300):
+        audit.note_of("bob", "order", actor="bob", n=number)
+    lines = list(read_audit(tmp_path))
+    assert (lines[0]["actor"], lines[-1]["n"]) == ("ana", 299)
+    assert len(lines) < 20
+
+
+def test_changes_of_rights_outlast_all_other_lines(tmp_path: Path) -> None:
+    audit = Audit(tmp_path, max_bytes=1000)
+    audit.note("joined", node="birch")
+    for _ in range(300):
+        audit.note_of("", "order")
+    audit.note("forgotten", node="birch")
+    assert [line["event"] for line in read_audit(tmp_path) if "node" in line] == ["joined", "forgotten"]

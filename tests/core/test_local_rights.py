@@ -12,8 +12,10 @@ def test_no_number_stands_in_the_table_twice() -> None:
 
 def test_what_only_looks_needs_no_root_and_what_changes_a_node_does() -> None:
     assert {kind for kind in requests.LOOKING if who_may(kind) is Who.ROOT} == set()
-    for kind in (requests.Stop, requests.Invite, requests.ExportKey, requests.SetNode):
-        assert who_may(kind) is Who.ROOT
+    assert {kind.__name__ for kind in ROWS if who_may(kind) is Who.ROOT} >= {
+        "AcceptKey", "AdmitKey", "Drain", "ExportKey", "Forget", "ImportKey", "Invite", "Join", "Leave",
+        "RevokeInvitations", "RotateKey", "SetNode", "ShareKey", "Stop", "TakeSeat",
+    }  # fmt: skip
 
 
 def test_a_login_for_looking_may_ask_all_but_what_programs_keep_to_themselves() -> None:

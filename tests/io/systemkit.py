@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import select
 import shutil
 import socket
 import subprocess
 import sys
 import tempfile
 import traceback
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -160,12 +161,19 @@ def as_child(account: Account, act: object) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
-async def as_user(engine: Engine, uid: int) -> SocketClient:
+async def as_user(engine: Engine, uid: int, prepare: Callable[[], object] = lambda: None) -> SocketClient:
     """A face of this user: the kernel tells the engine who connected, and that was a child that is him."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    assert as_child(credentials(uid), lambda: sock.connect(str(engine.places.socket))) == 0
+    path = str(engine.places.socket)
+
+    def greet() -> None:
+        prepare()
+        sock.connect(path)
+        sock.sendall(frame(0, requests.Hello()))
+        assert select.select([sock], [], [], WAIT_S)[0]  # the engine looks at the process before it answers
+
+    assert await asyncio.to_thread(as_child, credentials(uid), greet) == 0
     reader, writer = await asyncio.open_unix_connection(sock=sock, limit=MAX_CONTROL_BYTES)
-    writer.write(frame(0, requests.Hello()))
     _, answer = await read_frame(reader)
     assert isinstance(answer, requests.Hello)
     return SocketClient(reader, writer)

@@ -291,7 +291,7 @@ async def words_for_users_that_do_not_count() -> None:
 
 async def a_destination_without_that_user_refuses_beforehand() -> None:
     """The job goes on where it is; nothing was frozen."""
-    async with system_engines() as (ash, birch):
+    async with system_engines(users=("shut",)) as (ash, birch):
         shut = await as_user(ash, SHUT)
         job = await attached(shut.run(job_spec("sleep 600", "nap", detach=True)))
         await refused(shut.migrate(job, "birch"), "shut may not log in to birch")

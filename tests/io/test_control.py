@@ -21,7 +21,7 @@ from omcore.client.socket import error_of
 from omcore.errors import ConfigError, EngineUnreachable, NotMovable, NotTrusted, OmError, ProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import PROTO
-from omcore.runtime import control_socket
+from omcore.runtime import control_socket, user_shares
 from omcore.runtime.control_socket import HEAD, Channel, ControlServer, frame, read_frame
 from omcore.types import ClusterView, JobId, NodeId
 
@@ -205,7 +205,7 @@ async def test_an_engine_of_all_users_serves_each_of_them_up_to_his_share(
 
 
 def test_a_user_who_asks_too_fast_waits() -> None:
-    bucket = control_socket.Bucket(most=10, per_s=2)
+    bucket = user_shares.Bucket(most=10, per_s=2)
     assert [bucket.take(100.0) for _ in range(10)] == [0.0] * 10
     assert [bucket.take(100.0) for _ in range(2)] == [0.5, 1.0]
     assert bucket.take(101.0) == pytest.approx(0.5)

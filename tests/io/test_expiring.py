@@ -45,6 +45,7 @@ async def test_passes_of_the_living_are_renewed_and_others_hear_of_it(ash: Engin
         left = (await engine.client.keys()).pass_left_s
         assert left is not None
         assert 0 < left <= LIFE_S
+    assert ("renewed", "birch") in [(line["event"], line.get("node")) for line in ash.audit()]
 
 
 async def test_a_pass_that_ran_out_is_refused_said_and_brought_back_by_an_invitation(

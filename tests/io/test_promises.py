@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from omcore.pod import limits
 from tests.io.podkit import CRIU
 from tests.io.systemkit import in_own_world
 
@@ -24,3 +25,43 @@ def test_digits_mean_the_number_whatever_a_node_calls_itself() -> None:
 
 def test_an_invitation_says_what_it_gives_and_is_taken_back() -> None:
     in_own_world(SCENES, "an_invitation_is_taken_back")
+
+
+def test_a_caller_gets_no_more_than_he_has() -> None:
+    in_own_world(SCENES, "a_caller_gets_no_more_than_he_has")
+
+
+def test_a_job_stays_in_its_callers_cgroup(monkeypatch: pytest.MonkeyPatch) -> None:
+    try:
+        group = limits._own("pids")[0] / f"omtest-{os.getpid()}"
+        group.mkdir()
+    except (OSError, LookupError):
+        pytest.skip("no control group with a limit of tasks can be made here")
+    try:
+        (group / "pids.max").write_text("25")
+        monkeypatch.setenv("LIMITED_GROUP", str(group))
+        in_own_world(SCENES, "a_job_stays_in_its_callers_cgroup", limited=True)
+    finally:
+        group.rmdir()
+
+
+def test_rules_see_what_their_asker_sees() -> None:
+    in_own_world(SCENES, "rules_see_what_their_asker_sees", hidepid=True)
+
+
+def test_command_lines_stay_on_their_node() -> None:
+    in_own_world(SCENES, "command_lines_stay_on_their_node")
+
+
+def test_a_node_may_not_order_a_job_to_a_friend() -> None:
+    """SECURITY case 19."""
+    in_own_world(SCENES, "a_friend_gets_no_job_either")
+
+
+def test_refusals_and_deeds_are_logged() -> None:
+    """SECURITY case 20: nobody looks into another's process."""
+    in_own_world(SCENES, "refusals_and_deeds_are_logged")
+
+
+def test_one_user_crowds_out_no_other() -> None:
+    in_own_world(SCENES, "one_user_crowds_out_no_other")

@@ -10,7 +10,8 @@ from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import messages
 from omcore.trust.keys import CLUSTER_KEY, NODE_KEY
-from omcore.types import ClusterView
+from omcore.trust.passes import Role
+from omcore.types import ClusterView, NodeId
 from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
 from tests.trees import contents_below
 
@@ -68,6 +69,21 @@ async def test_a_keyholder_signs_five_times_an_hour_for_a_member(ash: Engine, bi
     again = messages.AskAdmit(f"{0:064x}", 2)  # type: ignore[arg-type]  # the answer was lost: no new signature
     await birch.node.calls.ask(ash.node.me, again, messages.RosterPage, 5)
     assert ash.audit()[-1]["what"] == "signing"
+
+
+async def test_a_member_gains_no_signatures_by_friends(ash: Engine, birch: Engine, cedar: Engine) -> None:
+    await meet(ash, birch)
+    await cedar.client.join(await birch.client.invite())
+    await birch.names("ash", "birch", "cedar")
+    await cedar.names("ash", "birch", "cedar")
+    for number in range(4):
+        await cedar.node.keyholder.admit(NodeId(f"{number:064x}"), Role.WORK)
+    with pytest.raises(UsageError, match="has signed 5 times"):
+        await cedar.node.keyholder.admit(NodeId("9" * 64), Role.WORK)
+    with pytest.raises(NotTrusted, match="Only a keyholder removes"):
+        await birch.client.forget_node("cedar", with_invited=True)
+    await ash.client.forget_node("cedar", with_invited=True)
+    assert [line["event"] for line in ash.audit()].count("forgotten") == ash.node.state.roster.removals == 5
 
 
 async def test_what_a_keyholder_does_not_sign(ash: Engine, birch: Engine) -> None:

@@ -51,7 +51,17 @@ async def test_a_look_member_sees_figures_and_orders_nothing(ash: Engine, birch:
     for message in (Go(job=JobId("0" * 32), epoch=FIRST), messages.StreamSignal(JobId("0" * 32), 1, 9)):
         birch.node.post(ash.node.me, message)
     await birch.node.calls.ask(ash.node.me, messages.AskRoster(0), messages.RosterPage, 5.0)
-    assert ash.node.guard.dropped[birch.node.me, Verdict.ROLE] == 3
+    assert ash.node.guard.dropped[birch.node.me, Verdict.ROLE] == 2  # the signal was refused by its own engine
+
+
+async def test_a_look_member_is_not_cut_off_for_its_owners_commands(ash: Engine, birch: Engine) -> None:
+    """An engine of the first release sends them on."""
+    await meet(ash, birch, look=True)
+    order = messages.SignalHere(ProcKey(1, os.getpid(), 0), 0)
+    for _ in range(BAD_LIMIT + 1):
+        with pytest.raises(NotTrusted, match="ash lets your node look only"):
+            await birch.node.calls.ask(ash.node.me, order, messages.Nothing, 5.0)
+    assert not ash.node.guard.is_cut(birch.node.me, ash.node.now())
 
 
 async def test_a_node_may_share_its_figures_only(root: Path, ash: Engine) -> None:
