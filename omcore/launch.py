@@ -216,7 +216,9 @@ async def _start_background(
     lines = places.engine_log.read_bytes()[mark:].decode(errors="replace").strip().splitlines()
     said = [line.removeprefix("omview: ") for line in lines if line.startswith("omview: ")] or lines
     said = said or [f"it has said nothing in {START_S:g} s" if child.poll() is None else "it ended without a word"]
-    raise EngineUnreachable(f"The engine did not start: {' '.join(said[-1:])[-300:]}", f"Its log: {places.engine_log}")
+    hints = [line.removeprefix("  hint: ") for line in lines[-1:] if line.startswith("  hint: ")]
+    hint = hints[0] if hints else f"Its log: {places.engine_log}"
+    raise EngineUnreachable(f"The engine did not start: {' '.join(said[-1:])[-300:]}", hint)
 
 
 def _cpu_seconds(pid: int) -> float:

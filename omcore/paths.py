@@ -25,6 +25,7 @@ except ImportError:
 SOCKET_NAME_MAX = 107  # bytes of sun_path without the closing zero
 MACHINE_ID = Path("/etc/machine-id")
 MOUNTS = Path("/proc/self/mountinfo")
+IMAGES_NOTE = "images-at"  # in the runtime directory: the name that `claim_images` drew
 RUNTIME_MODE, IMAGES_MODE = 0o755, 0o771  # of a system engine
 SHARED_MEMORY = Path("/dev/shm")  # the system's tmpfs; what we make in it is 0700 and checked
 
@@ -208,6 +209,40 @@ def filesystem(path: Path, mounts: Path = MOUNTS) -> str:
     return kind
 
 
+def claim_images(paths: Paths) -> Paths:
+    """The same places, with a random name for the images where another user has taken theirs in /dev/shm.
+
+    The usual name comes first, because jobs that outlived an earlier engine hide that one and have their images there.
+    """
+    if paths.images.parent != SHARED_MEMORY:
+        return paths
+    place = _noted_images(paths.runtime) or paths.images
+    with contextlib.suppress(OSError):  # `make_images` says what is wrong
+        os.mkdir(place, 0o700)
+    if is_taken(place):
+        place = SHARED_MEMORY / f"omview-{os.geteuid()}-{os.urandom(12).hex()}"
+        make_private(place)  # before the note, which users may read
+        (paths.runtime / IMAGES_NOTE).unlink(missing_ok=True)
+        (paths.runtime / IMAGES_NOTE).symlink_to(place.name)
+    return msgspec.structs.replace(paths, images=place)
+
+
+def is_taken(place: Path) -> bool:
+    """Whether something else than a directory of ours has this name in /dev/shm."""
+    try:
+        what = os.lstat(place)
+    except OSError:
+        return False
+    return place.parent == SHARED_MEMORY and (what.st_uid != os.geteuid() or not stat.S_ISDIR(what.st_mode))
+
+
+def _noted_images(runtime: Path) -> Path | None:
+    try:
+        return SHARED_MEMORY / (runtime / IMAGES_NOTE).readlink().name
+    except OSError:
+        return None
+
+
 def make_images(paths: Paths, system: bool = False) -> Path:
     """The private directory for images, on a tmpfs and nowhere else: they hold programs' memory.
 
@@ -251,7 +286,7 @@ def _images(runtime: Path, uid: int) -> Path:
     """One directory for each engine: it empties its own when it starts, and must not meet another's."""
     tag = blake2b(os.fsencode(runtime), digest_size=4, person=b"omview-images").hexdigest()
     if is_tmpfs(SHARED_MEMORY) and os.access(SHARED_MEMORY, os.W_OK):
-        return SHARED_MEMORY / f"omview-{uid}-{tag}"
+        return _noted_images(runtime) or SHARED_MEMORY / f"omview-{uid}-{tag}"
     return runtime / "images"
 
 

@@ -34,7 +34,7 @@ from omcore.linux.firewall import firewall_here
 from omcore.membership.duplicate_key import Twin, Twins
 from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
-from omcore.paths import RUNTIME_MODE, Paths, make_images, make_private, make_public
+from omcore.paths import RUNTIME_MODE, Paths, claim_images, make_images, make_private, make_public
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import PROTO
 from omcore.protocol.messages import PEER
@@ -100,6 +100,7 @@ class Node(Parts):
         read_map(self.config, self.places.config.parent)
         rules = configured_rules(self.config)
         self._lock()
+        self.places = claim_images(self.places)
         await asyncio.to_thread(self._renew)
         self.context = await self._make_context()
         self.speed = await asyncio.to_thread(known_speed, self.places.state)

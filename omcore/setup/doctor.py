@@ -21,7 +21,7 @@ from pathlib import Path
 from omcore.checkpoint.criu import check, find_criu
 from omcore.checkpoint.get_criu import MINIMUM, get_criu
 from omcore.errors import OmError
-from omcore.paths import Paths, find_paths, is_tmpfs, places_in_use, private_fault
+from omcore.paths import Paths, find_paths, is_taken, is_tmpfs, places_in_use, private_fault
 from omcore.setup.doctor_ports import port_lines
 from omcore.types import DoctorLine
 
@@ -156,7 +156,7 @@ def cgroup_lines(proc: Path = PROC, mount: Path = Path("/sys/fs/cgroup"), run: P
 
 def image_lines(paths: Paths) -> Lines:
     """Check that there is a place in memory for images of moving programs, and room in it."""
-    place = paths.images if paths.images.exists() else paths.images.parent
+    place = paths.images if paths.images.exists() and not is_taken(paths.images) else paths.images.parent
     if not is_tmpfs(place):
         yield _bad("images", f"{place} is not in memory: nothing can be moved", "mount a tmpfs on /dev/shm")
         return

@@ -104,7 +104,10 @@ def capability_lines(kind: str, pid: int, uid: int | None = None, proc: Path = P
     if over:
         meant = ", ".join(CAPABILITIES.values()) if kind == "system" else "none"
         text = f"the engine has {', '.join(over[:SHOWN])}{' and more' if len(over) > SHOWN else ''}; meant: {meant}"
-        yield DoctorLine("bad", "privileges", text, "start it without: omview serve --stop, then omview serve --daemon")
+        fix = "start it without: omview serve --stop, then omview serve --daemon"
+        if kind == "system":
+            fix = "only the service takes them away; as root: omview serve --system --stop; omview service install"
+        yield DoctorLine("bad", "privileges", text, fix)
     else:
         named = ", ".join(_capability(number) for number in range(64) if have >> number & 1)
         yield DoctorLine("ok", "privileges", named or "none")

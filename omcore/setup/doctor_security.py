@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shlex
 import stat
 from collections.abc import Iterable
 from pathlib import Path
@@ -21,12 +22,13 @@ from omcore.paths import Paths, filesystem, places_in_use, system_socket
 from omcore.setup.doctor_pods import capability_lines, part_lines, pod_lines, text_lines
 from omcore.transport.addresses import is_private
 from omcore.transport.join_request import ask_once
-from omcore.transport.sockets import OLDEST, library
+from omcore.transport.sockets import OLDEST, fails_closed, library
 from omcore.trust.keys import generate_node_key, load_cluster_key, load_node_key
 from omcore.trust.tokens import split_address
 from omcore.types import DoctorLine, KeysView, NodeId, SecurityView
+from omcore.users.visibility import proc_hides
 
-PROC = Path("/proc")
+PROC, BLOCK = Path("/proc"), Path("/sys/class/block")
 DIAL_S = 5.0
 OLD_ROSTER_S = 600.0
 NETWORK = ("nfs", "nfs4", "cifs", "smb3", "9p", "afs", "ceph", "fuse.sshfs", "lustre")
@@ -54,7 +56,7 @@ async def _engine_lines(places: Paths) -> list[DoctorLine]:
     try:
         client = await connect(places.socket)
     except EngineUnreachable:
-        return [DoctorLine("ok", "engine", "none runs, so nothing listens")]
+        return [DoctorLine("ok", "engine", "none answers at the control socket")]
     except OmError as error:
         return [DoctorLine("bad", "engine", error.text, error.hint)]
     async with client:
@@ -75,13 +77,13 @@ def engine_lines(view: SecurityView, uid: int | None = None) -> Lines:
     if view.kind == "system":
         yield DoctorLine("ok", "engine", "system: root's, for all users of this machine, each of whom it acts as")
     elif uid:
-        yield DoctorLine("ok", "engine", f"{view.kind}, uid {uid}, no privileges")
+        yield DoctorLine("ok", "engine", f"{view.kind}, uid {uid}")
     else:
         fix = "run omview as an ordinary user; this one's jobs are root's, here and elsewhere"
         yield DoctorLine("warn", "engine", f"{view.kind}, runs as root", fix)
     rights = "members may run and move jobs as you"
     if view.kind == "system":
-        rights = "members that are among its homes may run and move jobs of users that they and this machine have"
+        rights = "members that are among its homes can do here whatever the users can that both have"
     if view.share == "look":
         rights = "members may see figures only"
     who = "every member" if view.invites == "members" else "a keyholder's owner"
@@ -91,7 +93,9 @@ def engine_lines(view: SecurityView, uid: int | None = None) -> Lines:
     yield DoctorLine("ok", "strangers", f"{view.refused} refused since the start")
     for drop in view.dropped:
         text = f"{drop.count} messages of {drop.node} not taken: {drop.why}"
-        yield DoctorLine("warn", "members", text, f"if {drop.node} is not to be trusted: omview forget {drop.node}")
+        yield DoctorLine(
+            "warn", "members", text, f"if {drop.node} is not to be trusted: omview forget {shlex.quote(drop.node)}"
+        )
 
 
 def socket_lines(places: Paths, kind: str = "user") -> Lines:
@@ -106,6 +110,8 @@ def socket_lines(places: Paths, kind: str = "user") -> Lines:
             yield DoctorLine("ok", "control socket", f"mode {mode:04o}: for all users, in a directory of root's")
     elif mode & 0o077:
         yield DoctorLine("bad", "control socket", f"mode {mode:04o}", f"chmod 600 {places.socket}")
+    elif (above := os.stat(places.runtime)).st_uid != os.geteuid() or above.st_mode & 0o077:
+        yield DoctorLine("bad", "control socket", f"{places.runtime} is not yours alone", f"chmod 700 {places.runtime}")
     else:
         yield DoctorLine("ok", "control socket", f"mode {mode:04o}, in a directory of yours alone")
 
@@ -209,14 +215,20 @@ def library_lines() -> Lines:
     text = ".".join(map(str, version))
     if version < OLDEST or not curve:
         yield DoctorLine("bad", "libzmq", f"{text}{'' if curve else ', without CURVE'}", "pip install -U pyzmq")
+    elif not fails_closed(generate_node_key(), generate_node_key()):
+        text += ": a trial on the loopback did not show that strangers are refused by default"
+        yield DoctorLine("warn", "libzmq", text, "if the loopback is up: pip install -U pyzmq")
     else:
-        yield DoctorLine("ok", "libzmq", f"{text}, CURVE, strangers refused by default (ENFORCE_DOMAIN)")
+        yield DoctorLine("ok", "libzmq", f"{text}, CURVE, tried: strangers refused by default (ENFORCE_DOMAIN)")
 
 
 def file_lines(places: Paths) -> Lines:
     """Check that keys and state are private, and not where another machine would load them, too."""
     if _is_systems(places) and os.geteuid():
-        yield DoctorLine("ok", "files", f"{places.state} is root's; ask as root whether all is well in it")
+        if os.access(places.state, os.R_OK) or os.access(places.state, os.X_OK):
+            yield DoctorLine("bad", "files", f"{places.state} is open to you", f"as root: chmod 700 {places.state}")
+        else:
+            yield DoctorLine("ok", "files", f"{places.state} is closed to you; ask as root whether all is well in it")
         return
     for load in (load_node_key, load_cluster_key):
         try:
@@ -243,10 +255,10 @@ def file_lines(places: Paths) -> Lines:
         yield DoctorLine("warn", "files", f"{places.state} is on a network file system ({kind}): keys cross it", fix)
 
 
-def memory_lines(proc: Path = PROC) -> Lines:
+def memory_lines(proc: Path = PROC, block: Path = BLOCK) -> Lines:
     """Report whether images of programs may reach a disk unencrypted, and how fast they are encrypted for sending."""
     swaps = [line.split()[0] for line in _read(proc / "swaps").splitlines()[1:] if line.split()]
-    plain = [name for name in swaps if not name.startswith(("/dev/zram", "/dev/dm-"))]
+    plain = [name for name in swaps if not (name.startswith("/dev/") and _is_safe(block / Path(name).name))]
     if plain:
         fix = "encrypt the swap, or: swapoff -a"
         yield DoctorLine("warn", "swap", f"{', '.join(plain)}: images may be swapped out in clear", fix)
@@ -259,10 +271,17 @@ def memory_lines(proc: Path = PROC) -> Lines:
         yield DoctorLine("warn", "AES", "not in the processor: images travel more slowly", "nothing to mend")
 
 
+def _is_safe(device: Path) -> bool:
+    """True if a block device is in memory or encrypted, itself or all that it lies on; plain LVM is mapped, too."""
+    if device.name.startswith("zram") or _read(device / "dm/uuid").startswith(("CRYPT-LUKS", "CRYPT-PLAIN")):
+        return True
+    below = list(device.glob("slaves/*"))
+    return bool(below) and all(map(_is_safe, below))
+
+
 def kernel_lines(proc: Path = PROC) -> Lines:
     """Report what the kernel lets ordinary programs try, guests included."""
-    options = next((line for line in _read(proc / "self/mounts").splitlines() if line.split()[1:2] == ["/proc"]), "")
-    if "hidepid=" in options and "hidepid=0" not in options:
+    if proc_hides(_read(proc / "self/mountinfo")):
         yield DoctorLine("ok", "/proc", "users see their own processes only (hidepid)")
     else:
         yield DoctorLine("ok", "/proc", "every local user sees all command lines: keep secrets out of them")

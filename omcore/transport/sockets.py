@@ -9,6 +9,7 @@ import itertools
 import os
 import socket
 import struct
+import sys
 from typing import TypeAlias
 
 import msgspec
@@ -168,3 +169,19 @@ def shut(connection: socket.socket) -> None:
     # shutdown, never close of libzmq's own descriptor: that crashes it. Ours is a duplicate.
     with connection, contextlib.suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)
+
+
+def fails_closed(server: NodeKey, stranger: NodeKey) -> bool:
+    """Try on the loopback whether a server socket without an authenticator refuses a stranger; blocks a moment."""
+    context = new_context()
+    try:
+        listener, client = server_socket(context, server), client_socket(context, stranger, server.id)
+        monitor = client.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | _FAILED)
+        client.connect(f"tcp://127.0.0.1:{listener.bind_to_random_port('tcp://127.0.0.1')}")
+        event = int.from_bytes(monitor.recv()[:2], sys.byteorder) if monitor.poll(CONNECT_MS) else 0
+        client.disable_monitor()
+        return event not in (0, zmq.EVENT_HANDSHAKE_SUCCEEDED)
+    except zmq.ZMQError:
+        return False
+    finally:
+        context.destroy(0)

@@ -10,7 +10,7 @@ from omcore.remote.stdio import carry
 
 
 @click.command(hidden=True)
-@click.option("--read-only", is_flag=True, help="Pass on only what shows, nothing that changes anything.")
+@click.option("--read-only", is_flag=True, help="Pass on only what shows, jobs' output too; nothing that changes.")
 def stdio(read_only: bool) -> None:
     """Connect standard input and output with the engine, as `omview --host` needs it at the other end of ssh.
 

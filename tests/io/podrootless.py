@@ -188,7 +188,7 @@ async def privileges() -> None:
 async def doctored() -> None:
     """SECURITY case 23, in a user namespace: more tasks than the manifest names, another group, what CRIU refuses."""
     async with home() as here:
-        for how in ("extra task", "gid", "root"):
+        for how in ("extra task", "gid", "capability", "root"):
             job = await here.start(["sh", "-c", "read x; echo $x; exit 6"])
             images = here.images()
             await job.pod.dump(images, 20)
@@ -199,6 +199,11 @@ async def doctored() -> None:
                 del state["papers"][task]
             elif how == "gid":
                 papers[1] = papers[1].replace(str(os.getgid()), "5")
+            elif how == "capability":  # the papers come from the source, and say nothing against it
+                core = next(images.glob("core-*.img"))
+                none = bytes((11 << 3, 0, 12 << 3, 0))  # the end of the effective set, the start of the bounding set
+                assert none in core.read_bytes()
+                core.write_bytes(core.read_bytes().replace(none, none[:-1] + b"\x01"))
             else:
                 core = next(images.glob("core-*.img"))
                 data = core.read_bytes()

@@ -354,6 +354,9 @@ def faces_find_the_system_engine() -> None:
     """`omview serve --system --daemon`, and who finds it: users without an engine of their own; theirs goes first."""
     os.environ.pop("XDG_RUNTIME_DIR", None)
     serve = [sys.executable, "-c", "from omview.__main__ import main; main()", "serve"]
+    taken = places_of(system=True).images
+    os.chmod(taken.parent, 0o1777)
+    assert as_child(credentials(BOB), taken.mkdir) == 0  # anybody can tell that name beforehand
     done = subprocess.run([*serve, "--system", "--daemon"], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     try:
@@ -361,6 +364,7 @@ def faces_find_the_system_engine() -> None:
         for uid in (ANA, BOB):
             assert as_child(credentials(uid), lambda: expect(asyncio.run(kind_found()) == "system")) == 0
         assert stat.S_IMODE(os.stat("/run/omview").st_mode) == 0o755
+        assert (places_in_use().images.stat().st_uid, list(taken.iterdir())) == (ROOT, [])
         assert stat.S_IMODE(os.stat("/var/lib/omview").st_mode) == 0o700
         again = subprocess.run([*serve, "--daemon"], capture_output=True, text=True, check=False)
         assert again.returncode == 1

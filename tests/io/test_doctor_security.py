@@ -8,6 +8,7 @@ import socket
 from pathlib import Path
 
 import pytest
+import zmq
 
 from omcore.paths import SHARED_MEMORY, Paths, filesystem
 from omcore.setup import doctor_security as doctor
@@ -61,7 +62,7 @@ async def test_a_stray_key_that_gets_in_is_bad(ash: Engine, monkeypatch: pytest.
 
 async def test_without_an_engine_nothing_listens(root: Path) -> None:
     lines = await asyncio.to_thread(security_lines, _places(root))
-    assert DoctorLine("ok", "engine", "none runs, so nothing listens") in lines
+    assert DoctorLine("ok", "engine", "none answers at the control socket") in lines
     assert DoctorLine("ok", "keys", "none yet; the first start makes them") in lines
 
 
@@ -142,18 +143,35 @@ def test_what_is_said_of_keys_and_roster(view: KeysView, found: set[tuple[str, s
 
 
 @pytest.mark.parametrize(
-    ("swaps", "level"), [("", "ok"), ("/dev/zram0 x\n", "ok"), ("/dev/dm-1 x\n", "ok"), ("/swapfile x\n", "warn")]
+    ("swaps", "level"),
+    [
+        ("", "ok"),
+        ("/dev/zram0 x\n", "ok"),
+        ("/dev/dm-1 x\n", "ok"),
+        ("/dev/dm-2 x\n", "warn"),
+        ("/swapfile x\n", "warn"),
+    ],
 )
 def test_swap_in_clear_is_told(tmp_path: Path, swaps: str, level: str) -> None:
     (tmp_path / "swaps").write_text("Filename Type\n" + swaps)
     (tmp_path / "cpuinfo").write_text("flags : fpu aes")
-    assert [line.level for line in doctor.memory_lines(tmp_path)] == [level, "ok"]
+    for device, uuid in (("dm-1", "LVM-a"), ("dm-1/slaves/dm-0", "CRYPT-LUKS2-b"), ("dm-2", "LVM-c")):
+        (tmp_path / device / "dm").mkdir(parents=True)
+        (tmp_path / device / "dm/uuid").write_text(uuid)
+    assert [line.level for line in doctor.memory_lines(tmp_path, tmp_path)] == [level, "ok"]
 
 
 def test_an_old_libzmq_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:  # SECURITY case 43, its second half
     for version, curve in (((4, 3, 4), True), ((4, 3, 5), False)):
         monkeypatch.setattr(doctor, "library", lambda version=version, curve=curve: (version, curve))
         assert worst(list(doctor.library_lines())) == {("bad", "libzmq")}
+
+
+def test_the_doctor_tries_whether_libzmq_refuses_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
+    """SECURITY case 3."""
+    assert [line.level for line in doctor.library_lines()] == ["ok"]
+    monkeypatch.setattr("omcore.transport.sockets.ZAP_ENFORCE_DOMAIN", zmq.IPV6)  # an option that is set anyway
+    assert worst(list(doctor.library_lines())) == {("warn", "libzmq")}
 
 
 def test_a_state_directory_on_the_network_is_told(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:

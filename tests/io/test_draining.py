@@ -131,7 +131,7 @@ async def test_a_plan_touches_nothing_and_says_who_cannot_go_and_why(ash: Engine
     assert rows[free].total_s > 0
     assert (rows[locked].state, rows[locked].dest) == (Leaving.STAYS, None)
     assert rows[locked].why.endswith("is locked")
-    assert rows[locked].hint.startswith("omview unlock")
+    assert rows[locked].hint.startswith("birch says: omview unlock")
     assert plan.expected_s > 0
     assert not birch.node.node_settings.settings.drain
     assert owner(birch, free) == "birch"
