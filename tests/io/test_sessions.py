@@ -120,7 +120,10 @@ async def test_what_runs_as_a_job_is_called_by_its_own_name_and_not_by_what_stan
     (root / "faces/omview").symlink_to(ash.places.runtime)
     run = f"XDG_RUNTIME_DIR={root}/faces {OMVIEW} run -- sleep 1009.7"
     async with logged_in(*there.words(run)):
-        answer = await seen(ash, lambda answer: [one for one in answer.sessions if one.front == "sleep 1009.7"])
+        # An earlier look at the session may still hold programs of the shell's start-up files.
+        answer = await seen(
+            ash, lambda answer: [one for one in answer.sessions if one.front == "sleep 1009.7" and one.count == 1]
+        )
         (one,) = [one for one in answer.sessions if one.front == "sleep 1009.7"]
         assert [proc.command for proc in one.procs if proc.front][-1:] == ["sleep 1009.7"]
         (job,) = (await ash.client.snapshot()).jobs
