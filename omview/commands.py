@@ -53,6 +53,7 @@ class Situation(msgspec.Struct, frozen=True):
     past: bool = False  # a past moment is shown
     aim: str = ""  # the node that is being chosen there for a job
     program: bool = False  # the row under the cursor stands for all processes of a program
+    parts_away: bool = False  # of the job
 
 
 When = Callable[[Situation], str]
@@ -113,7 +114,7 @@ def _decide(now: Situation) -> str:
 
 
 def _home(now: Situation) -> str:
-    if now.job is not None and now.job.node == now.job.home:
+    if now.job is not None and now.job.node == now.job.home and not now.parts_away:
         return "it is at home"
     return _migrate(now) if now.job is not None else HIDDEN
 

@@ -68,7 +68,7 @@ def stand(question: Look) -> Stood:
 
 
 class Saved(msgspec.Struct, frozen=True):
-    """What came of it."""
+    """The result of saving a process."""
 
     image_bytes: int
     shared: shared_ports.Shared  # whose addresses the restored program may bind as well
@@ -124,14 +124,14 @@ def runs(command: tuple[str, ...]) -> bool:
 
 
 def stand_as(helper: Helper | None, account: Account | None, question: Look) -> Stood:
-    """The same as this user."""
+    """Call `stand` as the owner of the process."""
     if helper is None or account is None:
         return stand(question)
     return unpack(ask_as(helper, account, "stand", pack(question)), Stood)
 
 
 def save_as(helper: Helper | None, account: Account | None, question: Save) -> Saved:
-    """The same as this user, with just what CRIU needs beyond his own rights."""
+    """Call `save` as the owner of the process, with just what CRIU needs beyond his own rights."""
     if helper is None or account is None:
         return save(question)
     return unpack(ask_as(helper, account, "save", pack(question), DUMP_S + 20.0), Saved)
@@ -146,7 +146,7 @@ def keep_as(helper: Helper | None, account: Account | None, shared: shared_ports
 
 
 def runs_as(helper: Helper | None, account: Account | None, command: tuple[str, ...]) -> bool:
-    """The same as this user."""
+    """Test, as this user, whether he can run the command."""
     if helper is None or account is None:
         return runs(command)
     return unpack(ask_as(helper, account, "runs", pack(command)), bool)

@@ -329,7 +329,7 @@ class Deputy:
 
 
 def _own(fd: int, tty: tuple[int, ...], mode: int) -> int:
-    """The same pipe or terminal through a description of our own, which never makes us wait; else `fd` itself.
+    """Open a pipe or terminal anew, so that it never blocks us; return `fd` itself where that fails.
 
     A file only as it was inherited: its other writers go on behind what we write there.
     """
@@ -420,7 +420,7 @@ def main(words: list[str]) -> None:
 
 
 def _begin_anew() -> NoReturn:
-    """The same program in the same place once more; what nobody has seen yet is printed then."""
+    """Execute the deputy again in this process; it then prints what nobody has seen yet."""
     _signal.pthread_sigmask(_signal.SIG_BLOCK, range(1, 65))
     time.sleep(_MOST_PAUSE_S)
     os.execv(sys.orig_argv[0], sys.orig_argv)

@@ -73,7 +73,7 @@ class DeputyRegistry:
         return None
 
     def in_place(self, job: JobId, adopted: Adopted) -> None:
-        """From now on it is known as the job's deputy: written down, served, and watched for its death."""
+        """Register a process as the job's deputy: write it down, serve it, and watch for its death."""
         self._standing[job] = adopted
         try:
             self.write(job, adopted)

@@ -30,7 +30,7 @@ def share(pids: Iterable[int]) -> Shared:
 
 
 def keep(shared: Shared) -> None:
-    """They go on, and their addresses are their own again."""
+    """Stop sharing the addresses of a program that goes on where it was."""
     for pid, fd, sock in _sockets({pid for pid, _ in shared}):
         if (pid, fd) in shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)

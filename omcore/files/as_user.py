@@ -52,7 +52,7 @@ class Parcel(msgspec.Struct, frozen=True):
 
 
 class Fitting(msgspec.Struct, frozen=True):
-    """Of a parcel, the files that this machine has not in their places, those of them that must come, what is lost."""
+    """The files of a parcel that are not in their places here, which of them must be sent, and what is lost."""
 
     needed: tuple[ShippedFile, ...]
     lacking: tuple[ShippedFile, ...]

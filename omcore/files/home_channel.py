@@ -283,7 +283,7 @@ class Session:
 
 
 def exactly(sock: socket.socket, size: int, until: float) -> bytes:
-    """So many bytes, by then. Raises Broken."""
+    """Read exactly so many bytes before the deadline.  Raises Broken."""
     data = b""
     while len(data) < size:
         sock.settimeout(max(0.01, until - time.monotonic()))

@@ -118,7 +118,7 @@ def root_of(door: HomeDoor, criu: Criu | None) -> dict[str, object]:
 
 @functools.cache
 def _options(sshfs: str) -> str:
-    """Of the mount: what was written is at home before write() returns; what others change shows after two seconds.
+    """Return the mount's options: a write is at home when it returns; others' changes show after two seconds.
 
     Links are as they are at home: all of the pod's root is, so none leads to another place than there.
     """

@@ -48,7 +48,7 @@ def places() -> dict[str, str]:
 
 
 def apart(home: dict[str, str]) -> tuple[str, ...]:
-    """Those of this node that are others than `places` of a job's home."""
+    """Return this node's places for scratch files that are not those of a job's `home`."""
     return tuple(place for place, ours in places().items() if home.get(place, ours) != ours)
 
 

@@ -38,7 +38,7 @@ class FileStore:
         return self.directory / file.name
 
     def holds(self, file: ShippedFile) -> bool:
-        """Whether it is here, by its name and size alone."""
+        """Test by name and size alone if a file is in the store."""
         try:
             info = os.lstat(self.path(file))
         except OSError:
@@ -142,7 +142,7 @@ def in_place(file: ShippedFile) -> bool:
 
 
 def _digest(path: Path) -> str:
-    """Of a file's content; "" where it cannot be read."""
+    """Return the digest of a file's content; "" if it cannot be read."""
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES, person=PERSON)
     try:
         fd = os.open(path, _FLAGS)

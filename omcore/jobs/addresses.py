@@ -55,7 +55,7 @@ class Uplink(msgspec.Struct, frozen=True):
 
 
 class Addresses:
-    """Those of the jobs on this node.  `notes` is a directory that dies with the node, as links do."""
+    """The addresses of this node's jobs.  `notes` is a directory that dies with the node, as links do."""
 
     def __init__(self, notes: Path) -> None:
         self._notes = notes
@@ -134,7 +134,7 @@ class Addresses:
         _ip(f"link add {link} mtu {uplink.mtu} type veth peer name {LINK} mtu {uplink.mtu} address {mac} netns {shim}")
 
     async def answer(self, directory: Path, address: str) -> None:
-        """From now on this node answers for the address; harmless when it does already.  Raises PodError."""
+        """Start answering for the address; harmless if this node does already.  Raises PodError."""
         link = link_name(address, directory)
         uplink = await asyncio.to_thread(self._answer, link, address)
         self._announce_later(link, uplink, address)

@@ -48,11 +48,11 @@ class Sessions(Protocol):
     """Who has to know which process sits at which job."""
 
     def seat(self, pid: int, job: JobId) -> None:
-        """It came."""
+        """Note that this process is attached to the job."""
         ...
 
     def unseat(self, pid: int) -> None:
-        """It left."""
+        """Note that this process has detached."""
         ...
 
 

@@ -39,15 +39,15 @@ class JobEvents(Protocol):
     # of a job whose home is here
 
     def moved(self, job: JobId, by_itself: bool, cpu_s: float) -> None:
-        """It runs on another node now, and has used so much CPU time."""
+        """Note a finished move, and the CPU time that the job has used so far."""
         ...
 
     def tell_settings(self, job: JobId) -> None:
-        """Whoever runs it now has to know what its owner wants."""
+        """Send the job's settings to its runner."""
         ...
 
     def ended(self, job: JobId) -> None:
-        """Nothing of it runs any more."""
+        """Release what was kept for a job that has ended."""
         ...
 
     # of a copy on this node
@@ -77,15 +77,15 @@ class JobEvents(Protocol):
         ...
 
     async def clear_pod(self, job: JobId) -> None:
-        """It is about to be dumped: no process may be leaving it, and no deputy in it be connected."""
+        """Prepare the job's pod for a dump: no process may be leaving it, and no deputy be connected."""
         ...
 
     async def bring_home(self, job: JobId, epoch: Epoch) -> None:
-        """It has ended, and its files in /tmp and its like belong home; returns when they are there."""
+        """Send the scratch files of an ended job home; return when they are there."""
         ...
 
     def kept_both(self, job: JobId, told: tuple[str, ...]) -> None:
-        """Of some of its files there are two now, with these words for people."""
+        """Tell people of scratch files of which two versions were kept."""
         ...
 
     def stream_broke(self, source: NodeId) -> None:
@@ -93,7 +93,7 @@ class JobEvents(Protocol):
         ...
 
     def runs(self, job: JobId) -> None:
-        """It runs here from now on."""
+        """Note that the job runs on this node now."""
         ...
 
     def may_hear(self, job: JobId, message: Message) -> bool:
@@ -101,7 +101,7 @@ class JobEvents(Protocol):
         ...
 
     def dropped(self, job: JobId) -> None:
-        """Nothing of it is here any more."""
+        """Forget a job of which this node holds nothing any more."""
         ...
 
     # of a guest whose home is gone
@@ -115,7 +115,7 @@ class JobEvents(Protocol):
         ...
 
     def claim_failed(self, job: JobId, action: ClaimFailed) -> None:
-        """It could not be written down."""
+        """Report that the takeover could not be written down."""
         ...
 
     def became_home(self, job: JobId, journal: Journal) -> None:

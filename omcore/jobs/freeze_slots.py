@@ -16,7 +16,7 @@ TOGETHER_BYTES = 64 << 20
 
 
 class FreezeSlots:
-    """Those that stand still now, and those that wait, in the order in which they came."""
+    """The jobs that are frozen now, and those that wait for their turn, in order of arrival."""
 
     def __init__(self) -> None:
         self._now: dict[JobId, int] = {}
@@ -32,7 +32,7 @@ class FreezeSlots:
         self._now[job] = size_bytes
 
     def leave(self, job: JobId) -> None:
-        """It stands still no more, or its images have gone, or it need not wait any more; also where it never came."""
+        """Free the job's freeze slot, or its place in the queue; harmless if it has neither."""
         if waits := self._waiting.pop(job, None):
             waits[1].set_result(None)
         self._now.pop(job, None)

@@ -34,7 +34,7 @@ class About(msgspec.Struct, frozen=True):
 
 
 def checked_about(about: About) -> About:
-    """The same, harmless and small: it is another member's word."""
+    """Return `about` with its texts cleaned and its sizes bounded: another node wrote it."""
     room, words = COMMAND_CHARS, []
     for word in about.command[:COMMAND_CHARS]:
         if room <= 0:

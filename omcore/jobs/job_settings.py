@@ -38,7 +38,7 @@ class JobSettings:
         return found | {str(number): number for number in cluster.numbers}
 
     def wishes(self, words: Sequence[str]) -> JobWishes:
-        """Those of a job that is to start."""
+        """Parse the settings of a job that is about to start."""
         return changed(JobWishes(), words, self.names()) if words else JobWishes()
 
     def set(self, job: JobId, words: Sequence[str]) -> str:
@@ -85,7 +85,7 @@ class JobSettings:
             raise Refused(f"{name} has moved {home.meta.wishes.moves_hour} times in this hour, as often as it may.")
 
     def moved(self, home: HomeJob, by_itself: bool, cpu_s: float) -> None:
-        """It runs elsewhere now: what it has used so far goes with it, and what it may still move is less."""
+        """Count a move against the job's limit, and tell the new runner its settings and CPU time."""
         now = time.time()
         lately = [when for when in home.meta.self_moves if when > now - HOUR_S][-MOVES_KEPT:]
         moves = (*lately, now) if by_itself else tuple(lately)

@@ -14,7 +14,7 @@ AGE_MOST_S = 1e10
 
 
 class Known(msgspec.Struct, frozen=True):
-    """What the node that runs a job knows of its owner's wishes."""
+    """The settings of a job, as its runner knows them."""
 
     allowed: frozenset[int] | None = None  # None: all
     forbidden: frozenset[int] = frozenset()
@@ -57,9 +57,9 @@ class KnownSettings:
         )
 
     def of(self, job: JobId) -> Known:
-        """What is known of the wishes for a job that runs here."""
+        """Return the settings of a job that runs here; the defaults until its home has told them."""
         return self._known.get(job, NOTHING)
 
     def forget(self, job: JobId) -> None:
-        """It does not run here any more."""
+        """Forget the settings of a job that has left."""
         self._known.pop(job, None)

@@ -33,7 +33,7 @@ class Ties(msgspec.Struct, frozen=True):
 
     @property
     def own_net(self) -> bool:
-        """Whether its pods have a network of their own; all connections in it go along."""
+        """True if the job's pods have a network of their own; all connections in it go along."""
         return self.net != "host"
 
 
@@ -67,7 +67,7 @@ def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
 
 
 def checked(ties: Ties) -> Ties:
-    """The same, where another node said it; raises `UsageError`."""
+    """Validate network options that another node sent; raises `UsageError`."""
     again = ties_of(f"{ties.net}={ties.address}" if ties.address else ties.net, ties.tcp, ties.lazy)
     if again.net == "own" and not again.address:
         raise UsageError("A job with an address of its own must have one.")

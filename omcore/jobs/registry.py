@@ -96,7 +96,7 @@ class Jobs(JobContext):
         return tuple(job.view() for job in self.homes.values() if job.listed)
 
     def views_for_peers(self) -> tuple[JobView, ...]:
-        """The same in the space of one message: where there are too many, those that ended longest ago stay here."""
+        """Return as many of this home's jobs as fit one message; those that ended longest ago are left out."""
         listed = (job for job in self.homes.values() if job.listed)
         ordered = sorted(listed, key=lambda job: (job.ended.is_set(), -job.meta.ended))
         room, views = MAX_VIEWS_BYTES, []

@@ -26,7 +26,7 @@ from omcore.jobs.network_options import Ties
 from omcore.pod.spawn import is_alive
 from omcore.protocol.codec import from_json, pack, to_json, unpack
 from omcore.shim.images import RELAY
-from omcore.types import Account, Files, HomeDoor, JobId, JobWishes, replace
+from omcore.types import Account, Files, HomeDoor, JobId, JobWishes
 
 META = "job.json"
 FILES = "files"
@@ -197,7 +197,7 @@ class RecordStore:
         return self.image_root / f"{job}-{epoch[0]}.{epoch[1]}"
 
     def make_images(self, job: JobId, epoch: tuple[int, int]) -> Path:
-        """The same, made if it is new: only for who is about to write them."""
+        """Create the directory for the images of one move, just before they are written."""
         path = self.images(job, epoch)
         path.mkdir(mode=0o700, exist_ok=True)
         return path
@@ -280,7 +280,7 @@ class RecordStore:
         replace_file(directory / TIES, pack(ties))
 
     def ties(self, job: JobId) -> Ties:
-        """What was noted; the usual ones where nothing was."""
+        """Return the job's network options; the defaults if none were written."""
         try:
             return unpack((self.root / job / TIES).read_bytes(), Ties)
         except FileNotFoundError:
@@ -295,7 +295,7 @@ class RecordStore:
             replace_file(path, pack(epoch))
 
     def parks(self, job: JobId) -> Epoch | None:
-        """What was noted."""
+        """Return the move whose images are to be parked at home, if any."""
         try:
             return Epoch(*unpack((self.root / job / PARKS).read_bytes(), tuple[int, int]))
         except FileNotFoundError:
@@ -328,7 +328,7 @@ class RecordStore:
         replace_file(directory / ABOUT, pack(about))
 
     def about(self, job: JobId) -> About:
-        """What was noted; nothing where that cannot be read."""
+        """Return what a guest's home told of it; empty if that cannot be read."""
         try:
             return unpack((self.root / job / ABOUT).read_bytes(), About)
         except (OSError, RemoteProtocolError):
@@ -344,7 +344,7 @@ class RecordStore:
             path.unlink(missing_ok=True)
 
     def files(self, job: JobId) -> PodFiles:
-        """What came along with it."""
+        """Return the files that came along with a guest."""
         try:
             return unpack((self.root / job / FILES).read_bytes(), PodFiles)
         except FileNotFoundError:
@@ -373,11 +373,6 @@ def incarnation(runtime: Path) -> str:
         path.write_text(word)
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return f"{boot}/{word}"
-
-
-def relocked(meta: Meta, locked: bool) -> Meta:
-    """The same job, locked or not."""
-    return replace(meta, locked=locked)
 
 
 def replace_file(path: Path, data: bytes, sync: bool = False) -> None:

@@ -61,6 +61,6 @@ class UsageMeter:
         return self._settings.of(job).cpu_s + (0.0 if meter is None else meter.cpu_time_s)
 
     def forget(self, job: JobId) -> None:
-        """It is not here any more."""
+        """Forget the figures of a job that has left."""
         self._meters.pop(job, None)
         self._figures.pop(job, None)

@@ -60,7 +60,7 @@ seq 1 1000000000 | while read -r n; do echo "$n squared is $((n * n))"; sleep 0.
 
 _FOUR = """\
 # Four busy children.  After `omview node all balance on` they spread over the hosts; `m` and `p` send one by hand.
-for child in 1 2 3 4; do nice -n 19 awk 'BEGIN { while (1) n++ }' & done
+for child in 1 2 3 4; do nice -n 5 awk 'BEGIN { while (1) n++ }' & done
 wait
 """
 

@@ -34,7 +34,7 @@ def freeze_s(rss_bytes: int, tasks: int = 1) -> float:
 
 
 def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
-    """So many times as long all takes on a node of this load and speed, without `tasks` of it (the job itself).
+    """Return the factor by which a node's load and speed slow a move; `tasks` are the job's own, and left out.
 
     `moves`: others that are under way now; each keeps about one core busy, and its load is not in the figure yet.
     """

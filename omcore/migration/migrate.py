@@ -433,7 +433,7 @@ class Migrator:
 
 
 def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
-    """The same without files that come and go, nor those that go along; and what was needed then."""
+    """Drop from a job's needs the files that come and go, and those that go along; return the needs now, too."""
     now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
     return replace(examined, needs=pack(still(before, now))), now
 

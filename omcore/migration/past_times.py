@@ -58,7 +58,7 @@ AS_EXPECTED = Factors()
 
 
 class Learned(msgspec.Struct, frozen=True):
-    """Of one pair of nodes, and when that was true."""
+    """How moves between one pair of nodes went, and when."""
 
     freeze: Factors = AS_EXPECTED
     total: Factors = AS_EXPECTED

@@ -105,7 +105,7 @@ class Preflight:
         self._looked.clear()
 
     def forget(self, job: JobId) -> None:
-        """It is not here any more."""
+        """Forget what was found about a job that has left."""
         self._looked.pop(job, None)
         self._paths.pop(job, None)
         self._beside.pop(job, None)
@@ -148,7 +148,7 @@ class Preflight:
         return Look(pid, tcp, system_v, str(jobs.images), version, await jobs.machine())
 
     def answered(self, seen: Seen) -> Looked:
-        """The answer, from now on."""
+        """Add to a look at a process what this node lacks for its move: CRIU, or memory."""
         jobs, here = self._jobs, self._context.info.name
         version = jobs.criu.version if jobs.criu else ()
         movable, checks = seen.movable, seen.checks
@@ -190,7 +190,7 @@ class Preflight:
             await self._look(job)
 
     async def examine(self, question: Examine, asker: NodeId) -> Examined:
-        """The answer to the home of a job here; raises `NotMovable`."""
+        """Tell a job's home whether the job can leave, and what it needs; raises `NotMovable`."""
         job, tcp = question.job, question.tcp
         held = self._jobs.held.get(job)
         if held is None or held.record is None or held.record.authority != asker:
@@ -233,7 +233,7 @@ class Preflight:
     # -- what comes
 
     async def check(self, question: CheckNeeds, sender: NodeId) -> NeedsChecked:
-        """The answer to a home that asks whether its job could live here."""
+        """Tell a job's home whether the job could run here."""
         needs = unpack(question.needs, Needs)
         machine = await self._jobs.machine()
         try:

@@ -56,7 +56,7 @@ class Reachability:
         return ()
 
     def forget(self, caller: NodeId) -> None:
-        """Its stream broke: it may be a port that is closed now."""
+        """Forget that a node got through: its stream broke, and a port may be closed now."""
         self._good.pop(caller, None)
 
     async def _dialled(self, caller: NodeId, patience: float) -> tuple[int, bool | None]:

@@ -84,7 +84,7 @@ class Resolver:
         return f"{name} goes on on {self._context.cluster.name(home.owner)}."
 
     async def _give_up(self, home: HomeJob) -> str:
-        """Whoever ran it is not heard of; should that turn up, nothing of the job goes on there."""
+        """Give up a job whose runner is silent.  If that node turns up, it ends its copy."""
         where, errors = self._context.cluster.name(home.owner), home.disk_errors
         home.feed(inputs.Decision("drop"))
         await self._until(lambda: home.given_up or home.disk_errors != errors)

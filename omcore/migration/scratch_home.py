@@ -24,6 +24,7 @@ from omcore.protocol import requests
 from omcore.protocol.messages import BringFiles, ParkDoor
 from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch_image import FILE
+from omcore.text import clean
 from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket, reserve_bytes
 from omcore.trust.tokens import join_address
 from omcore.types import Account, Actor, JobId, NodeId
@@ -33,6 +34,7 @@ log = logging.getLogger(__name__)
 ASK_S = 20.0
 WAIT_S = 5.0
 """How long home's answer waits for its disk before it says "not yet"."""
+MOST_TOLD = 40
 AGAIN_S, MOVING_S = 2.0, 0.2
 
 
@@ -42,7 +44,7 @@ class ScratchHome:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._taking: dict[tuple[JobId, JobId], asyncio.Task[None]] = {}
+        self._taking: dict[tuple[JobId, JobId], asyncio.Task[tuple[str, ...]]] = {}
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={BringFiles: self._answer})
@@ -105,13 +107,16 @@ class ScratchHome:
         whole = self._jobs.homes.get(home.meta.part_of)
         if whole is None or whole.given_up:
             account = account_for(self._jobs, self._context.me, Actor(home.meta.uid, home.meta.user), home.id)
-            return await self._receive(question, sender, account)
-        if whole.moving:
+            door = await self._receive(question, sender, account)
+        elif whole.moving:
             await asyncio.sleep(MOVING_S)
             return ParkDoor()
-        return await self._context.ask(
-            whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S
-        )
+        else:
+            door = await self._context.ask(
+                whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S
+            )
+        self.tell(self._jobs.ancestry(home)[-1].id, _few(door.told))
+        return door
 
     async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
         key = question.job, question.into
@@ -122,9 +127,7 @@ class ScratchHome:
         if not task.done():
             return ParkDoor()
         self._taking.pop(key, None)
-        if (error := task.exception()) is not None:
-            raise error
-        return ParkDoor(done=True)
+        return ParkDoor(done=True, told=_few(task.result()))
 
     async def _open(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
         size = question.size
@@ -152,23 +155,22 @@ class ScratchHome:
         except BaseException:
             await receiver.close()
             raise
-        self._taking[question.job, question.into] = self._context.spawn(
-            self._take(question, receiver, directory, account)
-        )
+        taking = asyncio.create_task(self._take(question, receiver, directory, account))
+        self._taking[question.job, question.into] = taking
+        self._context.tasks.keep(taking)
         return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
 
     async def _take(
         self, question: BringFiles, receiver: BulkReceiver, directory: Path, account: Account | None
-    ) -> None:
+    ) -> tuple[str, ...]:
         try:
             await receiver.connected()
             await receiver.sealed()
-            told = await self._settle(question.into, directory, account)
+            return await self._settle(question.into, directory, account)
         finally:
             with contextlib.suppress(OmError):
                 await receiver.close()
             self._put_away(directory)
-        self.tell(question.into or question.job, told)
 
     async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
         """Put the files in their places: on this machine, or in the pod of the job `into`."""
@@ -196,3 +198,10 @@ class ScratchHome:
             self._context.cluster.event("kept", self._name(job), sentence)
             if (home := self._jobs.homes.get(job)) is not None:
                 home.terminal.tell(requests.Notice(sentence))
+
+
+def _few(told: tuple[str, ...]) -> tuple[str, ...]:
+    """Return these sentences as harmless text that fits a message."""
+    if len(told) > MOST_TOLD:
+        told = (*told[: MOST_TOLD - 1], f"of {len(told) - MOST_TOLD + 1} more files there are two now")
+    return tuple(clean(sentence, 600) for sentence in told)

@@ -129,7 +129,7 @@ class StoppedCopies:
 
 
 def parked(held: LocalCopy) -> bool:
-    """Whether its images are all that is left of a job, since they could not be restored as yet."""
+    """True if images are all that is left of the job, and could not be restored so far."""
     return bool(held.machine.parked) and held.machine.state is CopyState.RUNNING
 
 

@@ -184,7 +184,7 @@ class Pod(PodConnection):
 
     @property
     def userns(self) -> bool:
-        """Whether its job is an ordinary user's, in a user namespace."""
+        """True if the job is an ordinary user's, in a user namespace."""
         return self._userns
 
     async def undo(self) -> None:
@@ -210,7 +210,7 @@ class Pod(PodConnection):
         return float(answer["criu_s"]) / 1e6
 
     async def bring(self, images: Path) -> int:
-        """Of an ended job: write its files in the places that it had for itself into this directory; returns bytes.
+        """Write the private scratch files of an ended job into this directory; return their bytes.
 
         Raises CheckpointFailed.
         """

@@ -76,7 +76,7 @@ def is_alive(directory: Path) -> bool:
 
 
 def certainly_held(directory: Path) -> bool:
-    """Of a dead pod: whether its copy was stopped after a dump and nothing of it was let go since."""
+    """Test if a dead pod's copy was stopped after a dump, and nothing of it has run since."""
     if is_alive(directory):
         return False
     try:

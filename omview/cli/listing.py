@@ -23,7 +23,7 @@ from omview.format import age, cpu_time
 from omview.format import cpu as percent
 from omview.format import mem as memory
 from omview.json_text import Json
-from omview.model.parts import is_deputy, parts_of, summed, with_parts
+from omview.model.parts import Families, is_deputy
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
@@ -70,13 +70,14 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """
     test = parse(" ".join(words), PROCESSES)
     view = with_client(first_view)
+    families = Families(view)
     chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED]
-    chosen = [job for job in chosen if test is None or test(_seen(view, root_of(summed(view, job)), job))]
-    chosen = with_parts(view, chosen)
+    chosen = [job for job in chosen if test is None or test(_seen(view, root_of(families.summed(job)), job))]
+    chosen = families.with_parts(chosen)
     if as_json:
         print_json([job_fields(view, job) for job in chosen])
     elif chosen:
-        _print_jobs(view, chosen)
+        _print_jobs(view, families, chosen)
     elif words:
         click.echo("No job matches.")
     else:
@@ -323,7 +324,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
     ]
 
 
-def _print_jobs(view: ClusterView, chosen: Sequence[JobView]) -> None:
+def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]) -> None:
     columns = (
         Column("ID", keep=2),
         Column("NAME", cut=True),
@@ -337,18 +338,18 @@ def _print_jobs(view: ClusterView, chosen: Sequence[JobView]) -> None:
         Column("MOVABLE", keep=4),
         Column("COMMAND", cut=True),
     )
-    print_table(columns, [_job_row(view, job) for job in chosen])
+    print_table(columns, [_job_row(view, families, job) for job in chosen])
 
 
-def _job_row(view: ClusterView, job: JobView) -> list[Cell | str]:
+def _job_row(view: ClusterView, families: Families, job: JobView) -> list[Cell | str]:
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.state in (JobState.MOVING, JobState.STOPPED)
     state = job.state.value if job.status is None else f"{job.state.value} {ending(job.status)}"
     if job.doubt is not None and job.doubt.unheard_s is not None:
         state = "may be lost"
     movable = "locked" if job.locked else job.movable.value
-    places = {part.node for part in parts_of(view, job)} - {job.node}
-    whole = summed(view, job)
+    places = {part.node for part in families.parts_of(job)} - {job.node}
+    whole = families.summed(job)
     return [
         job.id[:SHORT_ID],
         Cell(job.name, "bold"),

@@ -9,27 +9,35 @@ from omcore.types import ClusterView, JobId, JobState, JobView, ProcView, replac
 DEPUTY = "omview-deputy"
 
 
-def parts_of(view: ClusterView, job: JobView) -> list[JobView]:
-    """Return the running parts of a job, and theirs."""
-    found = {job.id: job}  # by id: other nodes name the jobs, and could name a circle
-    while more := [one for one in view.jobs if one.part_of in found and one.id not in found]:
-        found |= {one.id: one for one in more}
-    return [one for one in found.values() if one is not job and one.state is not JobState.ENDED]
+class Families:
+    """Which parts belong to which job, in one picture of the cluster."""
 
+    def __init__(self, view: ClusterView) -> None:
+        self._below: dict[JobId, list[JobView]] = {}
+        for job in view.jobs:
+            if job.part_of and job.state is not JobState.ENDED:
+                self._below.setdefault(job.part_of, []).append(job)
 
-def summed(view: ClusterView, job: JobView) -> JobView:
-    """Return the job with the CPU and memory of its parts counted in."""
-    every = job, *parts_of(view, job)
-    cpu = [one.cpu_percent for one in every if one.cpu_percent is not None]
-    size = [one.rss_bytes for one in every if one.rss_bytes is not None]
-    return replace(job, cpu_percent=sum(cpu) if cpu else None, rss_bytes=sum(size) if size else None)
+    def parts_of(self, job: JobView) -> list[JobView]:
+        """Return the running parts of a job, and theirs, by name."""
+        found, seen = [job], set()  # other nodes name the jobs, and could name a circle
+        for one in found:  # grows
+            if one.id not in seen:
+                seen.add(one.id)
+                found += self._below.get(one.id, ())
+        return sorted(found[1:], key=lambda part: part.name)
 
+    def summed(self, job: JobView) -> JobView:
+        """Return the job with the CPU and memory of its parts counted in."""
+        every = job, *self.parts_of(job)
+        cpu = [one.cpu_percent for one in every if one.cpu_percent is not None]
+        size = [one.rss_bytes for one in every if one.rss_bytes is not None]
+        return replace(job, cpu_percent=sum(cpu) if cpu else None, rss_bytes=sum(size) if size else None)
 
-def with_parts(view: ClusterView, jobs: Sequence[JobView]) -> list[JobView]:
-    """Return these jobs, each followed by all its parts."""
-    parts = {job.id: sorted(parts_of(view, job), key=lambda part: part.name) for job in jobs}
-    below = {part.id for some in parts.values() for part in some}
-    return [one for job in jobs if job.id not in below for one in (job, *parts[job.id])]
+    def with_parts(self, jobs: Sequence[JobView]) -> list[JobView]:
+        """Return these jobs, each followed by all its parts."""
+        below = {part.id for job in jobs for part in self.parts_of(job)}
+        return [one for job in jobs if job.id not in below for one in (job, *self.parts_of(job))]
 
 
 def is_deputy(proc: ProcView) -> bool:

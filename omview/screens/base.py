@@ -9,7 +9,7 @@ from omview import commands
 from omview.commands import MOVES
 from omview.dialogs import job_actions, node_actions
 from omview.model.cluster import doubtful_jobs, job_label, live_jobs
-from omview.model.parts import parts_of
+from omview.model.parts import Families
 from omview.saved_layouts import View
 from omview.screens.pointing import PointingScreen
 
@@ -210,7 +210,7 @@ class OmScreen(PointingScreen):
         job = self.job_at_cursor()
         if not self.may("home") or job is None:
             return
-        if self.om.view is not None and (parts := parts_of(self.om.view, job)):
+        if self.om.view is not None and (parts := Families(self.om.view).parts_of(job)):
             from omview.dialogs.many_jobs import ask_gather
 
             ask_gather(self.om, [job, *parts])

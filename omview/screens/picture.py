@@ -14,6 +14,7 @@ from omview import format as fmt
 from omview.commands import HIDDEN, Command, Situation
 from omview.context import AppContext, Undo
 from omview.model.cluster import doubtful_jobs, node_name, running_moves
+from omview.model.parts import Families
 from omview.saved_layouts import State
 from omview.widgets import frame
 from omview.widgets.canvas import Canvas
@@ -102,6 +103,7 @@ class PictureScreen(Screen[None]):
             nodes=len(view.nodes) if view else 0,
             node_name=node_name(view, number) if view else "",
             job=job,
+            parts_away=bool(view and job and any(one.node != one.home for one in Families(view).parts_of(job))),
             home_name=node_name(view, job.home) if view and job else "",
             proc=self.proc_at_cursor(),
             rows=self.rows_count(),

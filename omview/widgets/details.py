@@ -9,7 +9,7 @@ from omcore.types import Check, Forecast, Movable, MovePlan
 from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import job_label, job_sign, movable, move_share, node_name, running_moves
-from omview.model.parts import parts_of, summed
+from omview.model.parts import Families
 from omview.model.recent_usage import SPAN_S, Trails
 from omview.widgets.bars import area, gain_bar, level, nice_top, share_bar
 from omview.widgets.draw_context import Look
@@ -123,8 +123,9 @@ def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
         if job.home != job.node:
             home += [(", runs on ", "faint"), (node_name(look.view, job.node), "guest")]
         facts.append(("home", home))
-        if parts := parts_of(look.view, job):
-            whole, nodes = summed(look.view, job), sorted({node_name(look.view, part.node) for part in parts})
+        families = Families(look.view)
+        if parts := families.parts_of(job):
+            whole, nodes = families.summed(job), sorted({node_name(look.view, part.node) for part in parts})
             facts.append(
                 ("parts", [(str(len(parts)), "text b"), (" on ", "faint"), (fmt.cut(fmt.some(nodes), 28), "guest")])
             )

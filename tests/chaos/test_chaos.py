@@ -31,6 +31,8 @@ SEEDS = (
 """Each group in a lab of its own, so that they can be spread; quick ones that strike as widely as 25 can, with jobs of
 every kind: terminals, lazy moves with faults in their tail, homes that reboot."""
 
+PARTS = (1000000, 1000002, 1000003, 1000006, 1000011)
+
 
 def test_the_seeds_have_jobs_of_every_kind() -> None:
     kinds = Counter(kind for group in SEEDS for seed in group for kind in draw(seed).kinds)
@@ -38,7 +40,7 @@ def test_the_seeds_have_jobs_of_every_kind() -> None:
     assert sum(not draw(seed).kinds for group in SEEDS for seed in group) >= 5
 
 
-@pytest.mark.parametrize("seeds", SEEDS, ids=lambda seeds: "-".join(map(str, seeds)))
+@pytest.mark.parametrize("seeds", [*SEEDS, PARTS], ids=lambda seeds: "-".join(map(str, seeds)))
 async def test_nothing_is_lost_or_done_twice(seeds: tuple[int, ...]) -> None:
     try:
         results = await chaos(list(seeds), labs=1)

@@ -19,7 +19,6 @@ from omcore.jobs.store import (
     RecordStore,
     incarnation,
     new_job_id,
-    relocked,
     valid_job_id,
 )
 from omcore.shim.images import RELAY
@@ -138,7 +137,7 @@ def test_jobs_are_found_again_but_nothing_else(tmp_path: Path) -> None:
     store = HomeStore(tmp_path)
     other = JobId("b" * 32)
     store.save(meta())
-    store.save(relocked(meta(other), True))
+    store.save(replace(meta(other), locked=True))
     (store.root / ("c" * 32)).mkdir()
     (store.root / ("d" * 32)).mkdir()
     (store.root / ("d" * 32) / "job.json").write_bytes((store.root / JOB / "job.json").read_bytes())
@@ -146,7 +145,7 @@ def test_jobs_are_found_again_but_nothing_else(tmp_path: Path) -> None:
     (store.root / ("e" * 32) / "job.json").write_text("{")
     (store.root / "file").write_text("x")
     found = list(HomeStore(tmp_path).load())
-    assert found == [meta(), relocked(meta(other), True)]
+    assert found == [meta(), replace(meta(other), locked=True)]
     assert (store.root / JOB / "job.json").stat().st_mode & 0o777 == 0o600
     store.forget(JOB)
     store.forget(JOB)

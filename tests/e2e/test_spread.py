@@ -152,6 +152,16 @@ async def test_a_file_in_tmp_that_two_write_keeps_them_together(cluster: Cluster
     assert finish(job)[::2] == (0, b"")
 
 
+async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cluster: Cluster, place: Path) -> None:
+    job = start(
+        cluster, place, "./work a sh -c 'echo part >>/tmp/two' & read; read; read; echo job >>/tmp/two; :>go; wait"
+    )
+    cluster.migrate(await child(place, "a"), "node2")
+    cluster.migrate("many", "node3")
+    assert b"that one is /tmp/two.home now" in job.communicate(b"\n", SECONDS)[1]
+    assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
+
+
 async def test_job_control_of_an_interactive_shell(cluster: Cluster, place: Path) -> None:
     words = cluster.words("node1", "omview", "run", "--name", "many", "--", "env", "PS1=$ ", "bash", "--norc", "-i")
     screen = Screen(words, cwd=place)

@@ -33,8 +33,8 @@ def test_a_part_stands_below_its_parent_and_its_deputy_is_not_shown() -> None:
 
 
 def test_a_job_means_all_of_it() -> None:
-    assert parts.with_parts(VIEW, [JOB]) == parts.with_parts(VIEW, VIEW.jobs) == [JOB, PART]
-    whole = parts.summed(VIEW, JOB)
+    assert parts.Families(VIEW).with_parts([JOB]) == parts.Families(VIEW).with_parts(VIEW.jobs) == [JOB, PART]
+    whole = parts.Families(VIEW).summed(JOB)
     assert (whole.cpu_percent, whole.rss_bytes) == (198.0, 200)
 
 
@@ -47,3 +47,10 @@ async def test_m_means_the_job_and_p_then_the_process() -> None:
         await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         assert await asked(client, pilot, "move_part") == ("move_part", JOB.id, 11, "4")
+
+
+async def test_h_gathers_the_parts_of_a_job_that_is_at_home() -> None:
+    client = demo.DemoClient(VIEW, PROCS)
+    async with running(client, "3", "h") as (app, pilot):
+        await shows(app, pilot, "home?")
+        await shows(app, pilot, "four/64")

@@ -57,7 +57,7 @@ class HomeBook(ABC):
 
     @property
     def id(self) -> JobId:
-        """The job."""
+        """The job's id."""
         return self.meta.id
 
     @property
@@ -67,7 +67,7 @@ class HomeBook(ABC):
 
     @property
     def hopeful(self) -> bool:
-        """Whether it is lost by a person's word only."""
+        """True if a person declared the job lost, without proof."""
         return self.end is not None and self.end.attested and self.end.how is How.LOST
 
     @property
@@ -100,7 +100,7 @@ class HomeBook(ABC):
             self.owner_is(sender, epoch)
 
     def tell_wishes(self) -> None:
-        """Whoever runs it now has to know what its owner wants."""
+        """Send the job's settings to its runner."""
         self._jobs.events.tell_settings(self.id)
 
     def write_down(self, meta: Meta) -> None:
@@ -130,5 +130,5 @@ class HomeBook(ABC):
 
     @property
     def lost_and_parked(self) -> bool:
-        """Whether it is lost, and could begin again with images that are parked here."""
+        """True if the job is lost, and could begin again from images that are parked here."""
         return self.parked is not None and self.end is not None and self.end.how is How.LOST

@@ -54,7 +54,7 @@ class HomeJob(HomeBook):
         self.feed(inputs.Opened(journal, new))
 
     def _patience(self) -> float:
-        """So many times as long as usual may they take with whom its moves are made."""
+        """Return the factor by which time limits grow for the nodes of the job's move."""
         journal = self.machine.journal
         if journal is None:
             return 1.0
@@ -300,7 +300,7 @@ class HomeJob(HomeBook):
         self.context.changed()
 
     def _say_waiting(self, now: float) -> None:
-        """Nothing is lost by waiting, but people should know for whom."""
+        """Tell people for which silent node the open move waits."""
         move = self.machine.book.move
         if move is None or self.doubt is not None:
             self._silent = None
@@ -395,7 +395,7 @@ class HomeJob(HomeBook):
         return text or "given up"
 
     def _epitaph(self) -> str:
-        """The same for a list, with what can still be done."""
+        """Return `farewell` for a list, with what can still be done."""
         parked = f"; its images are parked here: omview resolve {self.meta.name} salvage"
         return self.farewell + (parked if self.lost_and_parked else "")
 
@@ -419,7 +419,7 @@ class HomeJob(HomeBook):
         return JobState.RUNNING if self.streams.started else JobState.STARTING
 
     def view(self) -> JobView:
-        """What faces show of it; figures are added by who measures them."""
+        """Return the job as front ends show it; its runner adds the figures."""
         meta = self.meta
         tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
         state = self.state()

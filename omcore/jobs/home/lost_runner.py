@@ -30,7 +30,7 @@ class RunnerWatch:
         self._up = True
 
     def _state(self) -> NodeState:
-        """Of the node that runs it; one that was removed from the cluster is as good as lost."""
+        """Return the state of the job's runner; one that was removed from the cluster counts as lost."""
         owner = self._home.owner
         if owner == self._context.me:
             return NodeState.UP

@@ -55,7 +55,7 @@ class Track(msgspec.Struct):
 
     @property
     def running(self) -> bool:
-        """Whether it has not ended."""
+        """True until the move has ended."""
         return self.ended_at is None
 
     @property

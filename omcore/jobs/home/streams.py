@@ -203,7 +203,7 @@ class HomeStreams:
             self.tell_owner(StreamClose(self._home.id, stream))
 
     def ask_soon(self) -> None:
-        """Its node is back, perhaps without the job: ask with the next tick."""
+        """Ask the runner at the next tick: it is back, perhaps without the job."""
         self._urgent = True
 
     def tick(self, now: float) -> None:

@@ -124,7 +124,7 @@ class CopyPods(ABC):
             self._burials[epoch] = self._context.spawn(self._bury(pod, epoch, self._jobs.records.ties(self.id).address))
 
     def only_images(self, epoch: Epoch) -> None:
-        """Its process has become a deputy: as with a stopped copy that was killed, the images are all of it here."""
+        """Tell the machine that a part has no process here any more; it goes on from its images, if it has any."""
         self.part = None
         self.feed(inputs.CopyDied(epoch, untouched=True))
 
@@ -156,7 +156,7 @@ class CopyPods(ABC):
         self._jobs.records.drop_dead_pod(self.id, epoch)
 
     async def forget_pod(self, epoch: Epoch) -> None:
-        """It came to nothing: the pod of a job that could not be started."""
+        """Kill the pod of a job that could not be started, and wait for its end."""
         self.kill(epoch)
         if burial := self._burials.get(epoch):
             await asyncio.wait({burial})
@@ -170,7 +170,7 @@ class CopyPods(ABC):
             self._context.post(home, Progressed(self.id, epoch[0], epoch[1], step.value, done, total, frozen_s))
 
     def shipped_bytes(self, done: int, total: int) -> None:
-        """So much of the images has gone."""
+        """Tell home how much of the images has been sent."""
         record = self.record
         if record is not None and record.move is not None:
             self.report(record.move, Step.SHIP, done, total)

@@ -66,7 +66,7 @@ class LocalCopy(CopyPods):
         return self._recovered and not self.beginning and self.machine.record is None
 
     def _patience(self) -> float:
-        """So many times as long as usual may they take whose word it waits for."""
+        """Return the factor by which time limits grow for the job's home and the other end of its move."""
         record = self.machine.record
         return self._context.patience(record.authority, record.peer) if record else 1.0
 
@@ -112,7 +112,7 @@ class LocalCopy(CopyPods):
             raise
 
     async def give_up(self, record: Record) -> None:
-        """It came to nothing: the pod goes, and is waited for."""
+        """Kill the pod of an adoption that failed, and wait for its end."""
         await self.forget_pod(record.pod)
 
     async def adopt(self, images: Path, record: Record, replace_it: Callable[[], Awaitable[None]]) -> None:
@@ -372,7 +372,7 @@ class LocalCopy(CopyPods):
         return End(How.KILLED if event.status < 0 else How.EXITED, event.status, totals, self.farewell)
 
     def rehome(self) -> None:
-        """Its record names another home now: that one must hear where its streams stand."""
+        """Tell the job's new home where its streams stand."""
         self.streams.say_hello()
 
     def received(self, sender: NodeId, message: Any) -> None:
@@ -423,5 +423,5 @@ class LocalCopy(CopyPods):
 
     @property
     def stopped(self) -> bool:
-        """Whether its user stopped it."""
+        """True if a signal of its user has stopped the job."""
         return bool(self.streams.stopped)

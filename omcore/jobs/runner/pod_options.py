@@ -16,7 +16,7 @@ from omcore.types import Account, JobId, NodeId
 
 
 class PodOptions:
-    """Those of one job."""
+    """Builds the `PodSpec` for a job's pods on this node."""
 
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs = jobs

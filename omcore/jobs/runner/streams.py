@@ -57,7 +57,7 @@ class RunnerStreams:
             self._flush_soon()
 
     def stands(self, signum: int) -> None:
-        """Its user stopped it by this signal, or, 0, let it go on."""
+        """Tell home which signal has stopped the job; 0: it goes on."""
         self.stopped = signum
         self.say_owner()
 

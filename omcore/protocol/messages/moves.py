@@ -156,6 +156,7 @@ class ParkDoor(msgspec.Struct, frozen=True):
     done: bool = False
     address: str = ""
     key: bytes = b""
+    told: tuple[str, ...] = ()  # with `done`, of scratch files: of which there are two now
 
     def __repr__(self) -> str:
         return f"ParkDoor({self.done})"
