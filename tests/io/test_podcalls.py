@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import os
 import platform
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from omcore.shim import images
+from omcore.shim import images, processes
 from omcore.shim.carried import interrupted_calls
+from omcore.shim.carried.clocks import Clock
 
 EINTR, WRITE, POLL, FOREVER = 2**64 - 4, 1, 7, 2**32 - 1
 
@@ -42,3 +49,61 @@ def test_what_waits_is_made_again_and_nothing_else(tmp_path: Path) -> None:
     assert b"\x88\x01" + images.number(0x7F00_0000_007E)[:-1] in changed  # back before the instruction
     for other in (core(EINTR, WRITE, FOREVER), core(1, POLL, FOREVER)):
         assert after(other, tmp_path) == other
+
+
+POLLING = """
+import ctypes, os, struct
+asked = ctypes.create_string_buffer(struct.pack("ihh", 0, 1, 0))
+while os.write(1, b".") and ctypes.CDLL(None).poll(asked, 1, 10**6) and os.read(0, 1) == b"a":
+    pass
+os.write(1, b".")
+while True:
+    pass
+"""
+"""Makes the same poll() again for each "a" that it reads, and computes after any other byte."""
+
+
+def until(condition: Callable[[], bool]) -> None:
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end
+
+
+@pytest.fixture
+def polling() -> Iterator[subprocess.Popen[bytes]]:
+    if platform.machine() != "x86_64":
+        pytest.skip("calls of x86-64")
+    with subprocess.Popen([sys.executable, "-c", POLLING], stdin=-1, stdout=-1, bufsize=0) as process:
+        try:
+            tell(process, b"")
+            yield process
+        finally:
+            process.kill()
+
+
+def tell(process: subprocess.Popen[bytes], key: bytes) -> None:
+    assert process.stdin
+    assert process.stdout
+    process.stdin.write(key)
+    assert select.select([process.stdout], [], [], 30)[0]
+    process.stdout.read(1)
+    until(lambda: key == b"c" or Path(f"/proc/{process.pid}/syscall").read_text().startswith(f"{POLL} "))
+
+
+def test_a_thread_that_is_runnable_at_the_second_look_keeps_its_call(polling: subprocess.Popen[bytes]) -> None:
+    first = interrupted_calls.Waits([polling.pid], Clock(0, 0))
+    tell(polling, b"c")
+    second = interrupted_calls.Waits([polling.pid], Clock(0, 0), first)
+    assert second.save([polling.pid]) == first.save([polling.pid])
+
+
+@pytest.mark.parametrize("anew", [False, True])
+def test_a_call_made_anew_does_not_inherit_a_deadline(polling: subprocess.Popen[bytes], anew: bool) -> None:
+    waits = interrupted_calls.Waits([polling.pid], Clock(0, 0))
+    ((_, _, number, *arguments),) = waits.save([polling.pid])
+    if anew:
+        tell(polling, b"a")
+    polling.send_signal(signal.SIGSTOP)
+    until(lambda: processes.state(polling.pid) == "T" and interrupted_calls._call_of(polling.pid) is not None)
+    waits.confirm()
+    assert waits.timed(polling.pid, number, arguments) != anew
