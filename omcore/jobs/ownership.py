@@ -44,7 +44,7 @@ def account_for(jobs: Jobs, home: NodeId, actor: Actor | None, job: JobId | None
         account = permissions.account(actor, meta.gid if meta and meta.gid >= 0 else None)
         if account is None or meta is None:
             return account
-        return replace(account, cgroups=_kept_cgroups(jobs, meta.id) or _kept_cgroups(jobs, meta.part_of))
+        return replace(account, cgroups=_kept_cgroups(jobs, jobs.ancestry(jobs.homes[meta.id])[-1].id))
     permissions.admit(actor, here, home, number, name)
     assert actor is not None
     return permissions.account(actor)

@@ -11,14 +11,13 @@ from omcore.types import JobId
 
 MOST_PARTS = 500
 """Parts of one job at a time.  A question about all of them must fit a message."""
-Pid = Annotated[int, msgspec.Meta(ge=1, le=1 << 31)]
 
 
 class ExaminePart(msgspec.Struct, frozen=True):
     """Could this process leave its job?  `pid` is its number in the job, or on the runner."""
 
     job: JobId
-    pid: Pid
+    pid: int
 
 
 class PartExamined(msgspec.Struct, frozen=True):
@@ -26,14 +25,14 @@ class PartExamined(msgspec.Struct, frozen=True):
 
     examined: Examined
     name: str
-    pid: Pid
+    pid: int
 
 
 class BeginPart(msgspec.Struct, frozen=True):
     """Hold this process of `job` as the job `part`, so that it can be moved.  It runs on meanwhile."""
 
     job: JobId
-    pid: Pid
+    pid: int
     part: JobId
     token: bytes
 
@@ -41,7 +40,7 @@ class BeginPart(msgspec.Struct, frozen=True):
 class PartBegun(msgspec.Struct, frozen=True):
     """Answer to `BeginPart`; `pid` is the number in the job, `about` a packed `omcore.jobs.info.About`."""
 
-    pid: Pid
+    pid: int
     about: bytes
 
 
