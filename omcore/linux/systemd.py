@@ -25,6 +25,12 @@ def ends_programs() -> bool:
     return BOOTED.is_dir() and _ask("is-system-running") in ("stopping", "")
 
 
+def version() -> int:
+    """The version of systemd; 0 if it is unknown."""
+    found = re.match(r"systemd (\d+)", _ask("--version"))
+    return int(found[1]) if found else 0
+
+
 def stop_s(unit: str) -> float | None:
     """A unit's stop timeout in seconds; None if it is unlimited or unknown."""
     return seconds(_ask("show", "-p", "TimeoutStopUSec", "--value", unit))

@@ -7,38 +7,61 @@ comes: a limit that is not kept is none.  Blocking for microseconds.
 from __future__ import annotations
 
 import contextlib
-import os
 from pathlib import Path
 
 from omcore.errors import PodError
 from omcore.handoff.records import Epoch
 from omcore.types import JobId
 
+SUBGROUP = "omview-engine"
+"""Where the service's unit starts the engine.  The groups of guests are made beside it."""
 _PREFIX = "omview-pod-"
 _FILES = {"pids": ("pids.max", "pids.max"), "memory": ("memory.limit_in_bytes", "memory.max")}
 """Where the limit of a controller is written, in cgroups of version 1 and 2."""
 
 
-def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, uid: int) -> tuple[Path, ...]:
-    """Make the cgroups for a pod of `uid`, to be joined by its shim; 0: no such limit.  Raises PodError."""
+def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int) -> tuple[Path, ...]:
+    """Make the cgroups for a pod; 0: no such limit.  Raises PodError."""
     made = []
     for controller, most in (("pids", tasks), ("memory", memory_bytes)):
         if not most:
             continue
         try:
             group, version = _own(controller)
+            if version == 2:
+                _hand_on(group, controller)
             place = group / _name(job, epoch)
             place.mkdir(exist_ok=True)
             made.append(place)
             (place / _FILES[controller][version - 1]).write_text(str(most))
-            os.chown(place / "cgroup.procs", uid, -1)
         except (OSError, LookupError) as error:
             lift(job, epoch)
             what = "guest_tasks" if controller == "pids" else "guest_memory"
             why = error.strerror if isinstance(error, OSError) else "no cgroup has that controller"
-            hint = "Run the engine in a cgroup that it owns."
+            hint = "Run the engine as a service of systemd 254 or newer: omview service install"
             raise PodError(f"the limit {what} cannot be kept here: {why}", hint) from error
     return tuple(made)
+
+
+def join(groups: tuple[Path, ...], shim: int) -> None:
+    """Put the shim of an empty pod into its cgroups; in version 2 its user could not go there himself."""
+    try:
+        for place in groups:
+            (place / "cgroup.procs").write_text(str(shim))
+    except OSError as error:
+        raise PodError(f"the limits of guests cannot be kept here: {error.strerror}") from error
+
+
+def _hand_on(group: Path, controller: str) -> None:
+    """Have a cgroup of version 2 give a controller to its children; raises OSError or LookupError."""
+    if controller in (group / "cgroup.subtree_control").read_text().split():
+        return
+    if not (group / SUBGROUP).is_dir() or controller not in (group / "cgroup.controllers").read_text().split():
+        raise LookupError(controller)
+    for pid in (group / "cgroup.procs").read_text().split():  # jobs that began under an older unit
+        with contextlib.suppress(ProcessLookupError):
+            (group / SUBGROUP / "cgroup.procs").write_text(pid)
+    (group / "cgroup.subtree_control").write_text(f"+{controller}")
 
 
 def lift(job: JobId, epoch: Epoch) -> None:
@@ -82,9 +105,9 @@ def _own(controller: str) -> tuple[Path, int]:
             return _below(found[0], path), 1
     path = next((path for number, _, path in groups if number == "0"), "/")
     place = next((m[1] for m in mounts if m[2] == "cgroup2"), "")
-    if not place or controller not in (_below(place, path) / "cgroup.subtree_control").read_text().split():
+    if not place:
         raise LookupError(controller)
-    return _below(place, path), 2
+    return _below(place, path.removesuffix(f"/{SUBGROUP}")), 2
 
 
 def _below(mount: str, path: str) -> Path:

@@ -40,7 +40,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     criu: Criu | None
     kdat: Path | None  # this user's and node's cache of criu's kernel probes; shared by all pods
     masks: tuple[str, ...] = ()  # directories that the job must see empty; `directory` is always masked
-    cgroups: tuple[Path, ...] = ()  # joined by the shim and hence by all of the job
+    cgroups: tuple[Path, ...] = ()  # into which the engine puts the shim, and hence all of the job
     own_net: bool = False  # a network namespace of its own, with nothing but its loopback
     apart: tuple[str, ...] = ()  # of the places for scratch files, those that it has for itself
     store: Path | None = None  # where the contents of `files` are
@@ -172,7 +172,6 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "listener": listener.fileno(),
             "pages": pages.fileno(),
             "masks": [str(spec.directory), *spec.masks],
-            "cgroups": [str(path) for path in spec.cgroups],
             "kdat": str(spec.kdat) if spec.kdat else "",
             "own_net": spec.own_net,
             "apart": list(spec.apart),

@@ -20,8 +20,9 @@ import msgspec
 from omcore import paths
 from omcore.errors import NotTrusted, OmError, UsageError
 from omcore.linux import systemd
+from omcore.pod.limits import SUBGROUP
 from omcore.setup.doctor_pods import CAPABILITIES
-from omcore.setup.systemd_unit import MARK, NAME, command_line, system_unit, user_unit
+from omcore.setup.systemd_unit import MARK, NAME, SUBGROUPS_FROM, command_line, system_unit, user_unit, with_subgroup
 
 SYSTEMD = systemd.BOOTED
 SYSTEM_UNITS = Path("/etc/systemd/system")
@@ -49,7 +50,8 @@ class Service:
 
     def text(self) -> str:
         """The text of the unit file, as this version writes it."""
-        return system_unit(sys.executable, CAPABILITIES.values()) if self.system else user_unit(sys.executable)
+        unit = system_unit(sys.executable, CAPABILITIES.values()) if self.system else user_unit(sys.executable)
+        return with_subgroup(unit, SUBGROUP) if _systemd_runs() and systemd.version() >= SUBGROUPS_FROM else unit
 
     # -- deeds
 
@@ -193,3 +195,8 @@ def offer_criu() -> None:
             if not place.is_symlink():
                 place.chmod(place.stat().st_mode & 0o755 | (0o055 if place.stat().st_mode & 0o100 else 0o044))
         coming.rename(shared)
+
+
+def misses_boot() -> bool:
+    """Test if this machine could start an engine at each boot, and has no service that does."""
+    return _systemd_runs() and not any((units / NAME).exists() for units in (SYSTEM_UNITS, _user_units()))

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 
 MARK = "# Written by `omview service install`; `omview service remove` takes it away."
 NAME = "omview.service"
+SUBGROUPS_FROM = 254  # the version of systemd
 
 _SYSTEM = """{mark}
 [Unit]
@@ -99,6 +100,11 @@ def system_unit(python: str, capabilities: Iterable[str]) -> str:
 def user_unit(python: str) -> str:
     """Return the unit of a user's own engine."""
     return _USER.format(mark=MARK, **_commands(python, system=False))
+
+
+def with_subgroup(unit: str, name: str) -> str:
+    """Have the engine start in a subgroup: a control group with processes of its own hands no limits on to guests."""
+    return unit.replace("Delegate=yes\n", f"Delegate=yes\nDelegateSubgroup={name}\n")
 
 
 def command_line(python: str, system: bool) -> str:

@@ -97,9 +97,6 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     """Daemonise into fresh namespaces; returns in PID 1 only.  Raises OSError with the failing step named."""
     host = Host()
     uid, gid = os.getuid(), os.getgid()
-    for path in config["cgroups"]:
-        with open(host.open(path + "/cgroup.procs", os.O_WRONLY), "wb") as file:
-            file.write(b"0")
     core = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, core[1]))
     userns = uid != 0

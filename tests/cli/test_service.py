@@ -98,6 +98,7 @@ def test_where_no_systemd_runs_it_says_so_and_does_nothing(
 
 
 SYSTEMCTL = """#!/bin/sh
+[ "$1" != --version ] || exec echo "systemd 257 (257.8-1)"
 echo "$*" >> "$LOG"
 case "$*" in
 *is-system-running*) echo "$STATE";;
@@ -133,6 +134,7 @@ def test_a_users_service_comes_and_goes(systemd: Path, capsys: pytest.CaptureFix
         assert "Your engine runs as a service" in said
         assert "loginctl enable-linger" in said
     assert unit.read_text().startswith(MARK)
+    assert "\nDelegateSubgroup=omview-engine\n" in unit.read_text()
     assert run_cli(["service", "status", "--user"]) == 0
     assert f"{unit}: active (running) enabled." in capsys.readouterr().out
     unit.write_text(unit.read_text() + "# changed\n")

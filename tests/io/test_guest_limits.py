@@ -25,7 +25,7 @@ TASKS, MEMORY = 40, 96 << 20
 def _can_limit() -> bool:
     job = JobId("f" * 32)
     try:
-        limits.limit(job, FIRST, TASKS, MEMORY, os.getuid())
+        limits.limit(job, FIRST, TASKS, MEMORY)
     except PodError:
         return False
     limits.lift(job, FIRST)

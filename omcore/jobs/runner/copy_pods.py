@@ -104,6 +104,7 @@ class CopyPods(ABC):
             limits.lift(self.id, epoch)
             raise
         self.pod_options.may_kill(pod)
+        limits.join(spec.cgroups, pod.shim_pid)
         await self.pod_options.probe(pod, spec.kdat)
         if address := self._jobs.records.ties(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from pathlib import Path
 
 from omcore.errors import PodError
@@ -27,7 +26,7 @@ class PodOptions:
         """How a pod of this epoch is to be; raises `PodError`."""
         records = self._jobs.records
         files, account = records.files(self._id), records.owner(self._id)
-        cgroups = await asyncio.to_thread(self._limit, epoch, home, account.uid if account else os.getuid())
+        cgroups = await asyncio.to_thread(self._limit, epoch, home)
         return PodSpec(
             job=self._id,
             directory=records.directory(self._id, epoch),
@@ -44,12 +43,12 @@ class PodOptions:
             cgroups=cgroups,
         )
 
-    def _limit(self, epoch: Epoch, home: NodeId | None, uid: int) -> tuple[Path, ...]:
+    def _limit(self, epoch: Epoch, home: NodeId | None) -> tuple[Path, ...]:
         """Cgroups that keep a guest in its bounds, where this node's owner has set some; raises PodError."""
         config = self._context.config
         if home == self._context.me:
             return ()
-        return limits.limit(self._id, epoch, config.guest_tasks, config.guest_memory, uid)
+        return limits.limit(self._id, epoch, config.guest_tasks, config.guest_memory)
 
     async def _kdat(self, account: Account | None) -> Path:
         """Where pods share what CRIU found out about this kernel: each user's believe nobody else."""
