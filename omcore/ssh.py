@@ -16,6 +16,7 @@ from typing import NoReturn
 
 import msgspec
 
+from omcore import remedies
 from omcore.errors import OmError, UsageError
 from omcore.text import clean
 
@@ -24,7 +25,7 @@ ALIVE = ("-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3")  # a cut 
 MAX_HOST = 255
 MAX_ERROR_BYTES = 16 * 1024
 NO_SSH = "There is no ssh on this machine."
-NO_SSH_HINT = "Debian and others: apt-get install openssh-client"
+
 END_S = 2.0
 CONNECT_S = 10  # of one that nobody watches
 LOGIN_S = 120.0  # somebody may have to type a passphrase
@@ -71,7 +72,7 @@ def become(host: str, command: str, *, terminal: bool) -> NoReturn:
     try:
         os.execvp("ssh", words)
     except FileNotFoundError as error:
-        raise OmError(NO_SSH, NO_SSH_HINT) from error
+        raise OmError(NO_SSH, remedies.install("openssh-client")) from error
 
 
 class Session(msgspec.Struct):
@@ -98,7 +99,7 @@ class Session(msgspec.Struct):
                 limit=MAX_ERROR_BYTES,
             )
         except FileNotFoundError as error:
-            raise OmError(NO_SSH, NO_SSH_HINT) from error
+            raise OmError(NO_SSH, remedies.install("openssh-client")) from error
         return cls(host, process, alone)
 
     async def failure(self) -> OmError:

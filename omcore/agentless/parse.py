@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 
 from omcore.linux.proc import PAGE_BYTES, Stat, parse_stat
+from omcore.sensors.logins import parse_who
 from omcore.sensors.sessions import LOGINS, parse_sockets
 from omcore.text import clean
 from omcore.types import Connection, LoadSample, replace
@@ -124,8 +125,8 @@ class ToldHost(msgspec.Struct):
                 self.held.setdefault(_pid(first), []).append(int(line.rpartition("[")[2].rstrip("]")))
             elif first == "now":
                 self.now = int(rest)
-            elif first == "who" and rest.endswith(")") and len(words := rest.split()) > 2:
-                self.hosts[words[1]] = clean(words[-1].strip("()"), 64)
+            elif first == "who":
+                self.hosts |= parse_who(rest[:400])
 
     def processes(self) -> dict[int, Stat]:
         """See `Host`."""

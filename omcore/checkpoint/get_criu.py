@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from omcore import remedies
 from omcore.errors import OmError
 from omcore.paths import find_paths
 
@@ -30,6 +31,7 @@ KEYRINGS = (
 )
 LICENCES = Path("/usr/share/common-licenses")
 BY_HAND = "install CRIU 4.2 or newer yourself and set OMVIEW_CRIU to its path"
+_ABSENT = "Unable to locate package|no installation candidate"
 APT_SECONDS = 300.0
 Say = Callable[[str], None]
 
@@ -52,7 +54,7 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
             return target
         for program in ("apt-get", "dpkg-deb"):
             if shutil.which(program) is None:
-                raise NoCriu(f"CRIU comes through apt, and there is no {program} here", BY_HAND)
+                raise NoCriu(f"CRIU comes through apt, and there is no {program} here", _elsewhere())
         mirror, keyring = find_mirror(), _keyring()
         for suite in SUITES:
             say(f"getting CRIU from Debian {suite} (about 10 MB) ...")
@@ -60,6 +62,12 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
                 say(f"CRIU {'.'.join(map(str, prefix_version(target)))} is in {target}")
                 return target
     raise NoCriu(f"the Debian mirror {mirror} has no CRIU 4.2 yet", BY_HAND)
+
+
+def _elsewhere() -> str:
+    """Return how a machine without a Debian mirror gets CRIU."""
+    brought = "`omview add` on a node that has one brings it along, or set OMVIEW_CRIU"
+    return f"{remedies.install('criu')}; where that is older than 4.2, {brought}"
 
 
 def prefix_command(prefix: Path) -> tuple[str, ...]:
@@ -102,7 +110,7 @@ def find_mirror() -> str:
         planned = _apt_text("-o", f"Dir::State::lists={empty}", "--print-uris", "update")
     found = re.search(rf"'(\S+?/debian/?)dists/{_codename() or '[a-z]+'}/InRelease'", planned)
     if found is None:
-        raise NoCriu("apt is not configured with a Debian mirror here", BY_HAND)
+        raise NoCriu("apt is not configured with a Debian mirror here", _elsewhere())
     return found[1]
 
 
@@ -149,7 +157,12 @@ def _install(work: Path, target: Path, mirror: str, suite: str, keyring: Path) -
     (work / "status").touch()
     (work / "sources.list").write_text(f"deb [signed-by={keyring}] {mirror} {suite} main\n")
     _apt_run(work, "update")
-    _apt_run(work, "--download-only", "install", "criu")
+    try:
+        _apt_run(work, "--download-only", "install", "criu")
+    except NoCriu as error:
+        if re.search(_ABSENT, error.text):  # packages drop out of Debian's testing for a while
+            return False
+        raise
     root = work / "criu" / "root"
     for package in sorted((work / "cache/archives").glob("*.deb")):
         _unpack(package, root)
@@ -232,7 +245,7 @@ def _explain(complaint: str) -> NoCriu:
     hints = (
         ("NO_PUBKEY|not signed|signatures", "as root: apt-get install --only-upgrade debian-archive-keyring"),
         ("resolve|connect|timed out|Failed to fetch|unreachable", "is there a network, and does apt-get update work?"),
-        ("Unable to locate package|no installation candidate", BY_HAND),
+        (_ABSENT, BY_HAND),
         ("No space left|free space", "make room on that disk"),
     )
     hint = next((hint for words, hint in hints if re.search(words, complaint, re.IGNORECASE)), BY_HAND)

@@ -19,6 +19,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from omcore import remedies
 from omcore.checkpoint.criu import Criu
 from omcore.errors import PodError, Refused
 from omcore.types import Check, HomeDoor
@@ -42,7 +43,9 @@ def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
     """What keeps this node from mounting a home's files."""
     checks = []
     if shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin") is None:
-        checks.append(Check(False, True, "sshfs_missing", "There is no sshfs on this node", "Install sshfs there."))
+        checks.append(
+            Check(False, True, "sshfs_missing", "There is no sshfs on this node", f"There, {remedies.install('sshfs')}")
+        )
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         text = "This node may not mount in user space: /dev/fuse is missing or not allowed"
         checks.append(Check(False, True, "fuse_missing", text, "As root there: modprobe fuse"))

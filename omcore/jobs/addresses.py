@@ -27,6 +27,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore import remedies
 from omcore.config import address_range
 from omcore.errors import PodError, Refused
 from omcore.linux import arp
@@ -75,7 +76,7 @@ class Addresses:
                 "omview run --net none needs no root.",
             )
         if not _ip_command():
-            return "there is no ip command (iproute2)", "apt install iproute2"
+            return "there is no ip command (iproute2)", remedies.install("iproute2")
         try:
             uplink = _uplink(address)
         except PodError as error:

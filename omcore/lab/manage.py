@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 import omcore
+from omcore import remedies
 from omcore.errors import LabError
 from omcore.lab import record
 from omcore.lab.cluster import ENGINE_LOG, MAX_HOSTS, Plan, check_settings, engine_socket, host_environment
@@ -97,7 +98,7 @@ def _plan(name: str, n: int, cpu: float | None, engine_command: tuple[str, ...],
     path = os.pathsep.join((os.environ.get("PATH", os.defpath), *_SBIN))
     program = shutil.which("ip", path=path)
     if program is None:
-        raise LabError("the lab needs the program `ip`", "apt install iproute2")
+        raise LabError("the lab needs the program `ip`", remedies.install("iproute2"))
     try:
         cwd = os.getcwd()
     except FileNotFoundError:

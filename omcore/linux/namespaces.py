@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 
+from omcore import remedies
 from omcore.linux.syscalls import mount as mount
 from omcore.linux.syscalls import unshare as unshare
 
@@ -87,22 +88,8 @@ def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
 
 def why_no_user_namespaces() -> tuple[str, str]:
     """A reason and a hint for a machine that refuses user namespaces to ordinary users."""
-    for path, forbidden, command in (
-        ("/proc/sys/kernel/unprivileged_userns_clone", "0", "sysctl kernel.unprivileged_userns_clone=1"),
-        ("/proc/sys/user/max_user_namespaces", "0", "sysctl user.max_user_namespaces=15000"),
-        (
-            "/proc/sys/kernel/apparmor_restrict_unprivileged_userns",
-            "1",
-            "sysctl kernel.apparmor_restrict_unprivileged_userns=0",
-        ),
-    ):
-        try:
-            with open(path, encoding="ascii") as file:
-                value = file.read().strip()
-        except OSError:
-            continue
-        if value == forbidden:
-            return f"{path} is {value}", f"as root: {command}"
+    if (found := remedies.user_namespaces()) is not None:
+        return found
     return "the kernel or the container around us refuses them", "run the lab as root, or outside the container"
 
 

@@ -20,6 +20,7 @@ import msgspec
 
 from omcore.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name, visible_pids
 from omcore.linux.user_name import user_name
+from omcore.sensors.logins import remote_hosts
 from omcore.text import USER_LIMIT, clean
 from omcore.types import Connection, ProcKey, SessionProc, SessionView
 
@@ -132,7 +133,7 @@ class ThisHost:
 
     def logins(self) -> Mapping[str, str]:
         """See `Host.logins`."""
-        return _known_hosts()
+        return remote_hosts()
 
     def idle_s(self, tty: str) -> float | None:
         """See `Host.idle_s`."""
@@ -388,18 +389,3 @@ def parse_connection(text: str) -> Connection | None:
     if not (0 < port < 65536 and 0 < mine < 65536):
         return None
     return Connection(_plain(here), mine, _plain(far), port)
-
-
-def _known_hosts() -> dict[str, str]:
-    """Return the remote host of each terminal by the login records (utmp); nothing if a system keeps none."""
-    import psutil  # here: it would take a fiftieth of the engine's start
-
-    try:
-        users = psutil.users()
-    except (OSError, RuntimeError):
-        return {}
-    return {
-        user.terminal: clean(user.host, 64)
-        for user in users
-        if user.terminal and user.host and user.host != "localhost"
-    }

@@ -18,25 +18,24 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from omcore import remedies
 from omcore.checkpoint.criu import check, find_criu
 from omcore.checkpoint.get_criu import MINIMUM, get_criu
 from omcore.errors import OmError
+from omcore.files.home_mount import prefix_of
 from omcore.paths import Paths, find_paths, is_taken, is_tmpfs, places_in_use, private_fault
 from omcore.setup.doctor_ports import port_lines
+from omcore.setup.doctor_security import memory_lines
+from omcore.setup.doctor_trial import why_no_move
+from omcore.text import clean
 from omcore.types import DoctorLine
 
 PROC = Path("/proc")
-TRY_SECONDS = 20.0
+TRY_SECONDS = 120.0
 ROOM_BYTES = 512 * 1024 * 1024  # below this a move of an ordinary program may not fit
 SMALLEST = (60, 16)  # columns and rows of the app's full screens
-OLDEST = (4, 0)
 MAY_WORK = "programs that do not use it move all the same"
 KERNEL = (5, 9)  # CAP_CHECKPOINT_RESTORE and clone3 with a chosen PID
-NAMESPACE_SWITCHES = (
-    ("kernel/unprivileged_userns_clone", "0", "1"),
-    ("kernel/apparmor_restrict_unprivileged_userns", "1", "0"),
-    ("user/max_user_namespaces", "0", "28633"),
-)
 PROGRAMS = {"ip": "iproute2", "nft": "nftables", "unshare": "util-linux", "nsenter": "util-linux"}
 
 Say = Callable[[str], None]
@@ -46,18 +45,19 @@ Lines = Iterator[DoctorLine]
 def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
     """Return all findings about this machine and user; changes nothing, and takes a second or two."""
     places = paths if paths is not None else find_paths()
+    in_use = paths or places_in_use()
     return tuple(
         line
         for lines in (
-            criu_lines(),
+            criu_lines(in_use),
             pod_lines(),
             kernel_lines(),
             cgroup_lines(),
-            image_lines(places),
+            image_lines(in_use, own=in_use == places),
             ptrace_lines(),
             program_lines(),
-            place_lines(places),
-            port_lines(paths or places_in_use()),
+            place_lines(places, in_use),
+            port_lines(in_use),
             logout_lines(places),
             terminal_lines(),
         )
@@ -71,47 +71,54 @@ def mend(say: Say, paths: Paths | None = None) -> None:
     Goes on after a failure, and reports each in a line.
     """
     places = paths if paths is not None else find_paths()
-    for path in (places.state, places.runtime):
+    shared = paths is None and places_in_use() != places  # root's runtime directory may be that of all users
+    for path in (places.state,) if shared else (places.state, places.runtime):
         if path.is_dir() and not path.is_symlink() and path.stat().st_uid == os.geteuid():
             os.chmod(path, 0o700)
-    if any(line.level == "bad" for line in criu_lines()):
+    if _wants_criu():
         try:
             get_criu(places.criu, say)
         except OmError as error:
             say(f"{error.text}; {error.hint}")
 
 
-def criu_lines() -> Lines:
-    """Check that there is a CRIU, that it is new enough, and that its own check succeeds."""
+def _wants_criu() -> bool:
+    """Test if a CRIU of our own would help.  `--files home` cannot use the system's, however new."""
     criu = find_criu()
+    return criu is None or criu.version < MINIMUM or not (prefix_of(criu) or os.environ.get("OMVIEW_CRIU"))
+
+
+def criu_lines(in_use: Paths | None = None) -> Lines:
+    """Check that there is a CRIU, that it is new enough, and that it can save and restore a program."""
+    criu = find_criu(private=in_use.criu if in_use else None) or find_criu()
     if criu is None:
         named = os.environ.get("OMVIEW_CRIU")
         text = f"OMVIEW_CRIU={named} does not run" if named else "not found: jobs run here, but none can move"
         yield _bad("CRIU", text, "unset OMVIEW_CRIU" if named else "omview doctor --fix")
         return
     version = ".".join(map(str, criu.version))
-    if criu.version < OLDEST:
+    if criu.version < MINIMUM:
         yield _bad("CRIU", f"{version} is too old to move programs", "omview doctor --fix")
         return
     yield _ok("CRIU", f"{version} in {criu.command[-1]}")
-    problems = check(criu)
-    for problem in problems:
-        yield _warn("CRIU check", problem[:200], "omview doctor --fix" if criu.version < MINIMUM else MAY_WORK)
-    if not problems:
-        yield _ok("CRIU check", "finds all it needs in this kernel")
+    if why := why_no_move(criu):
+        fix = "mend the other bad lines first; else this kernel may lack CONFIG_CHECKPOINT_RESTORE"
+        yield _bad("CRIU check", f"a program could not be saved and restored: {clean(why, 200)}", fix)
+        return
+    yield _ok("CRIU check", "a program was saved and restored in a pod")
+    for problem in check(criu):
+        yield _warn("CRIU check", problem[:200], MAY_WORK)
 
 
 def pod_lines(proc: Path = PROC) -> Lines:
     """Check that a pod can be made without root: namespaces for users, processes and mounts, and a /proc of its own."""
-    done = _try(["unshare", "--user", "--map-root-user", "--pid", "--mount", "--fork", "--mount-proc", "true"])
+    done = _try([sys.executable, "-P", "-m", "omcore.setup.doctor_trial"])
     if done is not None and done.returncode == 0:
         yield _ok("rootless pods", "user, pid and mount namespaces can be made")
         return
-    for name, off, on in NAMESPACE_SWITCHES:
-        if _read(proc / "sys" / name) == off:
-            key = name.replace("/", ".")
-            yield _bad("rootless pods", f"{key} = {off} forbids user namespaces", f"as root: sysctl -w {key}={on}")
-            return
+    if (found := remedies.user_namespaces(proc)) is not None:
+        yield _bad("rootless pods", f"{found[0]} forbids user namespaces", found[1])
+        return
     where = " (in a container? it must allow them)" if os.path.exists("/.dockerenv") else ""
     yield _bad("rootless pods", f"{_complaint(done)}{where}", "omview works as root here; jobs of others do not")
 
@@ -154,13 +161,13 @@ def cgroup_lines(proc: Path = PROC, mount: Path = Path("/sys/fs/cgroup"), run: P
         yield _warn("cgroup", f"{kind}, not delegated to you: no CPU limits for lab hosts", fix)
 
 
-def image_lines(paths: Paths) -> Lines:
+def image_lines(paths: Paths, own: bool = True) -> Lines:
     """Check that there is a place in memory for images of moving programs, and room in it."""
     place = paths.images if paths.images.exists() and not is_taken(paths.images) else paths.images.parent
     if not is_tmpfs(place):
         yield _bad("images", f"{place} is not in memory: nothing can be moved", "mount a tmpfs on /dev/shm")
         return
-    fault, fix = private_fault(place, os.lstat(place)) if place == paths.images else ("", "")
+    fault, fix = private_fault(place, os.lstat(place)) if own and place == paths.images else ("", "")
     if fault:
         yield _bad("images", f"{place} {fault}", fix)
         return
@@ -171,19 +178,16 @@ def image_lines(paths: Paths) -> Lines:
         yield _warn("images", f"{text}: large programs will not fit", f"mount -o remount,size=50% {mount}")
     else:
         yield _ok("images", text)
-    if len(_read(PROC / "swaps").splitlines()) > 1:
-        yield _warn("swap", "images of programs may be swapped to disk", "encrypt the swap, or swapoff")
+    yield from (line for line in memory_lines() if line.subject == "swap" and line.level != "ok")
 
 
 def ptrace_lines(proc: Path = PROC) -> Lines:
     """Check that Yama lets CRIU trace programs of the same user."""
     scope = _read(proc / "sys/kernel/yama/ptrace_scope") or "0"
-    fix = "as root: sysctl -w kernel.yama.ptrace_scope=1"
     if scope == "3":
+        fix = "as root: remove kernel.yama.ptrace_scope=3 from /etc/sysctl.conf and /etc/sysctl.d, and reboot"
         yield _bad("ptrace", "switched off until the next boot: nothing can be moved", fix)
-    elif scope == "2" and os.geteuid():
-        yield _bad("ptrace", "only root may use it: nothing of yours can be moved", fix)
-    else:
+    else:  # scope 2 asks for a capability in the program's own user namespace, which CRIU has in a pod
         yield _ok("ptrace", f"allowed (scope {scope})")
 
 
@@ -191,16 +195,15 @@ def program_lines() -> Lines:
     """Check that the programs exist which the lab calls."""
     packages = sorted({PROGRAMS[name] for name in PROGRAMS if _which(name) is None})
     if packages:
-        yield _warn(
-            "lab", f"programs are missing for it: {', '.join(packages)}", f"apt-get install {' '.join(packages)}"
-        )
+        yield _warn("lab", f"programs are missing for it: {', '.join(packages)}", remedies.install(*packages))
     else:
         yield _ok("lab", "its programs are here")
 
 
-def place_lines(paths: Paths) -> Lines:
+def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
     """Check that directories and keys are private, and that an engine answers."""
-    for path in (paths.state, paths.runtime):
+    service = in_use if in_use not in (None, paths) else None
+    for path in (paths.state,) if service else (paths.state, paths.runtime):
         try:
             what = os.lstat(path)
         except OSError:
@@ -213,7 +216,9 @@ def place_lines(paths: Paths) -> Lines:
     for key in sorted(paths.state.glob("*.key")):
         if stat.S_IMODE(os.lstat(key).st_mode) & 0o077:
             yield _bad("files", f"{key} can be read by others", f"chmod 600 {key}")
-    if paths.socket.exists():
+    if service is not None:
+        yield _ok("engine", f"the one of all users; its socket is {service.socket}")
+    elif paths.socket.exists():
         yield _ok("engine", f"its socket is {paths.socket}")
     else:
         yield _ok("engine", "none runs; omview starts one by itself")

@@ -14,6 +14,7 @@ import stat
 from collections.abc import Iterable
 from pathlib import Path
 
+from omcore import remedies
 from omcore.checkpoint.criu import find_criu
 from omcore.client import connect
 from omcore.errors import EngineUnreachable, NotTrusted, OmError
@@ -295,7 +296,7 @@ def kernel_lines(proc: Path = PROC) -> Lines:
             yield DoctorLine("ok", what, "closed to ordinary programs")
         elif value:
             text = "open to every program, guests among them"
-            yield DoctorLine("warn", what, text, f"as root: sysctl -w {name}=2")
+            yield DoctorLine("warn", what, text, remedies.sysctl(name, 2))
 
 
 def _read(path: Path) -> str:

@@ -87,7 +87,8 @@ def parse_token(text: str, now: float) -> Token:
         raise UsageError(f"This token is of version {version}; this omview knows version {_VERSION}", "update omview")
     if now >= expires:
         minutes = max(1, int(now - expires) // 60)
-        raise NotTrusted(f"This token expired {minutes} min ago", "ask for a new one: omview invite")
+        hint = "ask for a new one: omview invite; if it is new, a clock is wrong: compare `date -u` on both machines"
+        raise NotTrusted(f"This token expired {minutes} min ago by this machine's clock", hint)
     addresses = _unpack_addresses(body[_HEAD.size :])
     role = Role.LOOK if flags & _LOOK else Role.WORK
     return Token(cluster, node_id(inviter), secret, expires, role, addresses)

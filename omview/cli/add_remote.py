@@ -15,6 +15,7 @@ import msgspec
 
 from omcore.errors import OmError, UsageError
 from omcore.launch import connect_or_stay
+from omcore.setup.systemd import misses_boot
 from omcore.types import ClusterView, NodeState
 from omview.ssh_join import GREETING, IDS, NO_CRIU, NOTE, Seat, closed_ways, hears
 
@@ -56,6 +57,11 @@ async def _seat(again: bool) -> tuple[str, str]:
             print(NOTE + note, flush=True)
         if os.geteuid() and (await client.snapshot()).engine != "system":
             print(f"{IDS}{os.geteuid()} {os.getegid()}", flush=True)
+        if await asyncio.to_thread(misses_boot):
+            print(
+                f"{NOTE}its engine does not start at boot. There: omview serve --stop; omview service install",
+                flush=True,
+            )
         print(GREETING + key, flush=True)
         data = await asyncio.to_thread(_read)
         try:

@@ -7,10 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from omcore import remedies
+from omcore.checkpoint.criu import Criu
 from omcore.paths import Paths, find_paths
 from omcore.setup import doctor
 from omcore.types import DoctorLine
 from tests.cli.fake import Omview
+from tests.cli.test_get_criu import fake_program
 
 
 @pytest.fixture
@@ -35,7 +38,7 @@ def test_on_the_real_machine_every_finding_is_one_line_with_a_fix_where_needed(
 
 
 def test_directories_open_to_others_are_found_and_mended(places: Paths, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doctor, "criu_lines", lambda: iter(()))
+    monkeypatch.setattr(doctor, "_wants_criu", lambda: False)
     places.state.mkdir(parents=True)
     places.state.chmod(0o777)
     found = [line for line in doctor.place_lines(places) if line.subject == "files"]
@@ -57,8 +60,8 @@ def test_a_key_that_others_can_read_is_bad(places: Paths) -> None:
 @pytest.mark.parametrize(
     ("switch", "value", "fix"),
     [
-        ("kernel/unprivileged_userns_clone", "0", "kernel.unprivileged_userns_clone=1"),
-        ("kernel/apparmor_restrict_unprivileged_userns", "1", "kernel.apparmor_restrict_unprivileged_userns=0"),
+        ("kernel/unprivileged_userns_clone", "0", "kernel.unprivileged_userns_clone=1 >>/etc/sysctl.d/"),
+        ("kernel/apparmor_restrict_unprivileged_userns", "1", "{ userns, }"),
         ("user/max_user_namespaces", "0", "user.max_user_namespaces="),
     ],
 )
@@ -78,10 +81,10 @@ def test_a_forbidden_ptrace_is_bad(tmp_path: Path) -> None:
     scope = tmp_path / "sys/kernel/yama/ptrace_scope"
     scope.parent.mkdir(parents=True)
     levels = []
-    for value in ("0", "1", "3"):
+    for value in ("0", "1", "2", "3"):
         scope.write_text(value)
         levels += [line.level for line in doctor.ptrace_lines(tmp_path)]
-    assert levels == ["ok", "ok", "bad"]
+    assert levels == ["ok", "ok", "ok", "bad"]
 
 
 @pytest.mark.parametrize(("folder", "kind"), [("", "v2"), ("unified", "v1 and v2")])
@@ -114,3 +117,37 @@ def test_logging_out_is_warned_of_where_systemd_cleans_up(tmp_path: Path, monkey
     assert line.level == "ok"
     (tmp_path / "run/systemd/system").rmdir()
     assert list(doctor.logout_lines(paths, tmp_path / "run", tmp_path / "linger")) == []
+
+
+def test_a_criu_that_cannot_save_is_not_called_ok(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_program(tmp_path, "criu", '[ "$1" = --version ] && echo Version: 4.2')
+    monkeypatch.setenv("OMVIEW_CRIU", str(tmp_path / "criu"))
+    assert [(line.subject, line.level) for line in doctor.criu_lines()] == [("CRIU", "ok"), ("CRIU check", "bad")]
+
+
+@pytest.mark.criu
+def test_the_real_criu_saves_and_restores() -> None:
+    assert DoctorLine("ok", "CRIU check", "a program was saved and restored in a pod") in doctor.criu_lines()
+
+
+@pytest.mark.parametrize("version", [(4, 1, 1), (4, 2)])
+def test_fix_gets_a_criu_beside_the_systems(
+    places: Paths, monkeypatch: pytest.MonkeyPatch, version: tuple[int, ...]
+) -> None:
+    got: list[Path] = []
+    monkeypatch.delenv("OMVIEW_CRIU", raising=False)
+    monkeypatch.setattr(doctor, "find_criu", lambda: Criu(("/usr/sbin/criu",), version))
+    monkeypatch.setattr(doctor, "get_criu", lambda place, _: got.append(place))
+    doctor.mend(lambda _line: None, places)
+    assert got == [places.criu]
+
+
+@pytest.mark.parametrize(
+    ("manager", "words"), [("apt-get", "install iproute2"), ("dnf", "install iproute"), ("pacman", "-S iproute2")]
+)
+def test_hints_speak_the_machines_package_manager(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, manager: str, words: str
+) -> None:
+    fake_program(tmp_path, manager, "")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert remedies.install("iproute2") == f"as root: {manager} {words}"

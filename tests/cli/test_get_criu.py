@@ -119,3 +119,13 @@ def test_make_criu_finds_it_done(capsys: pytest.CaptureFixture[str]) -> None:
         pytest.skip("this user has no CRIU of his own: make criu")
     assert main() == 0
     assert capsys.readouterr().out.startswith("CRIU 4.")
+
+
+def test_a_suite_without_criu_leads_to_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("omcore.checkpoint.get_criu.find_mirror", lambda: "http://mirror/debian")
+    fake_program(tmp_path / "bin", "apt-get", 'case $* in *criu) echo "E: Unable to locate package" >&2; exit 1;; esac')
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
+    said: list[str] = []
+    with pytest.raises(NoCriu, match="has no CRIU 4.2"):
+        get_criu(tmp_path / "criu", said.append)
+    assert "sid" in said[-1]

@@ -95,9 +95,33 @@ def joins(first: Machine, second: Machine) -> None:
     install(ana.first, FOLDER)
     first.push(STEADY)
     second.push(STEADY)
-    ana.say("add m2")
+    status, said = ana.tries("add m2")
+    assert status == 0, said
+    assert "does not start at boot" in said, said
     nodes = json.loads(ana.say("nodes --json"))
     assert {(node["name"], node["state"]) for node in nodes} == {("m1", "up"), ("m2", "up")}, nodes
+
+
+def doctor(first: Machine, second: Machine) -> None:
+    """doctor saves and restores a program under Yama's scope 2; its fix for forbidden user namespaces works"""
+    ana = Cluster(first, second)
+    first.run("sysctl kernel.yama.ptrace_scope=2 user.max_user_namespaces=0", "root")
+    try:
+        fix = re.search(r"fix: as root: (echo user.*)", said := ana.tries("doctor")[1])
+        assert fix, said
+        first.run(fix[1], "root")
+        assert "a program was saved and restored" in (said := ana.say("doctor")), said
+    finally:
+        first.run("sysctl kernel.yama.ptrace_scope=0 user.max_user_namespaces=28633", "root")
+
+
+def boots(first: Machine, second: Machine) -> None:
+    """with the command that `add` names, m2 is back by itself after a reboot"""
+    ana, there = Cluster(first, second), "~/.local/bin/omview"
+    second.run(f"{there} serve --stop; {there} service install")
+    restarts(second)
+    until("a job runs there", lambda: ana.tries("run --on m2 -- true")[0] == 0)
+    second.run(f"{there} service remove")
 
 
 def clocks(first: Machine, second: Machine) -> None:
@@ -189,4 +213,4 @@ def restart(first: Machine, second: Machine) -> None:
     ana.say("kill leaves")
 
 
-SCENES = (joins, clocks, spreads, firewall, restart, power)
+SCENES = (joins, doctor, clocks, spreads, firewall, restart, power, boots)

@@ -14,7 +14,7 @@ from tools.machines.scenes import OMVIEW, STEADY, Cluster, goes_on, in_order, re
 
 FOLDER = "/opt/omview"
 SERVICE = f"{FOLDER}/bin/omview"
-SETTINGS = 'homes = ["*"]\nadopt = "auto"\nadopt_programs = ["awk"]\n'
+SETTINGS = 'homes = ["*"]\nadopt = "auto"\nadopt_programs = ["awk"]\nguest_tasks = 50\nguest_memory = 536870912\n'
 MINUTES = float(os.environ.get("MINUTES") or 60)
 
 
@@ -38,6 +38,21 @@ def service(first: Machine, second: Machine) -> None:
     until(
         "both know each other", lambda: [node["state"] for node in json.loads(root.say("nodes --json"))] == ["up"] * 2
     )
+
+
+def limits(first: Machine, second: Machine) -> None:
+    """a guest is held to its limits by cgroup v2, also after the service restarts; doctor sees the service"""
+    ana, root = users(first, second)
+    ana.begin("guest")
+    for _ in range(2):
+        ana.hop("guest", second)
+        group = f"/sys/fs/cgroup$(cut -d: -f3 /proc/{ana.job('guest')['pid']}/cgroup)"
+        assert second.run(f"cd {group}; cat pids.max memory.max", "root").split() == ["50", "536870912"]
+        second.run("systemctl restart omview", "root")
+        until("the job can come home", lambda: ana.tries("migrate guest home")[0] == 0)
+    ana.say("kill guest")
+    for user in (ana, root):
+        assert "the one of all users" in (said := user.say("doctor")), said
 
 
 def begin_typed(machine: Machine) -> str:
@@ -122,4 +137,4 @@ def hour(first: Machine, second: Machine) -> None:
     print(f"      {moves} moves in {MINUTES:g} minutes", flush=True)
 
 
-SCENES = (service, adopted, unasked, reboot, hour)
+SCENES = (service, limits, adopted, unasked, reboot, hour)

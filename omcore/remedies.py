@@ -1,0 +1,57 @@
+"""Commands for hints that differ between distributions: installing a package, and settings that survive a boot."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+_INSTALL = {"apt-get": "install", "dnf": "install", "zypper": "install", "pacman": "-S"}
+_CALLED = {
+    "iproute2": {"dnf": "iproute"},
+    "openssh-client": {"dnf": "openssh-clients", "zypper": "openssh-clients", "pacman": "openssh"},
+    "sshfs": {"dnf": "fuse-sshfs"},
+}
+"""Where a package has another name than in Debian."""
+_APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
+_USER_NAMESPACES = (
+    ("kernel.unprivileged_userns_clone", "0", 1),
+    ("user.max_user_namespaces", "0", 28633),
+    (_APPARMOR, "1", 0),
+)
+
+
+def install(*packages: str) -> str:
+    """Return the command that installs these packages, named as in Debian, on this machine."""
+    manager = next((name for name in _INSTALL if shutil.which(name)), "")
+    names = " ".join(_CALLED.get(package, {}).get(manager, package) for package in packages)
+    return f"as root: {manager} {_INSTALL[manager]} {names}" if manager else f"install {names}"
+
+
+def sysctl(key: str, value: int) -> str:
+    """Return the command that gives a setting of the kernel this value, now and after each boot."""
+    return f"as root: echo {key}={value} >>/etc/sysctl.d/zz-omview.conf && sysctl --system"
+
+
+def user_namespaces(proc: Path = Path("/proc")) -> tuple[str, str] | None:
+    """Return the setting that keeps ordinary users from making user namespaces, and the remedy; None if none does."""
+    for key, forbids, allows in _USER_NAMESPACES:
+        try:
+            if (proc / "sys" / key.replace(".", "/")).read_text().strip() == forbids:
+                return f"{key} = {forbids}", _profile() if key == _APPARMOR else sysctl(key, allows)
+        except OSError:
+            continue
+    return None
+
+
+def _profile() -> str:
+    """Return the commands that let our Python alone make user namespaces under AppArmor."""
+    program, own = os.path.realpath(sys.executable), ""
+    if sys.prefix != sys.base_prefix and not program.startswith(f"{sys.prefix}/"):
+        # AppArmor follows links, so the profile would be that of every Python program of the machine.
+        own, program = f"{shlex.join(('cp', '--remove-destination', program, sys.executable))}; then ", sys.executable
+    profile = shlex.quote(f'abi <abi/4.0>, profile omview-{os.getuid()} "{program}" flags=(unconfined) {{ userns, }}')
+    path = f"/etc/apparmor.d/omview-{os.getuid()}"
+    return f"{own}as root: echo {profile} >{path} && apparmor_parser -r {path}"
