@@ -163,7 +163,7 @@ class Departure:
         self.asleep: list[int] = []
         self.waits = interrupted_calls.Waits()
         self.timers: list[tuple[int, int]] = []
-        self.gone = False
+        self.gone = self.stopping = False
         self._line = line
         self._splitter = frames.Splitter()
         self._calls: list[dict[str, Any]] = []
@@ -244,6 +244,7 @@ class Departure:
                 began = time.monotonic()
                 if parent > 1:
                     above.take([parent], _PARENT_S)
+                self.stopping = True
                 os.write(told, b"\n")
             _, status = os.waitpid(criu, 0)
             if status:
@@ -253,6 +254,7 @@ class Departure:
             for pid in self.pids:
                 if pid not in self.asleep:
                     os.kill(pid, _CONT)  # held, it goes nowhere; but it no longer counts as stopped
+            self.stopping = False
             above.forget_stops([], interrupted_calls.Waits())
         finally:
             above.leave()
@@ -262,10 +264,13 @@ class Departure:
         return time.monotonic() - began
 
     def _read(self, criu: int, said: int, timeout: int) -> bool:
-        """Wait until criu has read all of the part; False: it has ended, or was ended as nobody wants it any more."""
+        """Wait until criu has read all of the part; False: it has ended, or took too long.
+
+        An engine that hangs up is no reason to kill it: that could take the part along.
+        """
         process = os.pidfd_open(criu)
         poll = select.poll()
-        for fd in (process, said, self._line):
+        for fd in (process, said):
             poll.register(fd, select.POLLIN)
         try:
             ready = [fd for fd, _ in poll.poll(timeout * 1000)]
@@ -336,3 +341,8 @@ class Departure:
         """It goes on as if nothing had been."""
         self.held.forget_stops(self.asleep, self.waits)
         self.held.leave()
+        if self.stopping:  # CRIU has left them stopped, and we did not get hold of all
+            for task in reversed(self._found()):
+                if task.pid not in self.asleep and task.state not in "ZX":
+                    os.kill(task.pid, _CONT)
+            self.stopping = False

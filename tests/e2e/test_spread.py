@@ -44,6 +44,16 @@ if not os.fork():
     runpy.run_path("work")
 print(os.wait3(0)[1])
 """,
+    "waits.py": """
+import ctypes, os, select, signal, subprocess
+heard, poll = [], select.epoll()
+signal.signal(signal.SIGCHLD, lambda *_: heard.append(os.path.exists("go")))
+child = subprocess.Popen(["./work", "a", "sh", "-c", "echo >&2; read x"], stdin=-1, stderr=-1)
+poll.register(child.stderr, select.EPOLLIN)
+print("woken by", ctypes.CDLL(None).epoll_wait(poll.fileno(), bytes(16), 1, -1))
+child.communicate()
+print("SIGCHLD too early:", False in heard)
+""",
     "build.ninja": """
 rule cxx
   command = g++ -wrapper ./wrap,$name -D$name -c main.cc -o $out
@@ -75,6 +85,7 @@ PATTERNS = {  # the first word is the program that it takes; then the script, an
     "make with a sub-make": ("make -j4", "abc"),
     "python3 subprocess": ("/usr/bin/python3 popen.py", "ab"),
     "python3 fork": ("/usr/bin/python3 fork.py", "a"),
+    "python3 in epoll": ("/usr/bin/python3 waits.py", "a"),
     "timeout": ("timeout 99 ./work a sh -c ':>late; exec sleep 99' & until [ -e late ]; do sleep .1; done"
                 "; kill -ALRM $!; wait $!; echo $?", "a"),
     "ninja with g++": ("ninja -j2 >/dev/null && g++ a.o b.o && ./a.out; echo $?", "ab"),
