@@ -26,7 +26,8 @@ Written by `make test-kinds`. `omview can-move JOB` says it of your programs.
 
 ## Programs
 
-Each ran plainly, then as a job that moved to another host and back, twice, while it worked.
+Each ran plainly, then as a job that moved to another host and back, twice, while it worked. Where `can-move` said
+"Try again in a moment", it was asked again.
 
 - *yes*: its output, its files and its exit status were the same, byte for byte.
 - *no*: refused beforehand, with a reason that is true; it went on unharmed.

@@ -31,6 +31,7 @@ from tests.kinds.programs import PROGRAMS, Program
 
 HOPS = ("node2", "node1", "node2", "node1")
 START_S = 60.0
+ASKS = 25
 WORK_S = 0.2
 """So long a program works between two moves."""
 LIBRARIES = Path("/var/cache/omview-kinds/python")
@@ -267,7 +268,8 @@ class Attempt:
         self.run.type(self.program.typed[0])
         job = await self._job(client)
         await asyncio.sleep(WORK_S)
-        alive = self._there("node1")
+        # While a server starts, short-lived clients ask whether it is up; they bear the name of the lasting one.
+        alive = {} if self.program.ready else self._there("node1")
         for node in HOPS:
             if not await self._move(client, job, node):
                 return
@@ -275,6 +277,7 @@ class Attempt:
             await self._at_work()
             await asyncio.sleep(WORK_S)
             there = self._there(node)
+            alive = alive or there
             gone = [f"{name} {pid}" for name, pid in alive if there.get((name, pid), "gone") in ("gone", "T", "Z")]
             if gone and self.run.process.poll() is None and await self._job(client):
                 self.found.harm = f"not alive after move {self.found.moves}: {', '.join(gone)}"
@@ -300,7 +303,7 @@ class Attempt:
 
     async def _move(self, client: SocketClient, job: JobView, node: str) -> bool:
         try:
-            self._note(await client.plan(job.id))
+            self._note(await self._plan(client, job))
             result = await client.migrate(job.id, node)
         except OmError as error:
             await asyncio.sleep(WORK_S)
@@ -313,6 +316,15 @@ class Attempt:
             return False
         self.found.freeze_s = max(self.found.freeze_s, round(result.freeze_s or 0.0, 2))
         return True
+
+    async def _plan(self, client: SocketClient, job: JobView) -> MovePlan:
+        """Ask whether the job can move, and ask again for a few seconds if the answer advises that."""
+        for _ in range(ASKS):
+            plan = await client.plan(job.id)
+            if not any(check.fatal and check.hint == "Try again in a moment." for check in plan.checks):
+                break
+            await asyncio.sleep(WORK_S)
+        return plan
 
     def _note(self, plan: MovePlan) -> None:
         checks = (*plan.checks, *(check for target in plan.targets for check in target.checks))
