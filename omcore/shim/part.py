@@ -21,7 +21,7 @@ from omcore.linux.seizure import Seizure
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import anonymous_memory, clocks, inotify, interrupted_calls, settings, stops, timers
+from omcore.shim.carried import anonymous_memory, clocks, inotify, interrupted_calls, settings, stops, timers, waking
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch import Scratch
 from omcore.shim.scratch_files import DEPUTY, Wanted
@@ -251,9 +251,9 @@ class Departure:
                 raise Refused("criu could not save it", podimages.log_of(images, "dump.log"))
             self.pids = [task.pid for task in self._found()]
             self.held.take(self.pids, _STOPS_S)
-            for pid in self.pids:
-                if pid not in self.asleep:
-                    os.kill(pid, _CONT)  # held, it goes nowhere; but it no longer counts as stopped
+            for pid in reversed(self.pids):
+                if pid not in self.asleep and pid in self.held.threads:
+                    waking.continue_held(pid)  # while the parent is held, or that would hear of it later
             self.stopping = False
             above.forget_stops([], interrupted_calls.Waits())
         finally:

@@ -46,7 +46,7 @@ def go_on(
     for pid in held:
         try:
             if pid not in asleep:
-                _continue_held(pid)
+                continue_held(pid)
             if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
                 stops.drop_child_signal(pid)
         except (ptrace.SeizeError, OSError):
@@ -74,7 +74,8 @@ def _hold(pid: int) -> list[int]:
     return threads
 
 
-def _continue_held(pid: int) -> None:
+def continue_held(pid: int) -> None:
+    """End the stop of a held process without showing it the signal; it still goes nowhere."""
     os.kill(pid, SIGCONT)
     stops.drop_signal(pid, SIGCONT)  # on its way there the process sends SIGCHLD to its parent
     os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
