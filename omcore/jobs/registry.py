@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -99,6 +100,8 @@ class Jobs(JobContext):
         """Return as many of this home's jobs as fit one message; those that ended longest ago are left out."""
         listed = (job for job in self.homes.values() if job.listed)
         ordered = sorted(listed, key=lambda job: (job.ended.is_set(), -job.meta.ended))
+        turns: defaultdict[int, Iterator[int]] = defaultdict(count)
+        ordered.sort(key=lambda job: (job.ended.is_set(), next(turns[job.meta.uid])))  # no user fills it alone
         room, views = MAX_VIEWS_BYTES, []
         for job in ordered:
             view = job.view()

@@ -151,6 +151,7 @@ async def one_user_crowds_out_no_other() -> None:
             assert await ended(bob.run(job_spec("true"))) == 0
         await until(lambda: len(ash.node.jobs.homes) <= 3)
         assert await omview(ash, ANA, "logs", "hers") == "result\n"
+        assert [job.user for job in ash.node.jobs.jobs.views_for_peers()] == ["bob", "ana", "bob"]
 
         with process_of(ANA) as hers, process_of(BOB) as his:
             many = [bob.open(requests.SignalProcess(ProcKey(2, his, start_of(his)), 18)) for _ in range(60)]
