@@ -7,7 +7,7 @@ PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.installed
 
-.PHONY: help venv apt criu demo test check format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-loss bench-keys fuzz monkey test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test check format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -70,6 +70,9 @@ monkey: venv ## 5,000 random keys, clicks and sizes, a seed after the other: SEE
 test-kinds: venv apt criu ## Move programs that people run, as root and as a user; writes docs/what-moves.md: KINDS="redis java"
 	@$(BIN)/python -m tools.kinds $(KINDS)
 	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py; }
+
+test-guards: venv criu ## Take each security guard out in turn; its tests must fail (root): GUARDS="hidepid roles"
+	@$(BIN)/python -m tools.guards $(GUARDS)
 
 deputy: ## Build the small deputy of parts anew, after a change of deputy.c (gcc for x86_64 and aarch64)
 	@bash tools/deputy.sh

@@ -76,7 +76,8 @@ async def test_spoilt_stream_is_refused_and_leaves_nothing(dest: Path, attack: A
         await receiver.connected()
         peer.say(peer.frame(MANIFEST, MANIFEST_OK))
         attack(peer)
-        with pytest.raises(TransportError):
+        altered = attack in (repeated, reordered, flipped)  # a stream that merely stands still is refused, too
+        with pytest.raises(TransportError, match="was altered" if altered else None):
             await receiver.sealed()
         peer.socket.close()
         assert names(dest) == []

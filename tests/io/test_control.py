@@ -89,8 +89,9 @@ async def client(path: Path) -> AsyncIterator[SocketClient]:
 async def closed(reader: asyncio.StreamReader) -> bool:
     """Whether the engine hangs up (a reset counts)."""
     try:
-        while await reader.read(65536):
-            pass
+        async with asyncio.timeout(20):
+            while await reader.read(65536):
+                pass
     except ConnectionError:
         pass
     return True

@@ -245,6 +245,11 @@ async def test_huge_frame_announced_before_login_takes_no_memory() -> None:  # S
             writer.close()
         assert rss_bytes() - before < (1 << 20)
         assert transport.stats.received == 0
+        # Memory that is only reserved does not show above, so one stranger goes on to fill his frame.
+        with socket.create_connection(split_address(address), timeout=20) as stranger:
+            stranger.sendall(greeting + b"\x06" + (100 << 20).to_bytes(8, "big"))
+            with pytest.raises(ConnectionError):
+                await asyncio.to_thread(stranger.sendall, bytes(32 << 20))
 
 
 async def serve_joins(state: State, transport: ZmqTransport, alarms: list[str]) -> None:
