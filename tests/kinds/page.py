@@ -15,7 +15,14 @@ from tests.kinds.results import Result, Results, Seen
 from tests.kinds.table import GROUPS, IMPOSSIBLE, KINDS, Kind
 
 DOCUMENT = Path(__file__).parents[2] / "docs/what-moves.md"
-CELLS = {"exact": "yes", "refused": "no", "wrong": "**wrongly no**", "damaged": "**damaged**", "untried": "not tried"}
+CELLS = {
+    "exact": "yes",
+    "refused": "no",
+    "wrong": "**wrongly no**",
+    "damaged": "**damaged**",
+    "barred": "**does not start**",
+    "untried": "not tried",
+}
 LENGTH = 70
 WORDS = 170
 """So much is shown of a command line, and of what came."""
@@ -32,6 +39,7 @@ Each ran plainly, then as a job that moved to another host and back, twice, whil
 - *yes*: its output, its files and its exit status were the same, byte for byte.
 - *no*: refused beforehand, with a reason that is true; it went on unharmed.
 - **wrongly no**: it should move, and does not; it went on unharmed.
+- **does not start**: it needs file capabilities or new namespaces, which an ordinary user's job does not get.
 - **damaged**: a fault of omview's. Keep such programs where they are.
 """
 
@@ -63,7 +71,7 @@ def _counts(results: Results) -> list[str]:
         count = Counter(one.came for one in found if one.came != "untried")
         lines.append(
             f"- {words}: {count.total()} programs, {count['exact']} moved exactly, {count['refused']} refused with the"
-            f" truth, {count['wrong']} refused wrongly, {count['damaged']} damaged."
+            f" truth, {count['wrong']} refused wrongly, {count['barred']} did not start, {count['damaged']} damaged."
         )
     return lines
 

@@ -29,6 +29,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     typed: tuple[str, str] = ("", "go\n")  # before the moves, after them
     only: str = ""  # "user" or "root": it refuses to work for the other
     truth: str = ""  # codes of the reasons for which it really cannot move
+    barred: str = ""  # its error message where it needs rights that an ordinary user's job does not get
     light: bool = False  # part of `make test`
     seconds: float = 120.0
 
@@ -739,8 +740,15 @@ $c = sha1(""); while ($n--) $c = sha1($c); var_dump($c === $s);'""",
         about="Erlang with a thousand processes",
         packages="erlang-base",
         alive=("beam.smp",),
-        command="""erl -noinput -eval 'P = [spawn(fun F() -> receive {A, N} -> A ! N * 2, F() after 50 -> F() end end) || _ <- lists:seq(1, 1000)],
-timer:sleep(6000), [X ! {self(), 1} || X <- P], io:format("~p~n", [lists:sum([receive N -> N end || _ <- P])]), halt().'""",
+        # Compiled: given to `erl -eval`, the same code often crashes OTP 25 on a busy machine, without omview too.
+        prepare="""cat >e.erl <<'END'
+-module(e). -export([start/0]).
+f() -> receive {A, N} -> A ! N * 2, f() after 50 -> f() end.
+start() -> P = [spawn(fun f/0) || _ <- lists:seq(1, 1000)], io:get_line(""), [X ! {self(), 1} || X <- P],
+  io:format("~p~n", [lists:sum([receive N -> N end || _ <- P])]), halt().
+END
+erlc e.erl""",
+        command="erl -noshell -s e",
     ),
     Program(
         name="lua",
@@ -1062,6 +1070,7 @@ SCRIPTS = (
         about="ping",
         packages="iputils-ping",
         alive=("ping",),
+        barred="ping: Operation not permitted",
         command="ping -i 0.5 -c 14 127.0.0.1 >log",
         compare="grep -c 'bytes from' log",
     ),
@@ -1102,6 +1111,7 @@ SCRIPTS = (
         about="a program in a sandbox of bubblewrap's",
         packages="bubblewrap",
         alive=("bwrap",),
+        barred="Creating new namespace failed",
         command="bwrap --ro-bind / / --dev /dev --unshare-pid sh -c 'read go; echo on'",
         truth="namespaces",
     ),

@@ -17,8 +17,8 @@ from tests.kinds.trial import HOPS, Trial
 FILE = Path(__file__).with_name("results.json")
 PROJECT = Path(__file__).parents[2]
 
-Came = Literal["exact", "refused", "wrong", "damaged", "untried"]
-"""Moved exactly; refused beforehand with the truth; refused wrongly; damaged; or it never came to that."""
+Came = Literal["exact", "refused", "wrong", "damaged", "barred", "untried"]
+"""Moved exactly; refused beforehand with the truth; refused wrongly; damaged; does not start as a job; not tried."""
 
 
 class Result(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -52,6 +52,8 @@ def judge(program: Program, trial: Trial, version: str) -> Result:
     refusal = f"{trial.says} ({trial.hint})" if trial.hint else trial.says
     if trial.broken:
         return Result("untried", trial.broken, version)
+    if program.barred and program.barred in trial.harm and not trial.moves:
+        return Result("barred", trial.harm, version)
     if trial.harm:
         return Result("damaged", trial.harm + (f"; refused: {refusal}" if trial.refused else ""), version)
     if trial.failed:

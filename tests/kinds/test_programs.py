@@ -56,6 +56,8 @@ def test_four_moves_leave_no_trace(hosts: Hosts, place: Path, name: str) -> None
     ("found", "came"),
     [
         (Trial("gzip", moves=4), "exact"),
+        (Trial("gzip", harm="ended with 126: not permitted"), "barred"),
+        (Trial("gzip", moves=1, harm="ended with 126: not permitted"), "damaged"),
         (Trial("gzip", moves=3), "untried"),
         (Trial("gzip", refused="io_uring", says="it uses io_uring"), "refused"),
         (Trial("gzip", refused="file_missing", says="/tmp/a is not here"), "wrong"),
@@ -65,7 +67,7 @@ def test_four_moves_leave_no_trace(hosts: Hosts, place: Path, name: str) -> None
     ],
 )
 def test_a_refusal_is_never_a_success(found: Trial, came: str) -> None:
-    program = Program(name="gzip", about="", command="", alive=("gzip",), truth="io_uring")
+    program = Program(name="gzip", about="", command="", alive=("gzip",), truth="io_uring", barred="not permitted")
     assert judge(program, found, "").came == came
 
 
