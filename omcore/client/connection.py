@@ -16,6 +16,9 @@ from omcore.protocol import requests
 from omcore.protocol.codec import MAX_CONTROL_BYTES
 from omcore.runtime.control_socket import frame, peer_uid, read_frame
 
+GREETING_S = 60.0
+"""A slow machine with more busy programs than cores can take that long."""
+
 
 class Elsewhere:
     """Where front ends find their engine, and what they may ask there.  `host` is reached by ssh; "": this machine."""
@@ -38,11 +41,15 @@ async def connect(path: Path | None = None, *, here: bool = False) -> SocketClie
     reader, writer = await dial(path, here=here)
     writer.write(frame(0, requests.Hello()))
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(GREETING_S):
             _, answer = await read_frame(reader)
         if isinstance(answer, requests.Failed):
             raise error_of(answer)
-    except (asyncio.IncompleteReadError, ConnectionError, TimeoutError) as error:
+    except TimeoutError as error:
+        writer.close()
+        text = f"The engine did not answer within {GREETING_S:.0f} s."
+        raise EngineUnreachable(text, "Is this machine overloaded, or the engine stopped? Try again.") from error
+    except (asyncio.IncompleteReadError, ConnectionError) as error:
         writer.close()
         raise EngineUnreachable("The engine hung up.", "See its log: omview doctor") from error
     except OmError:

@@ -192,15 +192,13 @@ class JobManager:
         self._forget_old()
 
     def _forget_old(self) -> None:
-        ended = sorted((j for j in self.homes.values() if j.ended.is_set()), key=lambda job: job.meta.ended)
+        ended = sorted((j for j in self.homes.values() if j.ended.is_set() and j.listed), key=lambda job: job.meta.ended)
         old = time.time() - KEEP_ENDED_S
         newer = Counter(job.meta.uid for job in ended)
         for job in ended:
             newer[job.meta.uid] -= 1
             if (newer[job.meta.uid] >= KEEP_ENDED or job.meta.ended < old) and not job.needed:
-                job.close()
-                del self.homes[job.id]
-                self.jobs.homes_store.forget(job.id)
+                self.jobs.forget_home(job)
 
     # -- messages
 
