@@ -14,10 +14,11 @@ from omcore.checkpoint.job_facts import Findings, Held, MappedFile, OpenFile, Ta
 from omcore.checkpoint.refused import Refused
 from omcore.checkpoint.shared_memory import Key, find_sharers, memory_key
 from omcore.linux import ptrace
-from omcore.linux.proc import PAGE_BYTES, Stat, parse_stat, read_bytes, tree
+from omcore.linux.proc import PAGE_BYTES, Stat, parse_stat, read_bytes, task_ids, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.sockets import Sock, SocketReader
-from omcore.shim.processes import MOUNTS_NOTE
+from omcore.shim.processes import MOUNTS_NOTE, descriptors
+from omcore.types import replace
 
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
 _NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -30,7 +31,8 @@ _KNOWN_ANON = {"eventfd", "eventpoll", "timerfd", "signalfd", "inotify", "fanoti
 _DELETED = " (deleted)"
 _REHOUSED = os.uname().machine in ptrace.MACHINES  # a pod frees the job of them: `shim/carried/anonymous_memory.py`
 _CAP_SYS_RESOURCE = 24
-_EXITING = 0x4  # PF_EXITING of include/linux/sched.h
+_EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
+_SIGKILL = 1 << 8
 _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 
 
@@ -87,6 +89,10 @@ class _Examination:
         found.alive = any(task.pid == root for task in found.tasks)
         self._mapped_files()
         found.sockets = SocketReader(self._inodes, self._pids).read()
+        if any(sock.external for sock in found.sockets):
+            # A server may have accepted the connection, or forked for it, after we had listed its descriptors.
+            still = {sock.peer for sock in read_sockets(root)[0] if sock.external}
+            found.sockets = [replace(sock, external=sock.external and sock.peer in still) for sock in found.sockets]
         if any(sock.kind == "udp" for sock in found.sockets):
             for pid, fd, who in self._inodes.values():
                 found.losses += [Refused("multicast", who, group) for group in losses.multicast_groups(pid, fd)]
@@ -102,7 +108,7 @@ class _Examination:
     def _without_main_thread(self, pid: int) -> None:
         """Note a process whose main thread has ended while others run; /proc shows little else of it."""
         stat = read_stat(pid)
-        if stat is not None and stat.threads > 1:
+        if stat is not None and stat.threads > 1 and not all(map(_killed, task_ids(pid))):
             self.found.alive = self.found.alive or pid == self.found.root_pid
             self.found.refused.append(Refused("main_thread", f"{stat.comm} {pid}"))
 
@@ -110,12 +116,9 @@ class _Examination:
         """Fill in `sockets` and `rootless`, nothing else."""
         pids = tree(self.found.root_pid)
         self._pids = set(pids)
-        for pid in pids:
-            with contextlib.suppress(OSError):
-                for name in os.listdir(f"/proc/{pid}/fd"):
-                    target = os.readlink(f"/proc/{pid}/fd/{name}")
-                    if target.startswith("socket:["):
-                        self._inodes.setdefault(int(target[8:-1]), (pid, int(name), ""))
+        for pid, fd, target in descriptors(pids):
+            if target.startswith("socket:["):
+                self._inodes.setdefault(int(target[8:-1]), (pid, fd, ""))
         with contextlib.suppress(OSError):
             self.found.rootless = _in_user_namespace(self.found.root_pid)
         self.found.sockets = SocketReader(self._inodes, self._pids).read()
@@ -402,6 +405,11 @@ def _ends(pid: int) -> bool:
     """Whether a process is ending or gone: it has left its control group then, and what /proc has of it is root's."""
     found = read_stat(pid)
     return found is None or found.state in "ZX" or bool(found.flags & _EXITING)
+
+
+def _killed(thread: int) -> bool:
+    """Whether a thread is ending or has been told to: when a process exits, its main thread may be gone first."""
+    return bool(int(_status(thread).get("SigPnd", "0"), 16) & _SIGKILL) or _ends(thread)
 
 
 def _status(pid: int) -> dict[str, str]:

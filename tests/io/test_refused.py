@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -122,6 +124,26 @@ def test_a_file_that_is_closed_during_the_look_is_not_called_foreign(monkeypatch
         found = examine(os.getpid())
         assert file.closed
     assert __file__ not in [one.path for one in found.files]
+
+
+def test_a_connection_to_a_child_born_during_the_look_is_inside(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    first = iter([1])
+    monkeypatch.setattr("omcore.checkpoint.findings.tree", lambda pid: tree(pid)[: next(first, None)])
+    assert reasons("a, b = socket.socketpair(); child(lambda: 0); b.close()", tmp_path) == set()
+
+
+def test_a_process_that_is_exiting_has_not_ended_just_its_main_thread() -> None:
+    """Its last thread takes some milliseconds to free the memory."""
+    code = "a = b'x' * 2**27; [threading.Thread(target=signal.pause).start() for _ in range(50)]; print(); os._exit(0)"
+    with subprocess.Popen([sys.executable, "-uc", BEGIN + code], stdout=-1) as process:
+        assert process.stdout is not None
+        assert select.select([process.stdout], [], [], 30)[0]
+        until = time.monotonic() + 30
+        while process.poll() is None:
+            assert "main_thread" not in [one.code for one in examine(process.pid).refused]
+            assert time.monotonic() < until
 
 
 def test_each_reason_is_a_sentence_about_who_and_says_what_helps() -> None:
