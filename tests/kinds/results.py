@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from pathlib import Path
 from typing import Literal
@@ -99,7 +100,8 @@ def save(results: Results) -> None:
 
 
 def _json(value: object) -> str:
-    return msgspec.json.encode(value).decode()
+    """Encode a value, with a placeholder for the temporary directories of this run."""
+    return re.sub(r'[^ "]*omview-kinds[^ "\\]*', "PLACE", msgspec.json.encode(value).decode())
 
 
 def version() -> str:
