@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 import socket
+import stat
 import struct
 import sys
 from collections.abc import Mapping
@@ -147,6 +148,9 @@ def _borrow(pid: int, fd: int) -> socket.socket | None:
         os.close(pidfd)
     if copy < 0:
         return None
+    if not stat.S_ISSOCK(os.fstat(copy).st_mode):  # the socket was closed, and a file has its number now
+        os.close(copy)
+        raise FileNotFoundError(f"/proc/{pid}/fd/{fd}")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, fileno=copy) as any_kind:  # Python cannot tell all kinds
         family, kind, protocol = (
             any_kind.getsockopt(socket.SOL_SOCKET, option) for option in (_SO_DOMAIN, _SO_TYPE, _SO_PROTOCOL)

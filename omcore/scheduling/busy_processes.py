@@ -122,6 +122,8 @@ class BusyProcesses:
                 one.why_stays = await self._why_stays(one)
             except OmError as error:
                 one.why_stays = error.text.rstrip(".")
+            except OSError:
+                one.why_stays = "it changed while it was checked"
             one.look_at = self._context.now() + LOOK_AGAIN_S
 
     async def _why_stays(self, one: Process) -> str:

@@ -166,7 +166,7 @@ async def balancing_takes_a_program_of_her_shell() -> None:
     engines = system_engines(adopt="auto", adopt_programs=(name,))
     async with engines as (ash, birch), shell_of(ANA, place := ash.places.state.parent / "ana") as shell:
         shutil.copy("/bin/sh", place / name)
-        burn = f"./{name} -c 'until [ -e stop ]; do :; done; exit 9' </dev/null"
+        burn = f"./{name} -c 'until [ -e stop -o ! -e {name} ]; do :; done; exit 9' </dev/null"
         shell.type(f"OMVIEW_STAY=1 {burn} & {burn} & wait $!; echo status $?\n")
         await balanced(birch, 0.0)
         await balanced(ash, 4.0)
