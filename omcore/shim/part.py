@@ -21,7 +21,17 @@ from omcore.linux.seizure import Seizure
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import anonymous_memory, clocks, inotify, interrupted_calls, settings, stops, timers, waking
+from omcore.shim.carried import (
+    anonymous_memory,
+    clocks,
+    inner_terminals,
+    inotify,
+    interrupted_calls,
+    settings,
+    stops,
+    timers,
+    waking,
+)
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch import Scratch
 from omcore.shim.scratch_files import DEPUTY, Wanted
@@ -204,6 +214,8 @@ class Departure:
             raise Refused("it has just ended")
         if any(processes.system_v(self.root)):
             raise Refused("its job uses System V memory, queues or semaphores")
+        if inner_terminals.masters(task.pid for task in found):  # only a whole job carries their unread bytes exactly
+            raise Refused("it has made a terminal of its own")
         parent = found[0].ppid
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
