@@ -192,7 +192,9 @@ class JobManager:
         self._forget_old()
 
     def _forget_old(self) -> None:
-        ended = sorted((j for j in self.homes.values() if j.ended.is_set() and j.listed), key=lambda job: job.meta.ended)
+        ended = sorted(
+            (j for j in self.homes.values() if j.ended.is_set() and j.listed), key=lambda job: job.meta.ended
+        )
         old = time.time() - KEEP_ENDED_S
         newer = Counter(job.meta.uid for job in ended)
         for job in ended:
