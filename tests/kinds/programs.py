@@ -990,7 +990,7 @@ TERMINALS = (
         alive=("script",),
         terminal=True,
         typed=("a=12\r", "echo $a >a; exit\r"),
-        command="script -q -c 'bash --norc' log",
+        command="script -q -c 'exec bash --norc' log",
         compare="cat a",
         light=True,
     ),
