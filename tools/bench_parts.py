@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-import resource
+import shlex
 import statistics
 import subprocess
 import tempfile
@@ -16,14 +16,19 @@ from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, gaps, hosts, wai
 
 LAB, HOSTS, CHILDREN = "bench-parts", 4, 12
 BALANCE = ["balance = true"]
-BURN = "BEGIN { while (n < rounds) n++ }"
+BURN = """import sys, time
+left, last = float(sys.argv[1]), time.thread_time()
+while left > 0:
+    sum(range(20000))
+    before, last = last, time.thread_time()
+    left -= max(0, last - before)
+"""
+"""Uses so many seconds of CPU, however fast the machine is just now.  The clock begins at 0 again after a move."""
 
 
-def rounds_a_second() -> float:
-    """Return how many rounds of `BURN` a second of CPU makes on this machine."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime
-    subprocess.run(["awk", "-v", "rounds=50000000", BURN], check=True)
-    return 5e7 / (resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime - before)
+def burning(seconds: float) -> str:
+    """Return the command of a busy child."""
+    return shlex.join((PYTHON, "-S", "-c", f"exec({BURN!r})", f"{seconds:g}"))
 
 
 def timed(*commands: list[str]) -> float:
@@ -53,7 +58,7 @@ def ssh_everywhere(made: Hosts) -> Iterator[str]:
 
 def twelve(cpu: float, seconds: float) -> list[Number]:
     """Twelve children, each of which takes `seconds` on a host of its own."""
-    burn = f"awk -v rounds={int(rounds_a_second() * seconds * cpu)} '{BURN}'"
+    burn = burning(seconds * cpu)
 
     def script(count: int) -> tuple[str, ...]:
         return "sh", "-c", f"{burn} & " * count + "wait"
@@ -100,7 +105,7 @@ def leaving() -> list[Number]:
 
 def short() -> list[Number]:
     """Children that live a second, with balancing and without."""
-    script = f"seq 40 | xargs -P4 -I@ awk -v rounds={int(rounds_a_second() / 4)} '{BURN}'"
+    script = f"seq 40 | xargs -P4 -I@ {burning(0.25)}"
     times: dict[str, list[float]] = {"on": [], "off": []}
     with hosts(LAB, 2, 1.0) as made:
         for word in ("off", "on", "on", "off", "off", "on"):

@@ -180,9 +180,10 @@ class Balancer:
         """Return the other nodes with loads from their latest answers, and with the jobs offered to them just now."""
         self._told = {number: told for number, told in self._told.items() if now - told[1] <= TOLD_S}
         nodes = list(seen)
+        awaiting = {leaving.offer.dest for leaving in self._leaving.values() if leaving.moving}  # gossip lacks those
         for at, node in enumerate(nodes):
             load, when = self._told.get(node.number, (0.0, NEVER))
-            if now - node.age_s < when + MEASURED_OVER_S:
+            if node.number in awaiting or now - node.age_s < when + MEASURED_OVER_S:
                 nodes[at] = replace(node, load=max(node.load, load))
         for leaving in self._leaving.values():
             if not leaving.moving:  # else it is in the answer
@@ -208,7 +209,7 @@ class Balancer:
                 most = max(node.load for node in options) + self.filters.local
                 options = choose_node.by_opportunity(wish.job, options, len(wish.considered) + 1, most)
             else:
-                options = self._drawn(options, wish)
+                options = self._drawn(here, options, wish)
         first, *others = options[: self.config.asks_most]
         offer = Offer(
             job=wish.job.id,
@@ -218,19 +219,20 @@ class Balancer:
             rss_bytes=wish.job.rss_bytes,
             left_load=self._local(here),
             usher=wish.rule is Rule.USHER,
-            expected_s=self.config.cost_s(wish.job.rss_bytes),
+            # The move shares the processor with all that runs here, and with the moves of as many others.
+            expected_s=self.config.cost_s(wish.job.rss_bytes) + self.config.fixed_s * 2 * self.filters.local,
         )
         self._leaving[wish.job.id] = _Leaving(wish, offer, now, others, {}, weighed)
         return [Ask(offer)]
 
-    def _drawn(self, options: list[Seen], wish: Wish) -> list[Seen]:
+    def _drawn(self, here: Here, options: list[Seen], wish: Wish) -> list[Seen]:
         """Return nodes in random order, because all balancers would choose the least loaded one.
 
         Nodes that stay below the average come first: one filled above it would only have to send a job on.
         """
         self._rng.shuffle(options)
         loads = [one.load for one in wish.considered if one.thought is not Thought.CLOSED]
-        average = (sum(loads) + self.filters.local) / (len(loads) + 1)
+        average = (sum(loads) + self._local(here)) / (len(loads) + 1)
         return sorted(options, key=lambda node: node.load + wish.job.load / node.capacity > average + EVEN)
 
     def _give_up(self, now: float) -> list[Output]:

@@ -29,6 +29,8 @@ from omcore.users.accounts import is_ordinary
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
 """A younger child ends soon, as most of `make` and `xargs` do.  The CPU time is three times a move's cost."""
+CROWDED_BUSY_S, CROWDED_CPU_S = 6.0, 0.3
+"""One that has waited so long for so little CPU gains even if it ends soon."""
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
@@ -87,7 +89,7 @@ class BusyProcesses:
         found = [candidate(unit, None) for unit in self._programs(now)]
         for job in (job for job in jobs if job.id not in leaving):
             units = self._units(job)
-            old = [candidate(unit, job) for unit in units if unit.busy_s >= LEAST_BUSY_S and unit.cpu_s >= LEAST_CPU_S]
+            old = [candidate(unit, job) for unit in units if _old(unit)]
             able = [one for one in old if one.pinned in ("", UNKNOWN)]
             # Children that are all the job has done so far may yet grow old; a job of many short ones goes whole.
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
@@ -150,3 +152,8 @@ class BusyProcesses:
         one.id, one.leaving, one.why_stays = new_job_id(), False, outcome.rstrip(".")
         one.pause_s = min(AGAIN_MOST_S, 2 * one.pause_s or AGAIN_S)
         one.look_at = self._context.now() + one.pause_s
+
+
+def _old(unit: Unit) -> bool:
+    least_cpu_s = CROWDED_CPU_S if unit.busy_s >= CROWDED_BUSY_S else LEAST_CPU_S
+    return unit.busy_s >= LEAST_BUSY_S and unit.cpu_s >= least_cpu_s
