@@ -48,6 +48,7 @@ class Written(msgspec.Struct, frozen=True):
     what: str = ""  # what was under way; "": nothing
     until: float = 0.0  # its deadline, Unix time; 0: none
     stayed: tuple[Stayed, ...] = ()
+    sent: tuple[Gone, ...] = ()
 
 
 class Departed:
@@ -56,6 +57,7 @@ class Departed:
     def __init__(self, state: Path) -> None:
         self._path = state / FILE
         self.jobs: dict[JobId, Gone] = {}
+        self.sent: dict[JobId, Gone] = {}  # their move was asked for, and no word came that it went well
         self.stayed: tuple[Stayed, ...] = ()  # when the machine last went down
         self.what = ""
         self.until = 0.0
@@ -70,6 +72,7 @@ class Departed:
             log.error("drained jobs not read path=%s error=%s", self._path, error)
             return
         self.jobs = {one.job: one for one in found.gone}
+        self.sent = {one.job: one for one in found.sent}
         self.what, self.until, self.stayed = found.what, found.until, found.stayed
 
     def begin(self, what: str, until: float) -> None:
@@ -84,8 +87,9 @@ class Departed:
     def write(self) -> None:
         """Keep it; a full disk keeps no job from leaving."""
         temporary = self._path.with_suffix(".new")
+        written = Written(tuple(self.jobs.values()), self.what, self.until, self.stayed, tuple(self.sent.values()))
         try:
-            temporary.write_bytes(to_json(Written(tuple(self.jobs.values()), self.what, self.until, self.stayed)))
+            temporary.write_bytes(to_json(written))
             os.replace(temporary, self._path)
         except OSError as error:
             log.error("drained jobs not written down path=%s error=%s", self._path, error)

@@ -162,6 +162,8 @@ class Draining:
             return self.view()
         if self.running and what in ("undrain", "rejoin", "shutdown"):
             await self._stop()
+        if what == "undrain" and not self.running:
+            await self._plan.find_sent()
         if self.running:
             if what == self._what:
                 return self.view()
@@ -352,6 +354,9 @@ class Draining:
         one.state, one.began = Leaving.MOVES, True
         context.changed()
         started = context.now()
+        if self._what in EMPTIES:  # the machine may be off before the answer comes
+            self._departed.sent[one.job] = Gone(one.job, one.name, one.home, dest, one.user)
+            self._departed.write()
         try:
             if one.back:
                 await self._plan.at_home(one, requests.Migrate(one.job, context.me), MOVE_S)
@@ -371,7 +376,7 @@ class Draining:
             context.changed()
         one.state, one.why, one.total_s = Leaving.LEFT, "", context.now() - started
         if self._what in EMPTIES:
-            self._departed.jobs[one.job] = Gone(one.job, one.name, one.home, dest, one.user)
+            self._departed.jobs[one.job] = self._departed.sent.pop(one.job)
             self._departed.write()
         elif self._what == "undrain":
             self._departed.jobs.pop(one.job, None)

@@ -86,6 +86,17 @@ class DrainPlan:
             ]
         return going
 
+    async def find_sent(self) -> None:
+        """Ask the homes about moves whose end this node did not see; a job that arrived counts as sent away."""
+        departed, gate = self._departed, asyncio.Semaphore(PLANS_AT_ONCE)
+        asked = [
+            Going(one.job, one.name, one.home, user=one.user, from_node=one.dest) for one in departed.sent.values()
+        ]
+        await asyncio.gather(*(self._ask_home(one, gate) for one in asked))
+        for one in asked:
+            if not one.silent and (sent := departed.sent.pop(one.job, None)) and one.plan is not None:
+                departed.jobs[one.job] = sent
+
     def _bound(self, home: HomeJob) -> bool:
         """Whether a job whose home is here hangs when this machine is off, also on another node."""
         return home.meta.files == "home" or self._home_files.rooted(home)

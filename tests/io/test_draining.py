@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
 
-from omcore.errors import Refused
+from omcore.errors import PeerUnreachable, Refused
 from omcore.migration.migrate import Migrator
-from omcore.types import DrainView, JobId, Leaving, MoveResult, replace
+from omcore.protocol.messages import AskMove
+from omcore.types import DrainView, JobId, Leaving, MoveResult, NodeId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")
@@ -57,6 +59,25 @@ async def test_a_node_is_emptied_of_its_own_jobs_and_guests_and_gets_them_back(
     assert states(views[-1]) == {own: Leaving.LEFT, guest: Leaving.LEFT}
     assert owner(birch, own) == owner(ash, guest) == "birch"
     await ash.until(lambda view: not view.nodes[1].info.settings.drain)
+
+
+async def test_a_job_comes_back_though_the_end_of_its_move_was_not_heard(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    gone, stays = await started(ash, on="birch"), await started(ash, on="birch")
+    move: Any = ash.node.answers.nodes[AskMove]
+
+    async def unanswered(sender: NodeId, question: AskMove) -> None:
+        if question.job == gone:
+            await move(sender, question)
+        raise PeerUnreachable("ash does not answer.")
+
+    ash.node.answers.nodes[AskMove] = unanswered
+    await drained(birch, "birch", "drain")
+    assert (owner(ash, gone), owner(ash, stays)) == ("ash", "birch")
+    await birch.again()
+    await birch.names("ash", "birch")
+    assert states((await drained(birch, "birch", "undrain"))[-1]) == {gone: Leaving.LEFT}
+    assert owner(ash, gone) == "birch"
 
 
 async def test_a_job_that_does_not_run_where_it_went_is_named(ash: Engine, birch: Engine) -> None:
