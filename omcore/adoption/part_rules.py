@@ -59,7 +59,9 @@ def shares_input(standing: Standing) -> bool:
 
 def _terminal(standing: Standing, who: str) -> Iterator[Check]:
     """A deputy passes on lines.  It neither changes the terminal's mode nor hands its foreground to others."""
-    if standing.takes_keys:
+    if standing.makes_terminal:
+        yield _no("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
+    elif standing.takes_keys:
         yield _no("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
     elif standing.tty_group != standing.group and standing.tty_group in standing.pids:
         yield _no("terminal", f"{who} has given its terminal to a process below it", "Move that process instead.")

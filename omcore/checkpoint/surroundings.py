@@ -71,6 +71,7 @@ class Standing(msgspec.Struct):
     pids: tuple[int, ...] = ()  # the tree, root first
     users: tuple[int, ...] = ()  # all uids in the tree
     ends: tuple[End, End, End] = (End("closed"), End("closed"), End("closed"))
+    makes_terminal: bool = False
     terminals: tuple[str, ...] = ()  # other terminals than its own that the tree has open
     fifos: tuple[tuple[str, str], ...] = ()  # named pipes that a process outside has open, too: path, "cat 4711"
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
@@ -248,6 +249,8 @@ def _pipes(found: Standing, part: bool) -> None:
                 found.places.setdefault(inode, f"Descriptor {fd} of {_name(pid)} {pid}")
             elif path.startswith("socket:["):
                 found.sockets = True
+            elif path == "/dev/ptmx":
+                found.makes_terminal = True
             elif path.startswith(("/dev/pts/", "/dev/tty")):
                 device = os.stat(f"/proc/{pid}/fd/{fd}").st_rdev
                 if device not in (found.tty, _TTY_ALIAS) and path not in terminals:

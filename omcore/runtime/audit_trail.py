@@ -24,6 +24,7 @@ from omcore.trust.state import State
 from omcore.types import Actor, JobId, NodeId
 from omcore.users.accounts import actor_of, person_of
 
+_ROUTINE = (messages.AskDeputies,)  # asked each second, and refused whenever the job moves
 RIGHTS = ("share", "invites", "guests", "homes", "root_peers", "remote_pull", "may_host", "views", "users")
 """The settings that say who may do what."""
 
@@ -136,7 +137,7 @@ class Trail:
             result = "done"
         except OmError as error:
             result = f"refused: {error.text}"
-            if told is None and isinstance(error, Refused | NotTrusted):
+            if told is None and isinstance(error, Refused | NotTrusted) and type(message) not in _ROUTINE:
                 what = re.sub(r"\B(?=[A-Z])", " ", type(message).__name__).lower()
                 told = {"what": what, "target": getattr(message, "job", "")}
             raise

@@ -171,6 +171,7 @@ class Departure:
         self.held = Held()
         self.pids: list[int] = []
         self.asleep: list[int] = []
+        self.owed: list[int] = []
         self.waits = interrupted_calls.Waits()
         self.timers: list[tuple[int, int]] = []
         self.gone = self.stopping = False
@@ -240,6 +241,7 @@ class Departure:
         found = self._found()
         pids = [task.pid for task in found]
         self.waits, self.asleep = interrupted_calls.Waits(pids, self.clock), processes.stopped_by_user(found)
+        self.owed = waking.owed(found)
         self.timers, self.settings = timers.find(pids), settings.of_tree(pids, self.usual)
         if self.hardening.userns and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
@@ -315,6 +317,7 @@ class Departure:
             "pids": processes.numbers(found),
             "last": call["first"],
             "asleep": self.asleep,
+            "owed": [[pid] for pid in self.owed],
             "stopped": 0,
             "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
             "papers": processes.papers(found),
@@ -352,6 +355,9 @@ class Departure:
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
         self.held.forget_stops(self.asleep, self.waits)
+        for pid in self.owed:
+            if pid in self.held.threads:
+                os.kill(pid, _CONT)
         self.held.leave()
         if self.stopping:  # CRIU has left them stopped, and we did not get hold of all
             for task in reversed(self._found()):

@@ -290,6 +290,23 @@ async def test_what_is_shared_stays_and_says_why(root: Path, ash: Engine, birch:
     assert made.complete("bb") == ["over"]
 
 
+async def test_a_child_that_made_a_terminal_is_refused_beforehand(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    async with job(ash, root, f"cd $1; {sys.executable} works.py bb 7<>/dev/ptmx; echo over") as made:
+        with pytest.raises(NotMovable, match="has made a terminal of its own"):
+            await ash.client.adopt(await made.works("bb"), "birch")
+    assert made.complete("bb") == ["over"]
+
+
+async def test_a_blocked_sigcont_is_still_pending_elsewhere(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    blocks = "import atexit, os, signal as s; s.pthread_sigmask(s.SIG_BLOCK, [18]); os.kill(os.getpid(), 18)"
+    tells = 'atexit.register(lambda: print(*map(int, s.sigpending()))); exec(open("works.py").read())'
+    async with job(ash, root, f"cd $1; {sys.executable} -c '{blocks}; {tells}' bb; echo over") as made:
+        assert (await ash.client.adopt(await made.works("bb"), "birch")).ok
+    assert made.complete("bb") == ["18", "over"]
+
+
 async def test_who_stays_was_not_touched(root: Path, ash: Engine, birch: Engine, monkeypatch: Any) -> None:
     """Whatever fails until its deputy stands lets it go on where it was."""
     await pair(ash, birch)
