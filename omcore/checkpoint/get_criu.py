@@ -67,6 +67,8 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
 def _elsewhere() -> str:
     """Return how a machine without a Debian mirror gets CRIU."""
     brought = "`omview add` on a node that has one brings it along, or set OMVIEW_CRIU"
+    if shutil.which("apt-get"):
+        brought += "; or take Debian's from one of its mirrors: OMVIEW_DEBIAN_MIRROR=URL omview doctor --fix"
     return f"{remedies.install('criu')}; where that is older than 4.2, {brought}"
 
 
@@ -98,7 +100,11 @@ def prefix_version(prefix: Path) -> tuple[int, ...]:
 
 
 def find_mirror() -> str:
-    """The Debian mirror of apt's own configuration. Raises NoCriu where apt has none (another distribution)."""
+    """The Debian mirror that the user names, or else apt's own.  Raises NoCriu where there is none."""
+    if named := os.environ.get("OMVIEW_DEBIAN_MIRROR"):
+        if not re.fullmatch(r"(https?|file):\S+", named):
+            raise NoCriu("OMVIEW_DEBIAN_MIRROR is no URL", "It looks like http://HOST/debian")
+        return named
     listed = _apt_text("indextargets", "--format", "$(REPO_URI) $(ORIGIN) $(LABEL)", "Created-By: Packages")
     for line in listed.splitlines():
         fields = line.split()
@@ -261,7 +267,7 @@ def _keyring() -> Path:
     for path in KEYRINGS:
         if path.is_file():
             return path
-    raise NoCriu("Debian's signing keys are not here", "as root: apt-get install debian-archive-keyring")
+    raise NoCriu("Debian's signing keys are not here", remedies.install("debian-archive-keyring"))
 
 
 def _codename() -> str:

@@ -100,7 +100,13 @@ def test_licences_stay_and_other_documents_go(tmp_path: Path) -> None:
 def test_another_distribution_is_told_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_program(tmp_path / "bin", "apt-get", "echo \"'http://mirror/ubuntu/dists/noble/InRelease' x 0\"")
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
-    with pytest.raises(NoCriu, match="not configured with a Debian mirror"):
+    with pytest.raises(NoCriu, match="not configured with a Debian mirror") as caught:
+        find_mirror()
+    assert "OMVIEW_DEBIAN_MIRROR=" in caught.value.hint
+    monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", "http://mirror/debian")
+    assert find_mirror() == "http://mirror/debian"
+    monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", "[trusted=yes] http://mirror/debian")
+    with pytest.raises(NoCriu, match="is no URL"):
         find_mirror()
 
 
