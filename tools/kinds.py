@@ -30,7 +30,7 @@ from tests.kinds.trial import LIBRARIES, Trial
 
 ELSEWHERE = "distribution"
 """What to name for just the moves to another distribution."""
-TRAVELLERS = ("python", "bash-pipeline", "perl", "sqlite", "node")
+TRAVELLERS = ("python", "bash-pipeline", "shell-starts", "perl", "sqlite", "node")
 WAYS: tuple[Files, ...] = ("check", "ship", "home")
 ACCOUNT = "5"
 """`games`: programs want a user who has a name, and nothing runs as this one."""

@@ -10,6 +10,7 @@ import os
 import stat
 
 from omcore.linux import syscalls
+from omcore.shim.old_libraries import OldLibraries
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ class Files:
         for name, target in files.get("binds", []):
             fd = os.open(os.path.join(store, name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             self._binds.append((fd, target))
+        self.old = OldLibraries(self._binds)
+        self._binds = [(fd, target) for fd, target in self._binds if target not in self.old.files]
 
     def mount(self) -> None:
         """Mount each shipped file at its path, read-only; raises OSError."""

@@ -14,6 +14,7 @@ from omcore.linux import syscalls
 from omcore.shim import scratch
 from omcore.shim.file_mounts import Files
 from omcore.shim.home_root import HomeRoot
+from omcore.shim.old_libraries import OldLibraries
 from omcore.shim.processes import MOUNTS_NOTE
 
 TYPE_CHECKING = False
@@ -71,6 +72,7 @@ class Hardening:
     ) -> None:
         self.userns = userns
         self.core = core
+        self.old_libraries = OldLibraries([])
         self.apart = list(apart)  # of `scratch.PLACES`, those that it has for itself
         self.home = home  # the root is home's file system
 
@@ -134,7 +136,9 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
         _note_mounts()
     syscalls.set_undumpable()
     syscalls.set_name(b"omview-pod")
-    return host, Hardening(userns, core, home, config["apart"])
+    hardening = Hardening(userns, core, home, config["apart"])
+    hardening.old_libraries = files.old
+    return host, hardening
 
 
 def _await_maps(said: int, heard: int) -> None:

@@ -33,6 +33,7 @@ class Restoring(JobCopy):
             self._fetch_kdat()
             processes.keep_clear_of(saved["pids"])
             self.told = self.scratch.load(images)
+            self.hardening.old_libraries.lay_out(images)
             if self.hardening.userns:
                 clocks.go_on(images)
             relay = Relay.load(saved["relay"])

@@ -131,6 +131,12 @@ memory.close(); memory.unlink()
         status=4,
     ),
     shell(
+        "shell-starts",
+        "a shell that starts a program again and again",
+        "echo up; until read -t 0 go; do sleep 0.1 || exit 1; done; echo well",
+        "well\n",
+    ),
+    shell(
         "fork-storm",
         "a shell that starts short programs without a pause",
         "echo up; n=0; until read -t 0 go; do /bin/true; (exit 3); [ $? = 3 ] || exit 1; n=$((n + 1)); done;"
