@@ -205,6 +205,7 @@ class Parts(ABC):
             self.node_settings,
             self.drain,
             self.matrix,
+            jobs.jobs.ways,
             self.rebalance,
             self.overview,
             Follow(context, self.overview, self.alerts, self.rebalance.best),

@@ -28,6 +28,7 @@ from omcore.pod.pod import Scratch
 from omcore.pod.spawn import PodForkServer
 from omcore.runtime.context import Context
 from omcore.sensors.host import HostSensor
+from omcore.transfer.ways import Ways
 from omcore.transfer.workers import ForkServer
 from omcore.types import Account, Actor, HomeDoor, JobId, Machine, NodeId
 from omcore.users.permissions import Permissions
@@ -154,6 +155,7 @@ class JobContext:
         self.freeze_slots = FreezeSlots()
         self.criu_logs = CriuLogs()
         self.fork_server = ForkServer()
+        self.ways = Ways(context, self.fork_server)
         self.pod_fork_server = PodForkServer()
         self.image_cleanup = ImageCleanup(busy)
         self.reserved: dict[JobId, int] = {}  # bytes of memory that are promised to guests on their way

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-FIREWALLS = ("firewalld", "ufw")
+FIREWALLS = ("firewalld", "ufw", "nftables")
 PORTS = re.compile(r"\d{1,5}(-\d{1,5})?(,\d{1,5}(-\d{1,5})?)?")
 """As `config.open_ports` says them: "4632-4664", "4632,5000-5020"."""
 
@@ -17,15 +17,22 @@ def numbers(ports: str) -> frozenset[int]:
 
 
 def firewall_here(etc: Path = Path("/etc"), cgroups: Path = Path("/sys/fs/cgroup")) -> str:
-    """One of `FIREWALLS`, or "" where neither runs; their rules are for root alone to read."""
+    """One of `FIREWALLS`, or "" where none runs; their rules are for root alone to read."""
     for tree in ("", "unified", "systemd"):
         if (cgroups / tree / "system.slice/firewalld.service").is_dir():  # there while the service runs
             return "firewalld"
+    if _says(etc / "ufw/ufw.conf", r"^\s*ENABLED=[\"']?yes"):
+        return "ufw"
+    rules = etc / "nftables.conf"
+    shuts = _says(rules, r"^[^#\n]*hook input[^}\n]*$") and _says(rules, r"^[^#\n]*\b(drop|reject)\b")
+    return "nftables" if shuts and any(etc.glob("systemd/system/*.wants/nftables.service")) else ""
+
+
+def _says(file: Path, pattern: str) -> bool:
     try:
-        settings = (etc / "ufw/ufw.conf").read_text(errors="replace")
+        return bool(re.search(pattern, file.read_text(errors="replace"), re.MULTILINE | re.IGNORECASE))
     except OSError:
-        return ""
-    return "ufw" if re.search(r"^\s*ENABLED=[\"']?yes", settings, re.MULTILINE | re.IGNORECASE) else ""
+        return False
 
 
 def opening(firewall: str, ports: str, name: str = "") -> str:
@@ -41,4 +48,7 @@ def opening(firewall: str, ports: str, name: str = "") -> str:
     if firewall == "ufw":
         return f"{where}sudo ufw allow {ports.replace('-', ':')}/tcp"
     rule = f"{{ {ports.replace(',', ', ')} }}" if "," in ports else ports
+    if firewall == "nftables":  # first in every input chain: an accept in a table of our own would not end a drop
+        added = f"sudo sed -i '/^[^#]*hook input/a tcp dport {rule} accept' /etc/nftables.conf"
+        return f"{where}{added} && sudo systemctl reload nftables"
     return f"{where}have the firewall let TCP ports {ports} in (nftables: tcp dport {rule} accept)."

@@ -65,7 +65,7 @@ class Parcels:
         if door.address:
             lacking = set(door.lacking)
             parcel = tuple({file.name: file for file in files if file.name in lacking}.values())
-            order = SendFiles(self._home.id, parcel, door.address, door.key)
+            order = SendFiles(self._home.id, parcel, door.address, door.key, dest)
             while True:
                 sent = await self._context.ask(source, order, FilesSent, ASK_S)
                 track.bytes_done, track.bytes_total, track.changed = (

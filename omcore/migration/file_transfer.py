@@ -255,7 +255,9 @@ class FileTransfer:
                 fork_server=self._jobs.fork_server,
                 account=self._jobs.records.owner(question.job),
                 on_progress=going.progress,
-                closed=self._context.cluster.opening_at(question.address),
+                way=self._jobs.ways.to(question.dest)
+                if question.dest and question.dest in self._context.cluster.infos
+                else None,
                 patience=self._context.patience(sender),
             )
             going.task = self._context.spawn(self._deliver(going, stream, files))

@@ -321,7 +321,7 @@ class Migrator:
         """What keeps the job from its home's files there, or its source from parking images here: a closed port."""
         closed = await self._reachability.why_not(dest) if files == "home" else ()
         if parks not in (None, dest) and self._context.me != dest:
-            closed += await self._reachability.why_not(parks)
+            closed += await self._reachability.why_no_stream(parks)
         return closed
 
     def _expected(

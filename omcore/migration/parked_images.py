@@ -85,7 +85,7 @@ class ParkedImages:
                     if door.done:
                         break
                     if door.address:
-                        await self._send(images, sorted(sizes), door)
+                        await self._send(images, sorted(sizes), home, door)
         except (OmError, OSError, TimeoutError) as error:
             text = error.text.rstrip(".") if isinstance(error, OmError) else "it took too long"
             held.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
@@ -93,10 +93,10 @@ class ParkedImages:
             faults.point("source.park.done")
             self._done = {one for one in self._done if one[0] != held.id} | {(held.id, epoch)}
 
-    async def _send(self, images: Path, names: list[str], door: ParkDoor) -> None:
+    async def _send(self, images: Path, names: list[str], home: NodeId, door: ParkDoor) -> None:
         ticket = Ticket(door.key[:16], door.key[16:])
-        closed = self._context.cluster.opening_at(door.address)
-        stream = BulkSender(images, door.address, ticket, fork_server=self._jobs.fork_server, closed=closed)
+        way = self._jobs.ways.to(home)
+        stream = BulkSender(images, door.address, ticket, fork_server=self._jobs.fork_server, way=way)
         try:
             await stream.start()
             await stream.go(names)

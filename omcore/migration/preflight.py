@@ -256,7 +256,7 @@ class Preflight:
         compared = question.files == "check"
         checks, closed = await asyncio.gather(
             asyncio.to_thread(self._check_needs, needs, machine, question.address, compared, question.lazy, account),
-            self._reachability.why_not(question.source or self._context.me),
+            self._reachability.why_no_stream(question.source or self._context.me),
         )
         return NeedsChecked((*closed, *checks, *lacking.checks), self._jobs.room(), lacking.paths, apart)
 

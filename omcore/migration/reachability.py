@@ -41,33 +41,61 @@ class Reachability:
         self._context = context
         self._transport = transport
         self._good: dict[NodeId, float] = {}  # when it last got through
+        self._back: dict[NodeId, float] = {}  # when it did not, but this node got through to it
+        self._open: dict[NodeId, tuple[socket.socket, asyncio.TimerHandle]] = {}
 
-    async def why_not(self, caller: NodeId) -> tuple[Check, ...]:
+    async def why_not(self, caller: NodeId, or_back: bool = False) -> tuple[Check, ...]:
         """A fatal check where that node does not get through to what this one opens for jobs; else nothing."""
-        now = self._context.now()
-        if caller == self._context.me or now - self._good.get(caller, -GOOD_S) < GOOD_S:
+        last = max(self._good.get(caller, -GOOD_S), self._back.get(caller, -GOOD_S) if or_back else -GOOD_S)
+        if caller == self._context.me or self._context.now() - last < GOOD_S:
             return ()
         with contextlib.suppress(OmError, OSError):  # what does not answer is no proof of a closed port
-            port, through = await self._dialled(caller, ASK_S)
-            if through is False:
+            port, through, back = await self._dialled(caller, ASK_S)
+            if through or back:
+                (self._good if through else self._back)[caller] = self._context.now()
+            if through is False and not (back and or_back):
                 return (self._check(caller, port),)
-            if through:
-                self._good[caller] = self._context.now()
         return ()
+
+    async def why_no_stream(self, source: NodeId) -> tuple[Check, ...]:
+        """The same for images and parcels, for which either node may dial."""
+        return await self.why_not(source, or_back=True)
 
     def forget(self, caller: NodeId) -> None:
         """Forget that a node got through: its stream broke, and a port may be closed now."""
         self._good.pop(caller, None)
+        self._back.pop(caller, None)
 
-    async def _dialled(self, caller: NodeId, patience: float) -> tuple[int, bool | None]:
-        """A port, and whether that node got through to it; None: it did not try.  Raises `OmError`, `OSError`."""
+    async def _dialled(self, caller: NodeId, patience: float) -> tuple[int, bool | None, bool]:
+        """A port, whether that node got through to it (None: it did not try), and whether this one can call back.
+
+        Raises `OmError`, `OSError`.
+        """
         context = self._context
         host = context.cluster.host_towards(caller)
         with listen_first(host, move_ports(context.config), 8) as listener:  # the kernel answers for it
             port = int(listener.getsockname()[1])
             question = AskMachine(dial=join_address(host, port))
             told = await context.ask(caller, question, MachineTold, patience)
-        return port, told.dialled
+        return port, told.dialled, bool(told.back and await self.dial(caller, told.back))
+
+    def open_for(self, node: NodeId) -> str:
+        """Open a port for a moment, so that a node can try to dial it; return its address, or ""."""
+        context = self._context
+        if node in self._open:
+            listener, closing = self._open[node]
+            closing.cancel()
+        else:
+            try:
+                listener = listen_first(context.cluster.host_towards(node), move_ports(context.config), 64)
+            except (OmError, OSError):
+                return ""
+        open_s = ASK_S * context.patience(node)
+        self._open[node] = listener, asyncio.get_running_loop().call_later(open_s, self._close, node)
+        return join_address(*listener.getsockname()[:2])
+
+    def _close(self, node: NodeId) -> None:
+        self._open.pop(node)[0].close()
 
     def _check(self, caller: NodeId, port: int) -> Check:
         context = self._context
@@ -77,8 +105,7 @@ class Reachability:
     async def dial(self, sender: NodeId, address: str) -> bool | None:
         """Whether this node gets through to an address of the one that asks; None: it cannot be tried."""
         host, port = split_address(address)
-        info = self._context.cluster.infos.get(sender)
-        if info is None or host not in {split_address(known)[0] for known in info.addresses}:
+        if not self._context.cluster.is_at(sender, address):
             return None
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         with socket.socket(family) as caller:
@@ -112,7 +139,7 @@ class Reachability:
         try:
             for answer in asyncio.as_completed(asked):
                 found.append(await answer)
-                if found[-1].code == "port_open":
+                if found[-1].code in ("port_open", "one_way"):
                     return (found[-1],)
         finally:
             for task in asked:
@@ -123,7 +150,7 @@ class Reachability:
         context = self._context
         name = context.cluster.name(caller)
         try:
-            port, through = await self._dialled(caller, patience)
+            port, through, back = await self._dialled(caller, patience)
         except PeerUnreachable:
             link = self._transport.links().get(caller)
             if link is not None and link.state is LinkState.UP and (link.heard_s is None or link.heard_s > SILENT_S):
@@ -136,4 +163,7 @@ class Reachability:
             return Check(False, False, "not_tried", f"{name} did not try: {error}")
         if through is None:
             return Check(True, False, "not_tried", f"{name} does not tell")
+        if back:
+            text = f"{name} does not get through to {context.info.name}, so {context.info.name} does the dialling"
+            return Check(False, False, "one_way", text, context.cluster.opening(context.me))
         return Check(True, False, "port_open", f"{name} gets through") if through else self._check(caller, port)

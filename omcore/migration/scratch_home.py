@@ -81,9 +81,9 @@ class ScratchHome:
             if not door.address:
                 continue
             ticket = Ticket(door.key[:16], door.key[16:])
-            closed = self._context.cluster.opening_at(door.address)
+            way = self._jobs.ways.to(home)
             fork_server = self._jobs.fork_server
-            stream = BulkSender(images, door.address, ticket, fork_server=fork_server, account=account, closed=closed)
+            stream = BulkSender(images, door.address, ticket, fork_server=fork_server, account=account, way=way)
             try:
                 await stream.start()
                 await stream.go([FILE])

@@ -208,13 +208,10 @@ class Cluster:
             return ""
         return opening(firewall_here() if info is self.me else info.firewall, info.ports, self.name(node))
 
-    def opening_at(self, address: str) -> str:
-        """Return what opens the ports of the node with this address; "" if nobody is known there."""
-        host = _host(address)
-        for node, info in self.infos.items():
-            if host in {_host(known) for known in info.addresses}:
-                return self.opening(node)
-        return ""
+    def is_at(self, node: NodeId, address: str) -> bool:
+        """Whether the host of this address is one that the node calls its own."""
+        info = self.infos.get(node)
+        return info is not None and _host(address) in {_host(known) for known in info.addresses}
 
     # -- what was
 

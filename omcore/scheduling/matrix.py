@@ -35,7 +35,10 @@ class Machines:
 
     async def _tell(self, sender: NodeId, question: messages.AskMachine) -> messages.MachineTold:
         dialled = await self._reachability.dial(sender, question.dial) if question.dial else None
-        return messages.MachineTold(await self._jobs.machine(), dialled)
+        if dialled is not None:
+            self._jobs.ways.to(sender).closed = not dialled
+        machine = await self._jobs.machine()
+        return messages.MachineTold(machine, dialled, self._reachability.open_for(sender) if dialled is False else "")
 
     async def _check_cpus(self, _: NodeId, question: messages.CheckCpus) -> messages.CpusChecked:
         if len(question.cpus) > MOST_CPUS or any(len(cpu) > MAX_CPUINFO for cpu in question.cpus):

@@ -11,9 +11,9 @@ and take another of the same account), answered by {"event": "began", "pid"}:
 
     recv: {"role", "directory", "transfer", "key", "max_bytes", "room_bytes", "ballast_bytes", "listen", "wait_s",
            "idle_s", "stall_s", "pages"}
-          -> port, connected, progress..., sealed | failed
+          -> port;  <- {"call": address} or nothing;  -> connected, progress..., sealed | failed
     send: {"role", "directory" (null: "root"), "address", "transfer", "key", "expect_bytes", "ballast_bytes", "rate",
-           "compress", "stall_s", "pages"}
+           "compress", "stall_s", "pages"}; to be called back also "listen", "ports" and "wait_s" -> port
           -> connected;  <- {"watch": true} or nothing;  <- {"files", "extra"} -> progress..., sent;
           <- {"seal": extra or null} -> sealed, delivered | failed
 
@@ -38,10 +38,11 @@ import traceback
 from typing import Any, NoReturn
 
 from omcore.transfer.compression import known
+from omcore.transfer.connect import Lines
 from omcore.transfer.frames import HEADER, READY, TO_DEST, Frames, TransferError, Unanswered
 from omcore.transfer.receive import receive
 from omcore.transfer.reports import Say, speaker
-from omcore.transfer.send import Lines, send
+from omcore.transfer.send import send
 
 _AGAIN_S = 0.05
 _TASKS = 100
@@ -114,7 +115,8 @@ def _work(engine: socket.socket) -> int:
             say("idle")
         except OSError:
             return 0  # the engine is gone
-        task = lines.get()
+        while "call" in (task := lines.get()):
+            pass  # the source had got through after all
     return 0
 
 
@@ -123,7 +125,7 @@ def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
         _be_called("omview-worker")
         say("began", pid=os.getpid())
         if task["role"] == "recv":
-            receive(task, say)
+            receive(task, lines, say)
         else:
             send(task, lines, say)
     except (TransferError, OSError) as error:

@@ -6,13 +6,13 @@ import base64
 import json
 import os
 import queue
-import socket
 import stat
 import struct
 import time
 from typing import Any
 
 from omcore.transfer.compression import Packer
+from omcore.transfer.connect import Lines, to_destination
 from omcore.transfer.frames import (
     CHUNK,
     DATA,
@@ -31,7 +31,6 @@ from omcore.transfer.frames import (
     Frames,
     Link,
     TransferError,
-    Unanswered,
 )
 from omcore.transfer.image_files import open_directory
 from omcore.transfer.lazy_pages import call_pod, carry_pages
@@ -39,10 +38,6 @@ from omcore.transfer.memory import TAKE_S, Ballast
 from omcore.transfer.rate import Rate
 from omcore.transfer.reports import Progress, Say
 
-Lines = queue.SimpleQueue[dict[str, Any]]
-
-CONNECT_S = 8.0
-"""Less than the other end waits for a caller, so that who failed to call tells why."""
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.004
 """How soon new bytes of a growing file are seen: CRIU needs the CPU, not who waits for it."""
 _ALIVE_S = 1.0
@@ -52,13 +47,7 @@ _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
     """Send one transfer; `fork_server.py` lists the fields of the task."""
     transfer, secret = bytes.fromhex(task["transfer"]), bytes.fromhex(task["key"])
-    host, port = task["address"]
-    try:
-        connection = socket.create_connection((host, port), timeout=CONNECT_S)
-    except OSError as error:
-        kind = TransferError if isinstance(error, ConnectionRefusedError) else Unanswered
-        raise kind(f"{host}:{port} does not answer: {error.strerror or error}") from None
-    with connection:
+    with to_destination(task, transfer, secret, say) as connection:
         out = Frames(secret, transfer, TO_DEST)
         link = Link(connection, out, Frames(secret, transfer, TO_SOURCE), task["stall_s"])
         connection.sendall(transfer + bytes([STREAM]))

@@ -16,12 +16,14 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.errors import PeerUnreachable
+from omcore.errors import OmError, PeerUnreachable
+from omcore.transfer.ways import Way
 from omcore.transfer.workers import ForkServer, OnProgress, Worker
 from omcore.trust.tokens import split_address
 from omcore.types import Account
 
 _START_S = 60.0  # of a process that says so itself when it fails
+_CALL_BACK_S = 4.0
 MANIFEST_ROOM_BYTES = 64 * 1024 * 1024
 
 
@@ -94,6 +96,8 @@ class BulkReceiver:
         them `patience` times as long.
         """
         self._worker = Worker(fork_server, account, on_progress)
+        self._transfer = ticket.transfer
+        self._waiting = fork_server.waiting if fork_server else {}
         self._task = {
             "role": "recv",
             "directory": str(directory),
@@ -114,6 +118,7 @@ class BulkReceiver:
         """Listen; returns the port for the Accept message."""
         async with asyncio.timeout(_START_S):
             await self._worker.start(self._task)
+            self._waiting[self._transfer] = self._worker
             return int((await self._worker.expect("port"))["port"])
 
     async def connected(self) -> None:
@@ -128,6 +133,7 @@ class BulkReceiver:
 
     async def close(self) -> None:
         """End the worker. Before `sealed` this deletes what was written; after it, it deletes nothing."""
+        self._waiting.pop(self._transfer, None)
         await self._worker.stop()
 
     cancel = close
@@ -150,11 +156,11 @@ class BulkSender:
         account: Account | None = None,
         on_progress: OnProgress | None = None,
         pages: Path | None = None,
-        closed: str = "",
+        way: Way | None = None,
         patience: float = 1.0,
         stall_s: float = 15.0,
     ) -> None:
-        """`closed`: the hint where nothing comes back from that address, as from behind a firewall.
+        """`way`: to the node at that address, which calls back if it cannot be dialled.
 
         `stall_s`: for each next byte, `patience` times as long.
 
@@ -165,7 +171,8 @@ class BulkSender:
         `compress`: "off", "zstd", or "auto": while it makes the stream faster; only where both ends have zstd.
         """
         self._worker = Worker(fork_server, account, on_progress)
-        self._closed = closed
+        self._cancelled = False
+        self._way, self._transfer, self._patience = way, ticket.transfer, patience
         self._task = {
             "role": "send",
             "directory": str(directory) if isinstance(directory, Path) else None,
@@ -183,12 +190,37 @@ class BulkSender:
 
     async def start(self) -> None:
         """Connect, and see the other end show the key: all that takes time, before the job is frozen."""
+        way = self._way
+        closed = way is not None and way.closed
         async with asyncio.timeout(_START_S + 10.0):
+            if way and closed and await self._called_back(way):
+                return
             await self._worker.start(self._task)
             try:
                 await self._worker.expect("connected")
             except PeerUnreachable as error:
-                raise PeerUnreachable(error.text, self._closed) from None
+                await self._worker.stop()
+                if closed or not (way and await self._called_back(way)):
+                    raise PeerUnreachable(error.text, way.opening() if way else "") from None
+
+    async def _called_back(self, way: Way) -> bool:
+        """Have the destination dial; False if it does not get through."""
+        if self._cancelled:
+            return False
+        host, ports = way.door()
+        wait_s = _CALL_BACK_S * self._patience
+        await self._worker.start({**self._task, "listen": (host, 0), "ports": ports, "wait_s": wait_s})
+        try:
+            await way.ask_to_call(self._transfer, host, (await self._worker.expect("port"))["port"])
+            await self._worker.expect("connected")
+        except OmError:
+            if self._cancelled:
+                raise
+            way.closed = False
+            await self._worker.stop()
+            return False
+        way.closed = True
+        return True
 
     async def watch(self) -> None:
         """Begin now: send the pages that CRIU is writing into the directory, while it writes them; then `go`."""
@@ -217,6 +249,7 @@ class BulkSender:
 
     async def close(self) -> None:
         """End the worker; without a seal the destination then deletes what it got."""
+        self._cancelled = True
         await self._worker.stop()
 
     cancel = close

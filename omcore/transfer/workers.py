@@ -86,6 +86,7 @@ class ForkServer:
     """Where workers come from: one process, started with the first transfer and ended when none came for a while."""
 
     def __init__(self, keep_s: float = 60.0) -> None:
+        self.waiting: dict[bytes, Worker] = {}  # those that wait for their source, by transfer
         self._keep_s = keep_s
         self._process: Process | None = None
         self._door: socket.socket | None = None

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
 import random
+import secrets
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 
@@ -24,6 +26,8 @@ MAX_DIALS = 64  # a full mesh up to here; beyond it the least recently used conn
 REDIAL_S = (0.5, 60.0)
 _DIAL_S = 10.0  # libzmq's own limits are shorter; this is for the failures it never tells of
 _FADE_S = 2.0  # what was given to a connection that another one replaces has this long to leave
+TWO_WAY = b"2"
+"""Begins the routing id of a connection whose caller also reads from it.  The rest is random: nobody can claim it."""
 _MAX_NEXT = 16  # connections renewed at the same time
 
 
@@ -50,6 +54,8 @@ class Peer(msgspec.Struct):
     next_way: int = 0
     failures: int = 0
     not_before: float = 0.0  # monotonic
+    closed: bool = False  # the last dial did not get through
+    back: tuple[int, bytes] | None = None  # its own connection to us: number of our listener, and routing id
 
     def __post_init__(self) -> None:
         self.ways = tuple((address, key) for key in self.keys for address in self.addresses)
@@ -66,13 +72,18 @@ class Peer(msgspec.Struct):
 
 def close_dial(dial: Dial) -> None:
     """Close a connection at once; waiting messages are lost."""
+    if dial.up:
+        asyncio.get_running_loop().remove_reader(dial.socket.fileno())
     dial.socket.disable_monitor()
     dial.monitor.close(0)
     dial.socket.close(0)
 
 
 class Dials:
-    """The connections that this node opens.  `send` takes what has to be sent again by another way."""
+    """The connections that this node opens.
+
+    `send` takes what has to be sent again by another way.  `wake` hears that `receive` has something.
+    """
 
     def __init__(
         self,
@@ -83,6 +94,7 @@ class Dials:
         clock: Callable[[], float],
         rng: random.Random,
         send: Callable[[NodeId, bytes], bool],
+        wake: Callable[[], object],
     ) -> None:
         self.key = key  # under which we dial
         self.peers: dict[NodeId, Peer] = {}
@@ -96,6 +108,8 @@ class Dials:
         self._clock = clock
         self._rng = rng
         self._send = send
+        self._wake = wake
+        self.unread: dict[int, tuple[NodeId, Dial]] = {}  # connections with a message for us, by `Dial.fd`
         self._closed = False
 
     def close(self) -> None:
@@ -119,6 +133,8 @@ class Dials:
             new = Peer(tuple(addresses), keys.get(node, (node,)))
             known = self.peers.get(node)
             members[node] = known if known and known.same(new) else new
+            if known and known.keys == new.keys:
+                new.closed, new.back = known.closed, known.back
             dial = self.open.get(node)
             moved = dial and new.addresses and dial.address not in new.addresses  # what is sent there may go nowhere
             if dial and (moved or dial.keys[1] not in new.keys):
@@ -138,6 +154,25 @@ class Dials:
         if peer is not None and dial is not None and dial.up and dial.keys != (self.key.id, peer.keys[0]):
             self._renew(node, peer)
         return dial
+
+    def look(self, node: NodeId, dial: Dial) -> None:
+        """Note whether a member that cannot dial us has sent something by our connection.
+
+        libzmq's descriptor tells only of changes, and a send takes those in: so look after each send, too.
+        """
+        if int(dial.socket.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
+            self.unread[dial.fd] = (node, dial)
+            self._wake()
+
+    def receive(self) -> tuple[NodeId, Dial, list[bytes]] | None:
+        """Return the next such message; the connections take turns."""
+        while self.unread:
+            node, dial = self.unread.pop(next(iter(self.unread)))
+            with contextlib.suppress(zmq.ZMQError):  # it is empty, or closed
+                frames = dial.socket.recv_multipart(zmq.NOBLOCK)
+                self.look(node, dial)
+                return node, dial, frames
+        return None
 
     def _dial(self, node: NodeId, peer: Peer) -> Dial | None:
         if self._closed or not peer.addresses or self._clock() < peer.not_before:
@@ -188,6 +223,7 @@ class Dials:
         except (UsageError, ValueError):
             return None
         dealer = client_socket(self._context, self.key, key)
+        dealer.setsockopt(zmq.ROUTING_ID, TWO_WAY + secrets.token_bytes(16))
         monitor = watch(self._context, dealer)
         keys, source = (self.key.id, key), source_of(address)
         dial = Dial(dealer, monitor, monitor.fileno(), self._clock(), address, keys, source)
@@ -223,7 +259,9 @@ class Dials:
                 dial.up = True
                 dial.early.clear()
                 if peer := self.peers.get(node):
-                    peer.failures = 0
+                    peer.failures, peer.closed = 0, False
+                asyncio.get_running_loop().add_reader(dial.socket.fileno(), self.look, node, dial)
+                self.look(node, dial)
             elif self.open.get(node) is dial:
                 successor = self._next.pop(node, None)
                 self.hang_up(node)
@@ -257,17 +295,19 @@ class Dials:
         counters = self._tally.of(failure.node)
         counters.failures += 1
         counters.error = failure.text
-        if not dial.up:
-            if peer.turn() and dial.early:
-                for data in dial.early:
-                    self._send(failure.node, data)
-                return
+        peer.closed = not dial.up
+        more_ways = not dial.up and peer.turn() and bool(dial.early or peer.back)
+        if not more_ways:
+            self._pause(peer, failure)
+        if more_ways or peer.back:
+            for data in dial.early:
+                self._send(failure.node, data)
+        else:
             counters.drop(Drop.CUT, len(dial.early))
-        self._pause(peer, failure)
 
     def _pause(self, peer: Peer, failure: Failure) -> None:
         peer.failures += 1
         longest = min(REDIAL_S[1], REDIAL_S[0] * 2.0**peer.failures)
         peer.not_before = self._clock() + self._rng.uniform(REDIAL_S[0], longest)
-        if self.on_failed:
+        if self.on_failed and (failure.refused or not (peer.closed and peer.back)):
             self.on_failed(failure)

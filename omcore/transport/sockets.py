@@ -63,6 +63,7 @@ def new_context() -> Context:
 def server_socket(context: Context, key: NodeKey) -> Socket:
     """Create a ROUTER that accepts the keys of the context's authenticator; not bound yet."""
     socket = _socket(context, zmq.ROUTER)
+    socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # tells of a connection that has ended
     socket.setsockopt(zmq.CURVE_SERVER, 1)
     socket.setsockopt(zmq.CURVE_SECRETKEY, key.secret)
     socket.setsockopt(zmq.ZAP_DOMAIN, DOMAIN)

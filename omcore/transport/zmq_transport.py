@@ -3,6 +3,8 @@
 The sender of a packet is the key that libzmq proved and our authenticator named (User-Id), never a field of the
 message. At idle nothing runs: the loop wakes for a packet or for the end of a connection, and a lost peer is dialled
 again by the next `send` after its pause, so there is no timer.
+
+A member that cannot be dialled, behind NAT or a closed port, gets its packets by the connection that it made to us.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import zmq
 from omcore.errors import TransportError
 from omcore.transport.base import MAX_PACKET_BYTES, NO_KEYS, Bounds, Failure, Packet, TransportStats
 from omcore.transport.counters import Tally
-from omcore.transport.dials import MAX_DIALS, Dials, Peer
+from omcore.transport.dials import MAX_DIALS, TWO_WAY, Dial, Dials, Peer
 from omcore.transport.inbound import Inbound
 from omcore.transport.listener import Door
 from omcore.transport.sockets import (
@@ -31,7 +33,7 @@ from omcore.transport.sockets import (
 from omcore.transport.zap import Refusal, Zap
 from omcore.trust.keys import NodeKey
 from omcore.trust.tokens import split_address
-from omcore.types import Drop, Link, LinkState, NodeId
+from omcore.types import Drop, Link, LinkState, NodeId, replace
 
 _BURST = 16  # packets handed out before other tasks of the loop get a turn
 _MAX_GUESTS = 32
@@ -56,7 +58,9 @@ class ZmqTransport:
         self._closed = False
         self._context = new_context()
         self._tally = Tally()
-        self._dials = Dials(self._context, key, self.stats, self._tally, clock, rng or random.Random(), self.send)
+        self._dials = Dials(
+            self._context, key, self.stats, self._tally, clock, rng or random.Random(), self.send, self._readable
+        )
         self._inbound = Inbound(plain_host)
         self._zap = Zap(self._context, self.stats)
         self._doors = [Door(self._context, key, 0)]
@@ -208,6 +212,8 @@ class ZmqTransport:
         dial = self._dials.open.get(node)
         waits = peer.not_before - now
         address = peer.ways[peer.next_way % len(peer.ways)][0] if peer.ways else ""
+        if peer.closed and peer.back:
+            return replace(self._tally.of(node).link(LinkState.UP, address, None, now), one_way=True)
         if dial is not None:
             state = LinkState.UP if dial.up else LinkState.DIALLING
             return self._tally.of(node).link(state, dial.address, None, now)
@@ -234,24 +240,52 @@ class ZmqTransport:
             raise ValueError(f"a packet of {len(data)} bytes; at most {MAX_PACKET_BYTES}")
         peer, dial = self._dials.peers.get(to), self._dials.reach(to)
         counters = self._tally.of(to)
-        if dial is None or self._closed:
-            self.stats.unsent += 1
-            counters.drop(Drop.WAITING if peer and peer.addresses else Drop.NO_ADDRESS)
-            return False
-        self._dials.open.move_to_end(to)
         try:
-            dial.socket.send(data, zmq.NOBLOCK)
+            if peer is None or not (self._send_back(peer, data) or self._send_by(to, dial, data)):
+                self.stats.unsent += 1
+                counters.drop(Drop.WAITING if peer and peer.addresses else Drop.NO_ADDRESS)
+                return False
         except zmq.ZMQError:  # queue full, or the connection is ending
             self.stats.unsent += 1
             counters.drop(Drop.QUEUE_FULL)
             return False
-        if not dial.up:
-            dial.early.append(data)
         self.stats.sent += 1
         self.stats.sent_bytes += len(data)
         counters.sent += 1
         counters.sent_bytes += len(data)
         return True
+
+    def _send_by(self, to: NodeId, dial: Dial | None, data: bytes) -> bool:
+        if dial is None or self._closed:
+            return False
+        self._dials.open.move_to_end(to)
+        try:
+            dial.socket.send(data, zmq.NOBLOCK)
+        finally:
+            self._dials.look(to, dial)
+        if not dial.up:
+            dial.early.append(data)
+        return True
+
+    def _send_back(self, peer: Peer, data: bytes) -> bool:
+        """Send by the member's own connection, if it has one and cannot be dialled."""
+        if peer.back is None or not peer.closed or self._closed:
+            return False
+        number, route = peer.back
+        try:
+            if door := self._door(number):
+                door.socket.send_multipart([route, data], zmq.NOBLOCK)
+                return True
+        except zmq.ZMQError as error:
+            if error.errno != zmq.EHOSTUNREACH:
+                raise
+        finally:
+            self._readable()
+        peer.back = None
+        return False
+
+    def _door(self, number: int) -> Door | None:
+        return next((door for door in self._doors if door.number == number), None)
 
     # --- receiving
 
@@ -274,6 +308,10 @@ class ZmqTransport:
                 raise TransportError("the transport is closed")
             self._taken += 1
             door = next((door for door in self._doors if door.readable()), None)
+            if (door is None or self._taken % 2) and (came := self._dials.receive()):
+                if packet := self._accept_back(*came):
+                    return packet
+                continue
             frames = door.receive() if door else None
             if door is None or frames is None:
                 self._taken = 0
@@ -294,7 +332,7 @@ class ZmqTransport:
     def _readable(self) -> bool:
         # libzmq's descriptor tells only of changes: reading EVENTS takes the change in, so it must not be missed.
         # It is read also while nobody waits, or the loop would spin until somebody does.
-        ready = [door for door in self._doors if door.readable()]
+        ready = [door for door in self._doors if door.readable()] or self._dials.unread
         if ready and self._waiter and not self._waiter.done():
             self._waiter.set_result(None)
         return bool(ready)
@@ -318,19 +356,34 @@ class ZmqTransport:
             if connection:
                 shut(connection)
             return None
-        self.stats.received += 1
-        self.stats.received_bytes += len(body)
         if peer is not None:
-            peer.not_before = 0.0  # it lives, so it may be dialled again at once
-            counters = self._tally.of(sender)
-            counters.received += 1
-            counters.received_bytes += len(body)
-            counters.heard = self._clock()
+            back = (door.number, frames[0].bytes) if frames[0].bytes.startswith(TWO_WAY) else None
+            if not (peer.closed and back and back == peer.back):
+                peer.not_before = 0.0  # it lives, so it may be dialled again at once
+            peer.back = back
             self._inbound.heard(int(body.get(zmq.SRCFD)), address)
-            return Packet(sender, body.bytes, address)
+            return self._counted(Packet(sender, body.bytes, address))
         route = door.number.to_bytes(4, "big") + frames[0].bytes
         self._remember(route, connection_of(body, address))
-        return Packet(sender, body.bytes, address, invitation=True, route=route)
+        return self._counted(Packet(sender, body.bytes, address, invitation=True, route=route))
+
+    def _accept_back(self, node: NodeId, dial: Dial, frames: list[bytes]) -> Packet | None:
+        """Take a message that came by a connection of ours: the handshake proved the key that we dialled."""
+        if len(frames) != 1 or self._names.get(dial.keys[1]) != node:
+            self.stats.dropped += 1
+            self._tally.of(node).drop(Drop.MALFORMED)
+            self._dials.hang_up(node)
+            return None
+        return self._counted(Packet(node, frames[0], split_address(dial.address)[0]))
+
+    def _counted(self, packet: Packet) -> Packet:
+        self.stats.received += 1
+        self.stats.received_bytes += len(packet.data)
+        counters = self._tally.of(packet.sender)
+        counters.received += 1
+        counters.received_bytes += len(packet.data)
+        counters.heard = self._clock()
+        return packet
 
     # --- guests with an invitation
 
@@ -345,17 +398,17 @@ class ZmqTransport:
 
     def reply(self, packet: Packet, data: bytes, *, cut: bool = False) -> bool:
         """See `Transport.reply`."""
-        number = int.from_bytes(packet.route[:4], "big")
-        door = next((door for door in self._doors if door.number == number), None)
+        door = self._door(int.from_bytes(packet.route[:4], "big"))
         if not packet.invitation or self._closed or door is None:
             return False
         try:
             door.socket.send_multipart([packet.route[4:], data], zmq.NOBLOCK)
         except zmq.ZMQError:
             return False
+        finally:
+            self._readable()
         if cut:
             self._loop.call_later(_CUT_AFTER_S, self.cut, packet)
-        self._readable()
         return True
 
     def cut(self, packet: Packet) -> None:

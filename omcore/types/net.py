@@ -49,6 +49,7 @@ class Link(msgspec.Struct, frozen=True):
     failures: int = 0
     error: str = ""  # the last failure, in words
     dropped: tuple[tuple[Drop, int], ...] = ()
+    one_way: bool = False  # it cannot be dialled, and is reached by its own connection
 
 
 class PeerNet(msgspec.Struct, frozen=True):

@@ -78,6 +78,7 @@ def _peer_fields(peer: PeerNet) -> Json:
         "name": peer.name,
         "number": peer.node,
         "link": link.state.value,
+        "one_way": link.one_way,
         "address": link.address or None,
         "retry_s": None if link.retry_s is None else round(link.retry_s, 3),
         "heard_s": None if link.heard_s is None else round(link.heard_s, 3),
@@ -135,7 +136,7 @@ def _row(peer: PeerNet) -> list[Cell | str]:
     return [
         Cell(peer.name, "bold"),
         str(peer.node),
-        Cell(state, STYLES[link.state]),
+        Cell("up, it dials" if link.one_way else state, STYLES[link.state]),
         fmt.mem(link.sent_bytes),
         fmt.mem(link.received_bytes),
         f"{link.sent}/{link.received}",

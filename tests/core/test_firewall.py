@@ -70,6 +70,11 @@ def test_the_firewall_is_found_without_root(tmp_path: Path) -> None:
     (etc / "ufw").mkdir(parents=True)
     (etc / "ufw/ufw.conf").write_text("# ENABLED=yes\nENABLED=no\n")
     assert firewall_here(etc, cgroups) == ""
+    (etc / "systemd/system/sysinit.target.wants").mkdir(parents=True)
+    (etc / "systemd/system/sysinit.target.wants/nftables.service").touch()
+    for policy, found in (("accept # not drop", ""), ("drop", "nftables")):
+        (etc / "nftables.conf").write_text(f"chain input {{\n type filter hook input priority 0; policy {policy}\n}}\n")
+        assert firewall_here(etc, cgroups) == found
     (etc / "ufw/ufw.conf").write_text("ENABLED=yes\nLOGLEVEL=low\n")
     assert firewall_here(etc, cgroups) == "ufw"
     (cgroups / "unified/system.slice/firewalld.service").mkdir(parents=True)

@@ -1,7 +1,9 @@
-"""Behind a firewall: the stated ports are enough, and a closed one is named before a job is touched."""
+"""Behind a firewall: the stated ports are enough, either side may dial, and a closed way is named beforehand."""
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -10,7 +12,7 @@ import pytest
 from omcore.config import Config, open_ports
 from omcore.linux.firewall import opening
 from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import Cluster, counted, finish
+from tests.e2e.kit import SECONDS, Cluster, counted, finish
 from tests.e2e.test_files import distribution, ended, moved, reader, served
 from tests.e2e.test_refusals import refused
 
@@ -76,6 +78,7 @@ def test_a_closed_port_is_named_beforehand_with_what_opens_it(
 ) -> None:
     job = cluster.ticker(walled)
     cluster.restart("node2")  # it may know that node1 got through a moment ago
+    wall("node1", "4632", verdict)  # or node2 would call back
     wall("node2", "4632", verdict)
     opens = opening("", PORTS, "node2")
     refused(cluster.omview("node1", "migrate", walled, "node2"), "node1 does not get through to node2", opens)
@@ -89,13 +92,46 @@ def test_a_closed_port_is_named_beforehand_with_what_opens_it(
     wall("node2", PORTS, verdict)
     cluster.migrate(walled, "node2")
     wall("node2", "4632", verdict)  # closed while that is still thought to be open: the job is not frozen for it
+    wall("node1", PORTS, verdict)
     cluster.migrate(walled, "home")
+    wall("node1", "4632", verdict)
     for words in ("does not answer", "does not get through"):  # the second time it is known beforehand
         broken = cluster.omview("node1", "migrate", walled, "node2")
         assert broken.returncode == 1
         assert words in broken.stderr
         assert opens in broken.stderr
     cluster.stop(walled)
+    status, out, _ = finish(job)
+    assert status == 0
+    counted(out)
+
+
+def test_a_node_that_nobody_can_dial_takes_part(cluster: Cluster, served: str, wall: Wall) -> None:
+    wall("node2", "22", "drop")
+    cluster.restart("node2")  # the connections to it end
+
+    def one_way() -> list[str]:
+        peers = json.loads(cluster.omview("node1", "net", "--json").stdout)["peers"]
+        return [peer["name"] for peer in peers if peer["one_way"]]
+
+    last = time.monotonic() + SECONDS
+    while one_way() != ["node2"]:
+        assert time.monotonic() < last
+    shipped = reader(cluster, "behind")
+    moved(cluster, "behind", "node2", "--files", "ship")
+    assert cluster.jobs()["behind"]["node"] == "node2"
+    assert "so node2 does the dialling" in cluster.omview("node2", "doctor").stdout
+    ended(cluster, "behind", shipped)
+
+
+def test_a_port_that_closes_unnoticed_stops_no_move(cluster: Cluster, wall: Wall) -> None:
+    job = cluster.ticker("unnoticed")
+    cluster.restart("node2")
+    for _ in range(2):
+        cluster.migrate("unnoticed", "node2")
+        cluster.migrate("unnoticed", "home")
+        wall("node2", "4632", REJECT)
+    cluster.stop("unnoticed")
     status, out, _ = finish(job)
     assert status == 0
     counted(out)

@@ -99,6 +99,13 @@ class Machine:
         """Take its power away."""
         _end(self.folder / "pid")
 
+    def wake(self) -> None:
+        """Press its button while it is suspended."""
+        with contextlib.chdir(self.folder), socket.socket(socket.AF_UNIX) as monitor:
+            monitor.connect("monitor")
+            monitor.sendall(b"system_wakeup\n")
+            self.wait()
+
     def forget(self) -> None:
         """Switch it off, and delete its disk."""
         self.cut()

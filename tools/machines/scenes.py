@@ -21,6 +21,17 @@ for n in 1 2 3 4; do sh -c "trap 'echo one >/tmp/four.$$.$n; exit $n' USR1; whil
 trap '' USR1
 for n in 1 2 3 4; do wait ${pids[n]}; echo $? $(cat /tmp/four.$$.$n); done
 """
+ONLY_SSH = """flush ruleset
+table inet mine {
+    chain way_in {
+        type filter hook input priority filter
+        policy drop
+        ct state established,related accept
+        iif lo accept
+        tcp dport 22 accept
+    }
+}
+"""
 
 
 def until(what: str, true: Callable[[], object], most_s: float = PATIENCE_S) -> None:
@@ -146,33 +157,74 @@ def spread(ana: Cluster, admin: Cluster) -> None:
     def parts() -> list[dict[str, Any]]:
         return [job for job in json.loads(ana.say("jobs --json")) if job["part_of"]]
 
-    until("a child runs on m2", lambda: "m2" in {part["node"] for part in parts()})
-    admin.say("node m1 balance off")
-    until("no child is on its way", lambda: {part["state"] for part in parts()} == {"running"})
-    ana.say("migrate four m2")
-    ana.say("kill -s USR1 four")
+    try:
+        until("a child runs on m2", lambda: "m2" in {part["node"] for part in parts()})
+        admin.say("node m1 balance off")
+        until("no child is on its way", lambda: {part["state"] for part in parts()} == {"running"})
+        ana.say("migrate four m2")
+    finally:  # or it slows all later scenes
+        ana.say("kill -s USR1 four")
     until("the script ends", lambda: ana.job("four")["state"] == "ended")
     said = ana.say(f"logs {ana.job('four')['id']}").split()
     assert said == ["1", "one", "2", "one", "3", "one", "4", "one"], said
 
 
+def logout(first: Machine, second: Machine) -> None:
+    """ana's logins end on both machines, and her job goes on"""
+    ana = Cluster(first, second)
+    ana.begin("steady")
+    logins = "$(loginctl list-sessions --no-legend | awk '$3 == \"ana\" && !/manager/ { print $1 }')"
+    for machine in (first, second):
+        machine.run(f"for one in {logins}; do loginctl terminate-session $one; done; sleep 15", "root")  # systemd: 10 s
+    ana.hop("steady", second)
+
+
+def suspend(first: Machine, second: Machine) -> None:
+    """m2 is suspended with a job, and wakes with its clock an hour ahead; the job goes on, and comes home"""
+    ana = Cluster(first, second)
+    ana.say("run --detach --on m2 --name sleeper -- bash -c 'while sleep 1; do echo $((++n)); done'")
+    second.run("systemd-run --on-active=1 sh -c 'echo mem >/sys/power/state'", "root")
+    try:
+        until("the job is doubtful", lambda: "may be lost" in ana.say("jobs"), 180)
+    finally:
+        second.wake()
+    second.run("date -s '1 hour'", "root")
+    try:
+        goes_on("sleeper", lambda: ana.counted("sleeper"))
+        until("m2 is heard again", lambda: "may be lost" not in ana.say("jobs"))
+        for to in (first, second):
+            ana.hop("sleeper", to)
+    finally:
+        second.run(f"date -s @{time.time():.0f}", "root")
+        ana.say("kill sleeper")
+
+
 def firewall(first: Machine, second: Machine) -> None:
-    """a firewall on m2 keeps the job out: can-move says so, and the command it names opens the way"""
+    """behind firewalld m2 dials for its guest; with nftables on m1 as well, the commands of can-move open the way"""
     ana = Cluster(first, second)
     if ana.runs_on("steady") != "m1":
         ana.hop("steady", first)
+
+    def opening(to: Machine, program: str) -> str:
+        until("can-move says no", lambda: ana.tries(f"can-move steady --to {to.name}")[0])
+        command = re.search(f"sudo {program} .*", said := ana.tries(f"can-move steady --to {to.name}")[1])
+        assert command, said
+        return command[0]
+
     second.run("systemctl start firewalld", "root")
     try:
-        status, said = ana.tries("can-move steady --to m2")
-        command = re.search(r"sudo firewall-cmd .*", said)
-        assert command, f"exit status {status}: {said}"
-        refused, text = ana.tries("migrate steady m2")
-        assert refused, text
+        ana.hop("steady", second)
+        first.run("cat >/etc/nftables.conf && systemctl enable --now nftables", "root", ONLY_SSH)
+        first.run(opening(first, "sed"))
+        ana.hop("steady", first)
+        first.run("cat >/etc/nftables.conf && systemctl reload nftables", "root", ONLY_SSH)
+        command = opening(second, "firewall-cmd")
+        assert ana.tries("migrate steady m2")[0]
         assert ana.runs_on("steady") == "m1"
-        second.run(command[0])
-        until("can-move says yes", lambda: ana.tries("can-move steady --to m2")[0] == 0)
+        second.run(command)
         ana.hop("steady", second)
     finally:
+        first.run("systemctl disable --now nftables", "root")
         second.run("systemctl stop firewalld", "root")
 
 
@@ -213,4 +265,4 @@ def restart(first: Machine, second: Machine) -> None:
     ana.say("kill leaves")
 
 
-SCENES = (joins, doctor, clocks, spreads, firewall, restart, power, boots)
+SCENES = (joins, doctor, clocks, logout, suspend, spreads, firewall, restart, power, boots)

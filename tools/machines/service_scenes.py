@@ -24,16 +24,22 @@ def users(first: Machine, second: Machine) -> tuple[Cluster, Cluster]:
 
 
 def service(first: Machine, second: Machine) -> None:
-    """one service for all users on each machine: installed, invited, joined"""
+    """one service for all users on each machine: installed, invited, joined once its clock is right"""
     _, root = users(first, second)
     for machine in (first, second):
         machine.tries(f"{OMVIEW} serve --stop; ~/.local/bin/omview serve --stop")
+        machine.run("! test -e /run/user/1000/omview/engine.sock")  # or ana would go on talking to her own
         machine.run(f"mkdir -p /etc/omview && cat >/etc/omview/config.toml && rm -rf {FOLDER}", "root", SETTINGS)
         install(machine, FOLDER, "root")
         machine.push(STEADY, user="root")
         machine.run(f"cp steady.py {FOLDER}/steady.py; chmod 755 {FOLDER} {FOLDER}/steady.py", "root")
         root.say("service install", machine)
     token = root.say("invite").split()[-1]
+    second.run("date -s '1 hour'", "root")
+    refused, said = second.tries(f"echo {token} | {SERVICE} join -", "root")
+    second.run("date -s '1 hour ago'", "root")
+    assert refused, said
+    assert "clock" in said, said
     second.run(f"{SERVICE} join -", "root", token)
     until(
         "both know each other", lambda: [node["state"] for node in json.loads(root.say("nodes --json"))] == ["up"] * 2

@@ -77,7 +77,7 @@ class Source:
             account=self._jobs.records.owner(self._held.id),
             on_progress=self._held.shipped_bytes,
             pages=pod.directory if pod else None,
-            closed=self._context.cluster.opening_at(address),
+            way=self._jobs.ways.to(record.peer) if (record := self._held.record) and record.peer else None,
             patience=self._held.machine.patience,
         )
         self._sender_ready = asyncio.create_task(self._sender.start())

@@ -82,6 +82,7 @@ TABLE = (
     Row(47, nodes.Drained, WORK, TALK),
     Row(52, nodes.AskMachine, WORK, TALK),
     Row(53, nodes.MachineTold, WORK, TALK),
+    Row(250, nodes.CallBack, WORK, TALK),
     Row(54, nodes.CheckCpus, WORK, ORDER),
     Row(55, nodes.CpusChecked, WORK, TALK),
     # what people look at

@@ -128,6 +128,7 @@ class SendFiles(msgspec.Struct, frozen=True):
     files: tuple[ShippedFile, ...]
     address: str
     key: bytes
+    dest: NodeId | None = None  # whose door it is
 
     def __repr__(self) -> str:
         return f"SendFiles({self.job}, {len(self.files)} files)"

@@ -18,6 +18,14 @@ class MachineTold(msgspec.Struct, frozen=True):
 
     machine: Machine
     dialled: bool | None = None  # whether it got through; None: it did not try
+    back: str = ""  # if it did not: a "host:port" of its own, open for a moment, to try the other direction
+
+
+class CallBack(msgspec.Struct, frozen=True):
+    """I cannot dial you for this stream: dial me, at this "host:port".  Answered by `Nothing`."""
+
+    transfer: bytes
+    address: str
 
 
 class CheckCpus(msgspec.Struct, frozen=True):
