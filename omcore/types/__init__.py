@@ -24,6 +24,7 @@ from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, Nod
 from omcore.types.jobs import (
     Choice,
     DoubtView,
+    JobPort,
     JobState,
     JobView,
     JobWishes,
@@ -97,6 +98,7 @@ __all__ = [
     "HardwareView",
     "PastFigures",
     "JobId",
+    "JobPort",
     "JobState",
     "JobView",
     "JobWishes",

@@ -77,6 +77,22 @@ class JobWishes(msgspec.Struct, frozen=True):
         return (*only, *never, *priority, *most, *hint, *(("together on",) if self.together else ()))
 
 
+class JobPort(msgspec.Struct, frozen=True):
+    """A TCP port of a job's home that leads to the job, wherever it runs."""
+
+    home: int
+    job: int
+    address: str = "0.0.0.0"  # on which home listens
+
+    @property
+    def word(self) -> str:
+        """As `omview run --port` takes it."""
+        address = (
+            "" if self.address == "0.0.0.0" else f"[{self.address}]:" if ":" in self.address else f"{self.address}:"
+        )
+        return f"{address}{self.home}" + (f":{self.job}" if self.job != self.home else "")
+
+
 class JobView(msgspec.Struct, frozen=True):
     """One job, as its home tells."""
 
@@ -106,6 +122,9 @@ class JobView(msgspec.Struct, frozen=True):
     load: float | None = None  # runnable tasks on average: what it asks for; None: not known
     cpu_s: float | None = None  # CPU time so far, on all nodes
     part_of: JobId = JobId("")  # it was a process of that job, where its deputy is still
+    net: str = "host"  # "host" | "home" | "none" | "own"
+    ports: tuple[JobPort, ...] = ()
+    home_ports: tuple[int, ...] = ()  # services of home's 127.0.0.1 that it may use
 
 
 class StoppedCopy(msgspec.Struct, frozen=True):
@@ -151,3 +170,6 @@ class RunSpec(msgspec.Struct, frozen=True):
     lazy: bool = False  # with a move its memory follows after it runs again
     wishes: tuple[str, ...] = ()  # words of `omcore.language.job_settings`
     mem_bytes: int = 0  # that it will need: where `on` is "best", the node must have it to spare
+    net_chosen: bool = False  # "host" is meant, whatever the setting `net` says
+    ports: tuple[str, ...] = ()  # with the net "home": words of `omcore.language.ports`
+    home_ports: tuple[int, ...] = ()
