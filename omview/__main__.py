@@ -10,12 +10,18 @@ from omcore import startup
 def main() -> None:
     """Entry point of the console script."""
     startup.loading()
+    from omview.cli.errors import at_the_edge
+
+    if (name := sys.argv[0].rpartition("/")[2]) != "omview":
+        from omview.cli.classic.names import COMMANDS, run_old
+
+        if name in COMMANDS:
+            sys.exit(at_the_edge(lambda: run_old(name, sys.argv[1:])))
     if len(sys.argv) > 1:
         from omview.cli.root import run_cli
 
         sys.exit(run_cli(sys.argv[1:]))
     startup.without_tls()
-    from omview.cli.errors import at_the_edge
     from omview.cli.open_app import open_app
 
     sys.exit(at_the_edge(open_app))  # without what reads a command line: it would take a part of the start

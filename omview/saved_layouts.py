@@ -38,6 +38,7 @@ class Memory(msgspec.Struct):
     states: dict[str, State] = {}
     views: dict[str, View] = {}
     _due: set[str] = set()
+    _stored: dict[str, State] | None = None  # written instead of `states`
 
     @classmethod
     def read(cls, path: Path) -> Memory:
@@ -71,6 +72,11 @@ class Memory(msgspec.Struct):
         self.states[view.screen] = view.state
         self._due.add(view.screen)
 
+    def begin_with(self, view: View) -> None:
+        """Lay a screen out for this run only."""
+        self._stored = dict(self.states)
+        self.lay_out(view)
+
     def take(self, screen: str) -> State | None:
         """Return the layout that a screen should restore now; once after the start, and after `lay_out`."""
         if screen not in self._due:
@@ -83,7 +89,7 @@ class Memory(msgspec.Struct):
         if self.path is None:
             return
         views = {name: {"screen": view.screen, "state": view.state} for name, view in self.views.items()}
-        told = {"theme": self.theme, "states": self.states, "views": views}
+        told = {"theme": self.theme, "states": self.states if self._stored is None else self._stored, "views": views}
         with contextlib.suppress(OSError, OmError):
             make_private(self.path.parent)
             new = self.path.with_suffix(f".{os.getpid()}")

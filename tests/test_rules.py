@@ -26,12 +26,13 @@ OWNERS = {
     "rich": ("omview/",),
     "plotext": ("omview/",),
     "click": ("omview/cli/",),
+    "mfusepy": ("omview/cli/classic/proc.py",),
     "platformdirs": (),
 }
 FRONT_END_MAY = {
     f"omcore.{name}"
     for name in "agentless audit client config errors language lab launch linux paths protocol remote requests setup"
-    " sim ssh startup text types users".split()
+    " remedies sim ssh startup text types users".split()
 }
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
 BANNED_CALLS = {"eval", "exec", "recv_pyobj", "send_pyobj", "system", "popen", "getoutput", "getstatusoutput"}

@@ -72,6 +72,10 @@ class DeputyRegistry:
                 return job
         return None
 
+    def pids(self) -> dict[int, JobId]:
+        """All deputies, each with its job."""
+        return {adopted.pid: job for job, adopted in self._standing.items()}
+
     def in_place(self, job: JobId, adopted: Adopted) -> None:
         """Register a process as the job's deputy: write it down, serve it, and watch for its death."""
         self._standing[job] = adopted

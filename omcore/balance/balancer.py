@@ -220,7 +220,8 @@ class Balancer:
             left_load=self._local(here),
             usher=wish.rule is Rule.USHER,
             # The move shares the processor with all that runs here, and with the moves of as many others.
-            expected_s=self.config.cost_s(wish.job.rss_bytes) + self.config.fixed_s * 2 * self.filters.local,
+            expected_s=self.config.cost_s(wish.job.rss_bytes, first.price)
+            + self.config.fixed_s * 2 * self.filters.local,
         )
         self._leaving[wish.job.id] = _Leaving(wish, offer, now, others, {}, weighed)
         return [Ask(offer)]

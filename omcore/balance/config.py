@@ -7,6 +7,7 @@ from math import isfinite
 import msgspec
 
 from omcore.errors import ConfigError
+from omcore.types.balance import Price
 
 
 class BalanceConfig(msgspec.Struct, frozen=True):
@@ -50,6 +51,8 @@ class BalanceConfig(msgspec.Struct, frozen=True):
                 f"it must be more than usher_free ({self.usher_free}) and less than 1",
             )
 
-    def cost_s(self, rss_bytes: int) -> float:
+    def cost_s(self, rss_bytes: int, measured: Price | None = None) -> float:
         """What moving a job of this size costs it: the fixed part and the copy."""
+        if measured is not None:
+            return measured.fixed_s + rss_bytes / measured.rate_bps
         return self.fixed_s + rss_bytes / self.bandwidth

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import JobId
+from omcore.types.balance import Price
 
 
 class Here(msgspec.Struct, frozen=True):
@@ -42,6 +43,7 @@ class Seen(msgspec.Struct, frozen=True):
     mem_free_bytes: int = 0
     open: bool = True  # running, its news fresh, and it takes guests
     why_not: str = ""  # if not, in words
+    price: Price | None = None  # of a move there; None: not measured
 
     @property
     def capacity(self) -> float:

@@ -112,14 +112,14 @@ def gain(
     here: Here, load: float, job: Candidate, lower: Sequence[Seen], config: BalanceConfig
 ) -> tuple[list[Seen], float]:
     """Return the nodes where a job would gain, and the greatest gain in seconds after the cost of its move."""
-    at_pace, cost_s = _pace(load, here.speed), config.cost_s(job.rss_bytes)
+    at_pace = _pace(load, here.speed)
     options: list[Seen] = []
     most = 0.0
     for node in lower:
         adds = job.load / node.capacity
         if load <= node.load + config.margin * adds or not job.may_go(node.number):
             continue
-        gain_s = job.cpu_s * (at_pace - _pace(node.load + adds, node.speed)) - cost_s
+        gain_s = job.cpu_s * (at_pace - _pace(node.load + adds, node.speed)) - config.cost_s(job.rss_bytes, node.price)
         if gain_s > 0 and has_room(node, job.rss_bytes, config):
             options.append(node)
             most = max(most, gain_s)

@@ -122,6 +122,18 @@ class Client:
         """The best places to start something that needs so much memory, best first."""
         return (await self._one(requests.AskBest(mem_bytes, count), requests.Places)).places
 
+    async def local(self, jobs: bool = False) -> requests.Local:
+        """The nodes at once, and this node's prices of moves; with `jobs` also those, and their PIDs here."""
+        return await self._one(requests.AskLocal(jobs), requests.Local)
+
+    async def node_map(self) -> requests.NodeMap:
+        """The openmosix.map that the engine uses."""
+        return await self._one(requests.AskMap(), requests.NodeMap)
+
+    async def set_map(self, source: str, text: str) -> None:
+        """Have the engine use another openmosix.map until it ends; `source` names it in messages."""
+        await self._done(requests.SetMap(requests.NodeMap(source, text)))
+
     async def stop_engine(self) -> None:
         """End the engine; jobs go on under their shims until an engine comes back."""
         await self._done(requests.Stop())
@@ -217,6 +229,10 @@ class Client:
         `container`: members of a container may be meant.
         """
         return await self._one(requests.AskProcess(pid, container), MovePlan)
+
+    async def moves_of(self, program: str) -> requests.MovesCounted:
+        """How often jobs with this program have moved in the cluster, and failed to."""
+        return await self._one(requests.AskMovesOf(program), requests.MovesCounted)
 
     async def rebalance(self) -> RebalanceView:
         """All moves that would help the cluster now, with before and after; touches nothing."""

@@ -22,11 +22,16 @@ class AddressBook:
 
     def __init__(self, peers: Sequence[str] = (), entries: Sequence[MapEntry] = (), port: int = 0) -> None:
         self._peers = tuple(peers)
-        self._mapped: dict[int, tuple[str, ...]] = {}
-        for entry in entries:
-            self._mapped[entry.number] = (*self._mapped.get(entry.number, ()), join_address(entry.host, port))
+        self._port = port
         self._found: dict[str, tuple[str, ...]] = {}
         self._hints: dict[NodeId, tuple[str, ...]] = {}
+        self.use_map(entries)
+
+    def use_map(self, entries: Sequence[MapEntry]) -> None:
+        """Replace the addresses that came from a map."""
+        self._mapped: dict[int, tuple[str, ...]] = {}
+        for entry in entries:
+            self._mapped[entry.number] = (*self._mapped.get(entry.number, ()), join_address(entry.host, self._port))
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable, Coroutine
 from pathlib import Path
@@ -10,13 +11,13 @@ from typing import Any
 from omcore.config import DEFAULT_PORT, Config
 from omcore.discovery.address_book import AddressBook
 from omcore.discovery.lan import Lan, Situation
+from omcore.discovery.map_file import find_map
 from omcore.discovery.names import keep_resolved
-from omcore.discovery.openmosix import MapEntry, parse_map
-from omcore.errors import ConfigError
-from omcore.text import NotText, decode
+from omcore.discovery.openmosix import parse_lines, parse_map
+from omcore.protocol import requests
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import NodeId
 
-MAX_MAP_BYTES = 1 << 20
 SEEK_S = 4.0
 
 
@@ -27,10 +28,22 @@ class Finder:
         self, me: NodeId, config: Config, folder: Path, changed: Callable[[], None], met: Callable[[NodeId], None]
     ) -> None:
         """Reads the map, if there is one; a relative path begins in `folder`.  Raises ConfigError."""
-        self.book = AddressBook(config.peers, read_map(config, folder), config.port or DEFAULT_PORT)
+        self._map = find_map(config, folder)
+        self._new_map = asyncio.Event()
+        entries, _ = parse_lines(self._map.text, self._map.source)
+        self.book = AddressBook(config.peers, entries, config.port or DEFAULT_PORT)
         self._lan = Lan(me, self._found) if config.discover else None
         self._changed = changed
         self._met = met
+
+    def handlers(self) -> Handlers:
+        return Handlers(front_ends={requests.AskMap: lambda _, __: self._map, requests.SetMap: self._set_map})
+
+    def _set_map(self, _: Caller, request: requests.SetMap) -> None:
+        self.book.use_map(parse_map(request.map.text, request.map.source))
+        self._map = request.map
+        self._new_map.set()
+        self._changed()
 
     @property
     def state(self) -> str:
@@ -48,28 +61,18 @@ class Finder:
 
     def work(self) -> tuple[Coroutine[Any, Any, None], ...]:
         """Run for as long as the engine does."""
-        names = keep_resolved(self.book, self._changed, random.Random())
+        names = self._look_up_names()
         return (names, self._lan.run()) if self._lan else (names,)
+
+    async def _look_up_names(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                looking = group.create_task(keep_resolved(self.book, self._changed, random.Random()))
+                await self._new_map.wait()
+                self._new_map.clear()
+                looking.cancel()
 
     def _found(self, node: NodeId, addresses: tuple[str, ...]) -> None:
         if self.book.hint(node, addresses):
             self._changed()
         self._met(node)
-
-
-def read_map(config: Config, folder: Path) -> tuple[MapEntry, ...]:
-    """Return the entries of the configured map; () without one.  Raises ConfigError that names the file and line."""
-    if not config.map:
-        return ()
-    path = folder / Path(config.map).expanduser()
-    try:
-        with open(path, "rb") as file:
-            data = file.read(MAX_MAP_BYTES + 1)
-    except OSError as error:
-        raise ConfigError(f"map = {path} cannot be read: {error.strerror}", "is the path right?") from error
-    if len(data) > MAX_MAP_BYTES:
-        raise ConfigError(f"{path} is too long for a map", f"at most {MAX_MAP_BYTES} bytes; is it the right file?")
-    try:
-        return parse_map(decode(data), str(path))
-    except NotText as error:
-        raise ConfigError(f"{path}, {error}", "is it the right file?") from error

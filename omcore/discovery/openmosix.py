@@ -42,32 +42,50 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 def parse_map(text: str, source: str) -> tuple[MapEntry, ...]:
-    """Return all addresses in the map, in its order, ranges expanded.  Raises ConfigError that lists each mistake."""
+    """Return all addresses in the map, in its order, ranges expanded.  Raises ConfigError for the first mistake."""
+    entries, mistakes = parse_lines(text, source)
+    if mistakes:
+        raise next(iter(mistakes.values()))
+    return entries
+
+
+def parse_lines(text: str, source: str) -> tuple[tuple[MapEntry, ...], dict[int, ConfigError]]:
+    """Return the addresses of the good lines, and the mistake of each other line by its number."""
     numbers: dict[int, int] = {}
     hosts: dict[str, int] = {}
     entries: list[MapEntry] = []
+    mistakes: dict[int, ConfigError] = {}
     for at, raw in enumerate(lines_of(text), 1):
         words = raw.partition("#")[0].split()
         if not words:
             continue
         line = _Line(source, at)
         if at > MAX_LINES:
-            raise line.error(f"a map has at most {MAX_LINES} lines", "is it the right file?")
-        for entry in _entries(line, words):
-            if entry.host.lower() in hosts:
-                raise line.error(f"{entry.host} is in line {hosts[entry.host.lower()]} already", "each address once")
-            if not entry.alias and entry.number in numbers:
-                hint = "each number once; a further address of a node is an ALIAS"
-                raise line.error(f"node {entry.number} is in line {numbers[entry.number]} already", hint)
-            hosts[entry.host.lower()] = at
-            if not entry.alias:
-                numbers[entry.number] = at
-            entries.append(entry)
+            mistakes[at] = line.error(f"a map has at most {MAX_LINES} lines", "is it the right file?")
+            break
+        try:
+            found = _entries(line, words)
+            _check_new(line, found, numbers, hosts)
+        except ConfigError as error:
+            mistakes[at] = error
+            continue
+        hosts.update((entry.host.lower(), at) for entry in found)
+        numbers.update((entry.number, at) for entry in found if not entry.alias)
+        entries += found
     for entry in entries:
-        if entry.alias and entry.number not in numbers:
+        if entry.number not in numbers:
             hint = "a line with its first address must be there, too"
-            raise _Line(source, entry.line).error(f"no line defines node {entry.number}", hint)
-    return tuple(entries)
+            mistakes[entry.line] = _Line(source, entry.line).error(f"no line defines node {entry.number}", hint)
+    return tuple(entry for entry in entries if entry.number in numbers), mistakes
+
+
+def _check_new(line: _Line, entries: list[MapEntry], numbers: dict[int, int], hosts: dict[str, int]) -> None:
+    for entry in entries:
+        if entry.host.lower() in hosts:
+            raise line.error(f"{entry.host} is in line {hosts[entry.host.lower()]} already", "each address once")
+        if not entry.alias and entry.number in numbers:
+            hint = "each number once; a further address of a node is an ALIAS"
+            raise line.error(f"node {entry.number} is in line {numbers[entry.number]} already", hint)
 
 
 def _entries(line: _Line, words: list[str]) -> list[MapEntry]:

@@ -36,6 +36,8 @@ from omcore.monitor.diagnostics import Insight
 from omcore.monitor.follow import Follow
 from omcore.monitor.hardware import Hardware
 from omcore.monitor.history import Past, Recorder
+from omcore.monitor.local import LocalView
+from omcore.monitor.move_counts import MoveCounts
 from omcore.monitor.one_process import OneProcess
 from omcore.monitor.overview import Overview
 from omcore.monitor.processes import ProcessLists
@@ -168,6 +170,7 @@ class Parts(ABC):
             context, jobs.jobs, jobs.home_files, jobs.heirs, jobs.at_home, self.overview, self.node_settings
         )
         self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
+        self.move_counts = MoveCounts(jobs.jobs, jobs.moving)
         self.hardware = Hardware(context, self.host)
         self.busiest = LookingBack(context, self.permissions, self.past, self.recorder, jobs.jobs)
         self.diagnostics = Insight(
@@ -209,6 +212,9 @@ class Parts(ABC):
             self.rebalance,
             self.overview,
             Follow(context, self.overview, self.alerts, self.rebalance.best),
+            LocalView(jobs.jobs, self.overview, self.sessions.stand_ins),
+            self.move_counts,
+            self.finder,
             OneProcess(context, permissions),
             self.sessions,
             self.hardware,

@@ -19,7 +19,7 @@ from omcore import __version__
 from omcore.audit import Audit
 from omcore.checkpoint.criu import Criu, find_criu
 from omcore.config import Config, open_ports
-from omcore.discovery.finder import read_map
+from omcore.discovery.map_file import find_map
 from omcore.engine.assembly import Parts
 from omcore.engine.control_requests import FrontEnds
 from omcore.engine.deputy_server import Deputies
@@ -97,7 +97,7 @@ class Node(Parts):
     async def start(self) -> None:
         """Open state, sockets and sensors; find the jobs that went on without us.  Raises `OmError`."""
         # Before anything is begun: a wrong line must be mended.
-        read_map(self.config, self.places.config.parent)
+        find_map(self.config, self.places.config.parent)
         rules = configured_rules(self.config)
         self._lock()
         self.places = claim_images(self.places)
@@ -382,6 +382,7 @@ class Node(Parts):
         self.alerts.tick(now)
         self.sessions.tick(now)
         self.hardware.tick(now)
+        self.move_counts.tick(now)
         self.jobs.tick(now)  # after those: it writes, and a full disk must not keep them from their turn
         self.processes.mark(self.jobs.jobs.roots())
         await self.lists.tick(now)

@@ -2,6 +2,7 @@
 
     balance on   together on   stay on   lstay off   block on   quiet off
     speed 1.5   speed auto   max-guests 3   max-guests auto
+    price 3:0.25:110   price auto
 
 The old words `nostay`, `nolstay`, `noblock` and `noquiet` mean the same as `... off`.
 """
@@ -14,12 +15,14 @@ from math import isfinite
 from omcore.errors import UsageError
 from omcore.text import clean
 from omcore.types import NodeSettings, replace
+from omcore.types.balance import Price
 
 FLAGS = ("balance", "together", "stay", "lstay", "block", "quiet")
 SPEED_LEAST, SPEED_MOST = 0.01, 1000.0
 GUESTS_MOST = 4096
+PRICES_MOST = 4096
 MOST_WORDS, MOST_CHARS = 32, 64
-HINT = "balance|together|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto"
+HINT = "balance|together|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto, price NUMBER:S:MB|auto"
 
 
 def changed(settings: NodeSettings, words: Sequence[str]) -> NodeSettings:
@@ -49,7 +52,7 @@ def checked(settings: NodeSettings) -> bool:
     speed = settings.speed
     if not isfinite(speed) or (speed and not SPEED_LEAST <= speed <= SPEED_MOST):
         return False
-    return -1 <= settings.guests_most <= GUESTS_MOST
+    return -1 <= settings.guests_most <= GUESTS_MOST and all(map(_possible, settings.prices))
 
 
 def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
@@ -60,7 +63,7 @@ def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
         name = rest.pop(0)
         if name.removeprefix("no") in FLAGS and name not in FLAGS:
             pairs.append((name.removeprefix("no"), "off"))
-        elif name not in (*FLAGS, "speed", "max-guests"):
+        elif name not in (*FLAGS, "speed", "max-guests", "price"):
             raise UsageError(f"A node has no setting {_shown(name)}.", HINT)
         elif not rest:
             raise UsageError(f"{name} needs a word after it.", HINT)
@@ -75,6 +78,8 @@ def _with(settings: NodeSettings, name: str, value: str) -> NodeSettings:
             return replace(settings, speed=0.0 if value == "auto" else _speed(value))
         case "max-guests":
             return replace(settings, guests_most=-1 if value == "auto" else _guests(value))
+        case "price":
+            return replace(settings, prices=() if value == "auto" else _priced(settings.prices, value))
     if value not in ("on", "off"):
         raise UsageError(f"{name} is on or off, not {_shown(value)}.")
     on = value == "on"
@@ -103,6 +108,22 @@ def _speed(word: str) -> float:
             "1 is the standard core; auto: as measured",
         )
     return speed
+
+
+def _priced(prices: tuple[Price, ...], word: str) -> tuple[Price, ...]:
+    try:
+        node, fixed_s, megabytes = word.split(":")
+        price = Price(int(node), float(fixed_s), float(megabytes) * 1e6)
+    except ValueError:
+        price = None
+    if price is None or not _possible(price):
+        text = f"A price is a node's number, seconds, and MB a second, as in 3:0.25:110, not {_shown(word)}."
+        raise UsageError(text, "omview classic tune measures them")
+    return (*(old for old in prices if old.node != price.node), price)[-PRICES_MOST:]
+
+
+def _possible(price: Price) -> bool:
+    return 0 < price.node < 1 << 32 and 0 <= price.fixed_s <= 3600 and 1e3 <= price.rate_bps <= 1e12
 
 
 def _guests(word: str) -> int:

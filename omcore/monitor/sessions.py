@@ -145,6 +145,10 @@ class Sessions:
         """Note that `omview run` or a deputy is attached to a job: its session shows that job."""
         self._seats[pid] = job
 
+    def stand_ins(self) -> dict[int, JobId]:
+        """Return the processes of this machine that are attached to a job, or its deputy."""
+        return self._deputies.pids() | self._seats
+
     def unseat(self, pid: int) -> None:
         """Note that it is no longer attached."""
         self._seats.pop(pid, None)

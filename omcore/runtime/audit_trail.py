@@ -195,6 +195,8 @@ def _words(message: Any) -> dict[str, str | int] | None:
             return {"what": "resolve", "target": message.job, "choice": f"{message.word} here"}
         case requests.SetNode():
             return {"what": "set", "target": message.node, "to": _joined(message.words)}
+        case requests.SetMap():
+            return {"what": "set", "target": "map", "to": clean(message.map.source, 400)}
         case requests.SetJob():
             return {"what": "set", "target": message.job, "to": _joined(message.words)}
         case requests.Drain() if message.what not in ("look", "plan"):

@@ -72,7 +72,7 @@ class NodeSettingsStore:
     @property
     def told(self) -> NodeSettings:
         """The settings as the others hear of them: they do not know our configuration."""
-        return replace(self.settings, balance=True) if self.balances else self.settings
+        return replace(self.settings, balance=self.balances or self.settings.balance, prices=())
 
     # -- changing them
 
@@ -112,7 +112,8 @@ class NodeSettingsStore:
         return f"{name}: {', '.join(self._words()) or 'nothing is set, it takes part in everything'}"
 
     def _words(self) -> list[str]:
-        return [*(["balance"] if self.balances else []), *self.settings.words]
+        prices = [f"prices: {len(self.settings.prices)}"] if self.settings.prices else []
+        return [*(["balance"] if self.balances else []), *self.settings.words, *prices]
 
     def put(self, settings: NodeSettings, keep: bool = True) -> None:
         """From now on these; raises `UsageError` where they cannot be written down, and then nothing has changed.

@@ -16,7 +16,7 @@ def seen_nodes(context: Context, most: int | None = None, rng: Random | None = N
     rows = [row for row in context.gossip.view(context.now()) if row[0] != me and row[0] in cluster.numbers]
     if most is not None and rng is not None and len(rows) > most:
         rows = rng.sample(rows, most)
-    found = []
+    found, prices = [], {price.node: price for price in context.settings.prices}
     for number, state, sample, age_s in rows:
         if sample is None or age_s is None:
             continue
@@ -37,6 +37,7 @@ def seen_nodes(context: Context, most: int | None = None, rng: Random | None = N
                 mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
                 open=not why_not,
                 why_not=why_not,
+                price=prices.get(number),
             )
         )
     return tuple(found)

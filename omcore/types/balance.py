@@ -107,6 +107,14 @@ class Thought(StrEnum):
     NOT_ALLOWED = "its owner does not want it there"
 
 
+class Price(msgspec.Struct, frozen=True):
+    """What a move to a node costs."""
+
+    node: int
+    fixed_s: float  # however small the job is
+    rate_bps: float  # bytes of its memory a second
+
+
 class Considered(msgspec.Struct, frozen=True):
     """One node as it was seen when a decision was made."""
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from omcore.types.balance import Price
 from omcore.types.ids import NodeId
 from omcore.types.moves import Check
 
@@ -83,6 +84,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     drain: bool = False  # it is to be empty: all jobs leave, none come or start
     isolated: bool = False  # on its own for now: guests left, its own jobs came home
     together: bool = False  # balancing takes no single processes out of the jobs that run on it
+    prices: tuple[Price, ...] = ()  # of moves from it, for its own balancer: they are not spread
 
     @property
     def takes_part(self) -> bool:

@@ -7,6 +7,7 @@ import click
 from omcore.client import Client
 from omcore.types import FILES, Check, ClusterView, Files, Forecast, MoveChoice, MovePlan, Verdict, verdict
 from omview import format as fmt
+from omview.cli.can_move_name import by_name
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.listing import as_json
@@ -17,19 +18,31 @@ STYLES = {Verdict.YES: "good", Verdict.LOSS: "busy", Verdict.NO: "bad"}
 
 
 @click.command("can-move")
-@click.argument("what", metavar="JOB|PID")
+@click.argument("what", metavar="JOB|PID", default="")
+@click.option("--name", metavar="PROGRAM", help="Instead: what is known of a program, which need not run.")
 @click.option("--to", metavar="NODE", help="Only this node (a name, a number, or `home`).")
 @click.option("--files", type=click.Choice(FILES), help="As with `omview migrate`; not given: as the job was started.")
 @click.option("--tcp", type=click.Choice(["refuse", "close"]), help="The same for what open connections do.")
 @click.option("--lazy/--plain", default=None, help="The same for whether its memory follows after it runs again.")
 @as_json
-def can_move(what: str, to: str | None, files: Files | None, tcp: str | None, lazy: bool | None, as_json: bool) -> int:
+def can_move(
+    what: str, name: str | None, to: str | None, files: Files | None, tcp: str | None, lazy: bool | None, as_json: bool
+) -> int:
     """Say whether JOB can move, and where to: yes, yes with loss, or no, each with reason and fix.
 
     JOB is a name, an id, or the beginning of an id; a number is a process of this machine, whether it is a job or
     not. Nothing is touched: /proc is read where it runs, and each node compares its own machine, users and files.
     The exit code is 1 for no.
+
+    --name answers from the programs that omview was tried with, and from the moves that this cluster has seen. The
+    exit code is 1 unless the program is known to have moved.
     """
+    if name:
+        if what or to or files or tcp or lazy is not None:
+            raise click.UsageError("--name goes with no job and no other option than --json.")
+        return by_name(name, as_json)
+    if not what:
+        raise click.UsageError("Missing argument 'JOB|PID'.")
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int | None]:
         view = await first_view(client)

@@ -45,6 +45,7 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
     quiet on|off       no part in balancing: nothing comes or leaves by itself
     speed N|auto       of a core; 1 is the standard one
     max-guests N|auto  guests at the same time
+    price N:S:MB|auto  a move to node number N takes S seconds, and MB go a second
     expel              block on, and all guests leave now
     bring              lstay on, and its own jobs come home now
     isolate            on its own: guests leave, its jobs come home, none go or come

@@ -14,22 +14,26 @@ from omcore.errors import UsageError
 
 if TYPE_CHECKING:
     from omview.app import OmView
+    from omview.saved_layouts import View
 
 LOOK_S = 2.0  # how often it is seen whether the terminal is still there
 
 
-def open_app(slow: bool = False, mosmon: bool = False, plain: bool = False, first: int = 0) -> int:
+def open_app(
+    slow: bool = False, mosmon: bool = False, plain: bool = False, first: int = 0, begin: View | None = None
+) -> int:
     """Run the app; return its exit code.  Raises UsageError without a terminal.
 
-    `plain` draws with ASCII only; `first` is the node under the cursor, 0 for this one.
+    `plain` draws with ASCII only; `first` is the node under the cursor, 0 for this one.  `begin` is the screen to
+    open, with its layout; the stored layouts then stay as they are.
     """
     in_browser = "TEXTUAL_DRIVER" in os.environ
     if not in_browser and not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("The app needs a terminal.", "for scripts: omview nodes --json; all verbs: omview --help")
-    return asyncio.run(_open(slow, mosmon, plain, first))
+    return asyncio.run(_open(slow, mosmon, plain, first, begin))
 
 
-async def _open(slow: bool, mosmon: bool, plain: bool, first: int) -> int:
+async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View | None) -> int:
     from omcore.client import Elsewhere, connect
     from omcore.config import load_config
     from omcore.launch import engine
@@ -40,6 +44,9 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int) -> int:
     elsewhere = Elsewhere.host or Elsewhere.door
     async with contextlib.nullcontext() if elsewhere else engine(), await connect() as client:
         places = find_paths()
+        memory = Memory.read(places.state / "face.json")
+        if begin is not None:
+            memory.begin_with(begin)
         app = OmView(
             client,
             connect=connect,
@@ -48,9 +55,11 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int) -> int:
             slow=slow,
             mosmon=mosmon,
             keys=load_config(places.config).keys,
-            memory=Memory.read(places.state / "face.json"),
+            memory=memory,
         )
         app.node = first
+        if begin is not None:
+            app.call_later(app.go, begin.screen)
         startup.loaded()
         watching = asyncio.create_task(_leave_in_time(app))
         try:

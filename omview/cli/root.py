@@ -92,6 +92,9 @@ VERBS = {
     "service": Verb(
         "omview.cli.service", "service", "Have systemd run the engine: install, status, remove", Reach.HERE, acts=True
     ),
+    "classic": Verb(
+        "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
+    ),
     "lab": Verb("omview.cli.lab", "lab", "A cluster of test hosts on this one machine", Reach.HERE),
     "sim": Verb("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own machines", Reach.HERE),
     "record": Verb("omview.cli.record", "record", "Record what the jobs of the cluster do, for omview sim replay"),

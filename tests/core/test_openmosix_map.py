@@ -9,9 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.config import Config
-from omcore.discovery.finder import read_map
-from omcore.discovery.openmosix import parse_map
+from omcore.discovery.map_file import find_map
+from omcore.discovery.openmosix import MapEntry, parse_lines, parse_map
 from omcore.errors import ConfigError
+
+
+def read_map(config: Config, folder: Path) -> tuple[MapEntry, ...]:
+    found = find_map(config, folder)
+    return parse_lines(found.text, found.source)[0]
 
 
 def hosts(text: str) -> list[tuple[int, str]]:

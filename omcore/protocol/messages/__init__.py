@@ -96,6 +96,8 @@ TABLE = (
     Row(117, views.Hardware, ALL, TALK),
     Row(118, views.AskThen, WORK, TALK),  # it tells names of programs, as process lists do
     Row(119, views.Then, ALL, TALK),
+    Row(244, views.AskMoveCount, WORK, TALK),
+    Row(245, views.MoveCount, WORK, TALK),
     # processes
     Row(7, processes.WatchProcesses, WORK, LIST),
     Row(8, processes.Processes, ALL, TALK),  # taken only by who watches

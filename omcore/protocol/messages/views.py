@@ -68,3 +68,17 @@ class Told(msgspec.Struct, frozen=True):
     """Answer to `TellTerminal`: a sentence."""
 
     text: str
+
+
+class AskMoveCount(msgspec.Struct, frozen=True):
+    """How often did your jobs with this program move?"""
+
+    program: str
+
+
+class MoveCount(msgspec.Struct, frozen=True):
+    """Answer to `AskMoveCount`; `reason` is that of a move that failed."""
+
+    moved: int
+    failed: int
+    reason: str

@@ -81,6 +81,10 @@ TABLE = (
     Row(83, nodes.AskBest, ANYBODY, looks=True),
     Row(36, nodes.AskBoards, ANYBODY, looks=True),
     Row(37, nodes.AskNet, ANYBODY, looks=True),
+    Row(170, nodes.AskLocal, ANYBODY, looks=True),
+    Row(172, nodes.AskMap, ANYBODY, looks=True),
+    Row(174, nodes.SetMap, ROOT),
+    Row(175, nodes.AskMovesOf, ANYBODY, looks=True),
     Row(17, nodes.Stop, ROOT),
     # jobs
     Row(11, jobs.Run, ANYBODY),
@@ -152,6 +156,9 @@ ITEMS: dict[int, type] = {
     96: processes.Inside,
     98: HardwareView,
     100: views.ThenSeen,
+    171: nodes.Local,
+    173: nodes.NodeMap,
+    176: nodes.MovesCounted,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import Place
+from omcore.types import ClusterView, JobId, Place
+from omcore.types.balance import Price
 
 
 class SetNode(msgspec.Struct, frozen=True):
@@ -43,6 +44,38 @@ class Places(msgspec.Struct, frozen=True):
     places: tuple[Place, ...]
 
 
+class AskLocal(msgspec.Struct, frozen=True):
+    """Send one `Local`.  Without `jobs` it has only the nodes, and no other node is asked."""
+
+    jobs: bool = False
+
+
+class Local(msgspec.Struct, frozen=True):
+    """Nodes and jobs, with what holds on this node alone; PIDs are this machine's."""
+
+    view: ClusterView
+    prices: tuple[Price, ...] = ()  # of a move to each other node
+    stand_ins: dict[int, JobId] = {}  # attached processes and deputies
+    members: dict[int, JobId] = {}  # the processes of jobs that run here
+
+
+class AskMap(msgspec.Struct, frozen=True):
+    """Send the `NodeMap` that is in use."""
+
+
+class NodeMap(msgspec.Struct, frozen=True):
+    """An openmosix.map, and the file that it came from; both are "" if there is none."""
+
+    source: str = ""
+    text: str = ""
+
+
+class SetMap(msgspec.Struct, frozen=True):
+    """Use this map until the engine ends."""
+
+    map: NodeMap
+
+
 class AskBoards(msgspec.Struct, frozen=True):
     """Send this node's `BoardView`; with `everybody` also those of all others, as they come."""
 
@@ -57,3 +90,18 @@ class AskNet(msgspec.Struct, frozen=True):
 
 class Stop(msgspec.Struct, frozen=True):
     """End the engine; jobs go on under their shims."""
+
+
+class AskMovesOf(msgspec.Struct, frozen=True):
+    """Send one `MovesCounted` for the jobs that were started with this program."""
+
+    program: str
+
+
+class MovesCounted(msgspec.Struct, frozen=True):
+    """The moves that all nodes counted, except `silent` many; `reason` is that of one that failed."""
+
+    moved: int
+    failed: int
+    reason: str
+    silent: int

@@ -1,0 +1,1 @@
+"""The commands and the /proc files of openMosix, as other words for what omview does."""

@@ -1,0 +1,89 @@
+"""`mosctl`: settings of this node, and figures of any node."""
+
+from __future__ import annotations
+
+from omcore.errors import OmError
+from omcore.language.node_settings import SPEED_LEAST, SPEED_MOST
+from omcore.text import clean
+from omcore.types import NodeView
+from omview.cli.classic.figures import FLAGS, YARDSTICK, figure, is_up
+from omview.cli.classic.words import Misuse, hosts, is_number, local, node_of, number, omview
+
+GETS = {"getload": "load", "getspeed": "speed", "getmem": "mem", "getfree": "rmem", "getutil": "util"}
+QUESTIONS = (*GETS, "status", "rstatus", "localstatus", "isup", "whois")
+ORDERS = {
+    **{flag: (flag, "on") for flag in FLAGS},
+    **{no + flag: (flag, "off") for flag in FLAGS for no in ("no", "-")},
+    **{word: (word,) for word in ("expel", "bring", "isolate", "rejoin")},
+    "shutdown": ("isolate",),
+    "opengrid": ("block", "off"),
+    "closegrid": ("block", "on"),
+}
+"""With the words of `omview node`."""
+GONE = {
+    ("mfs", "nomfs"): "there is no MFS. Instead: omview run --files home|ship",
+    ("getdecay", "setdecay"): "the balancer weighs the CPU time so far. Instead: omview job JOB hint cpu|io",
+    ("setyard",): f"{YARDSTICK} is always omview's standard core. Instead: mosctl setspeed N",
+    ("logmap", "nologmap"): "changes of the membership are always logged. Instead: omview audit",
+    ("cngpri",): "there are no partner clusters. Instead: omview job JOB priority N",
+}
+
+
+def mosctl(words: list[str]) -> int:
+    """Carry out one verb."""
+    match words:
+        case [verb, *_] if why := next((text for verbs, text in GONE.items() if verb in verbs), ""):
+            raise OmError(f"{verb} has no meaning any more: {why}")
+        case [verb, *node] if verb in QUESTIONS and len(node) < 2:
+            return _answer(verb, *node)
+        case [verb] if verb in ORDERS:
+            return _set(*ORDERS[verb])
+        case ["rejoin" | "opengrid" as verb, most]:
+            return _set("max-guests", most) or _set(*ORDERS[verb])
+        case ["gridguests", most]:
+            return _set("max-guests", most)
+        case ["setspeed", speed]:
+            return _set(*speed_words(speed))
+        case ["gridguests"]:
+            limit = node_of(local().view).info.settings.guests_most
+            print(limit if limit >= 0 else "auto")
+        case ["getyard"]:
+            print(YARDSTICK)
+        case ["gettune"]:
+            for price in local().prices:
+                print(f"{price.node} {price.fixed_s:.3f} s {price.rate_bps / 1e6:.1f} MB/s")
+        case _:
+            raise Misuse(f"{' '.join(words)[:60]!a} is not understood" if words else "a verb is needed")
+    return 0
+
+
+def speed_words(word: str) -> tuple[str, str]:
+    """Return the setting for a speed in the old unit.  Less than the least counts as that: it is meant to repel."""
+    if word == "auto":
+        return "speed", word
+    speed = number(word, "a speed", 1, round(SPEED_MOST * YARDSTICK)) / YARDSTICK
+    return "speed", str(max(SPEED_LEAST, speed))
+
+
+def _set(*words: str) -> int:
+    return omview("node", str(local().view.number), *words)
+
+
+def _answer(verb: str, word: str = "") -> int:
+    node = node_of(local().view, word or "0")
+    if verb == "whois":
+        print(clean([*hosts(node), node.name][0], 64) if is_number(word) else node.number)
+        return 0
+    if verb in GETS:
+        print(figure(node, GETS[verb]))
+    elif verb == "isup":
+        print("yes" if is_up(node) else "no")
+    else:
+        print(_status(node))
+    return 0 if is_up(node) else 1
+
+
+def _status(node: NodeView) -> str:
+    settings = node.info.settings
+    flags = [flag for flag in (*FLAGS, "drain", "isolated") if getattr(settings, flag)]
+    return ", ".join(("up", *flags, f"balance {'on' if settings.balance else 'off'}")) if is_up(node) else "down"

@@ -1,0 +1,66 @@
+"""What the old commands share: reading their arguments, and handing over to a verb of omview."""
+
+from __future__ import annotations
+
+import getopt
+import sys
+
+from omcore.errors import UsageError
+from omcore.protocol.requests import Local
+from omcore.types import ClusterView, NodeView
+from omview.cli.connect import with_client
+
+Misuse = getopt.GetoptError
+"""Arguments that a command does not take; its usage is shown."""
+
+
+def omview(*words: str) -> int:
+    """Run a verb of omview in this process; return its exit code."""
+    from omview.cli.root import run_cli
+
+    return run_cli(words)
+
+
+def local(jobs: bool = False) -> Local:
+    """Ask the engine what it knows now."""
+    return with_client(lambda client: client.local(jobs))
+
+
+def note(text: str) -> None:
+    """Say something beside the answer, where scripts do not read it."""
+    print(f"omview: {text}", file=sys.stderr)
+
+
+def options(words: list[str], letters: str, *long: str) -> dict[str, str]:
+    """Parse the arguments of a command that takes only options, written as for getopt."""
+    found, rest = getopt.getopt(words, letters, long)
+    if rest:
+        raise Misuse(f"{rest[0]!a} is no option")
+    return dict(found)
+
+
+def is_number(word: str) -> bool:
+    """Test for a whole number of a size that PIDs and node numbers have."""
+    return word.isascii() and word.isdecimal() and len(word) < 10
+
+
+def number(word: str, what: str, least: int = 0, most: int = 10**9) -> int:
+    """Parse a whole number within limits."""
+    if not is_number(word) or not least <= int(word) <= most:
+        raise Misuse(f"{what} is a whole number from {least} to {most}, not {word[:40]!a}")
+    return int(word)
+
+
+def hosts(node: NodeView) -> list[str]:
+    """Return a node's IP addresses.  A node that is alone listens nowhere, and has that of the loopback."""
+    found = dict.fromkeys(address.rpartition(":")[0].strip("[]") for address in node.info.addresses)
+    return list(found) or (["127.0.0.1"] if node.me else [])
+
+
+def node_of(view: ClusterView, word: str = "0") -> NodeView:
+    """Return the node with this number, name or address; 0 is this one.  Raises UsageError."""
+    wanted = (int(word) or view.number) if is_number(word) else None
+    for node in view.nodes:
+        if node.number == wanted or node.name == word or word in hosts(node):
+            return node
+    raise UsageError(f"There is no node {word[:64]!a}.", "omview nodes lists them")
