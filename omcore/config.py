@@ -91,6 +91,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max_guests: Count = 64  # guests at the same time; 0: none come
     guests: Users = ()  # whose jobs are taken; none named: those of all
     shutdown_s: Leave = 60.0  # that jobs have to leave a machine that is shut down; 0: they end with it
+    net: Annotated[str, Meta(pattern="^(host|home|none)$")] = "host"  # of jobs that are started here without --net
+    net_allow: Annotated[tuple[str, ...], Meta(max_length=1024)] = ()  # where --net home may connect; none: anywhere
     job_addresses: tuple[str, ...] = ()  # of the local network, free for `omview run --net own`
     gossip: GossipSettings = GossipSettings()
     keys: Keys = {}  # of the app: `job.lock = "L"`; `omview.keymap` knows the ids
@@ -131,6 +133,8 @@ ALLOWED = {
     "max_guests": "a whole number from 0 to 4096",
     "guests": 'a list of user names, e.g. ["ana", "ben"]; none named: jobs of all are taken',
     "shutdown_s": "seconds from 0 (jobs end with the machine) to 3600",
+    "net": '"host", "home" or "none"',
+    "net_allow": 'a list of addresses or networks, with ports or without, e.g. ["10.1.0.0/16", "10.2.0.5:22", "*:443"]',
     "job_addresses": 'a list of IPv4 addresses, ranges and networks, e.g. ["192.168.1.200-192.168.1.220"]',
     "gossip.interval_s": "seconds from 0.2 to 60",
     "gossip.window": "a whole number from 1 to 4096; 0: by the number of nodes",
@@ -194,6 +198,8 @@ def parse_config(raw: Mapping[str, object], source: str) -> Config:
         )
     for word in config.job_addresses:
         _check_range(word, source)
+    for word in config.net_allow:
+        _check_rule(word, source)
     gossip = config.gossip
     if gossip.stale_s < 2 * gossip.interval_s:
         raise ConfigError(
@@ -253,6 +259,15 @@ def address_range(word: str) -> tuple[int, int]:
     return first, last
 
 
+def allow_rule(word: str) -> tuple[ipaddress.IPv4Network | ipaddress.IPv6Network | None, range]:
+    """The network (None: any) and ports of "10.0.0.0/8", "[fd00::5]:22" or "*:8000-8099". Raises ValueError."""
+    found = re.fullmatch(r"(\[.*\]|[^:]*):(\d{1,5}(?:-\d{1,5})?)", word)
+    where, (first, last) = (found[1], _ends(found[2])) if found else (word, (0, 65535))
+    if not first <= last < 65536:
+        raise ValueError("no range of ports")
+    return None if where == "*" else ipaddress.ip_network(where.strip("[]")), range(first, last + 1)
+
+
 def _explain(complaint: str, raw: Mapping[str, object], source: str) -> ConfigError:
     unknown = re.search(r"unknown field `(.*?)`", complaint)
     if unknown:
@@ -297,6 +312,15 @@ def _check_range(word: str, source: str) -> None:
         raise ConfigError(
             f"{source}: job_addresses = {_short(word)} is no IPv4 address, range or network",
             f"job_addresses takes {ALLOWED['job_addresses']}",
+        ) from None
+
+
+def _check_rule(word: str, source: str) -> None:
+    try:
+        allow_rule(word)
+    except ValueError:
+        raise ConfigError(
+            f"{source}: net_allow = {_short(word)} is no address or network", f"net_allow takes {ALLOWED['net_allow']}"
         ) from None
 
 
