@@ -112,6 +112,8 @@ TABLE = (
     Row(16, jobs.Launch, WORK, ORDER, begins=True),
     Row(17, jobs.Launched, WORK, TALK),
     Row(210, jobs.Wished, WORK, JOB),  # taken from the job's home only
+    Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
+    Row(237, jobs.Network, WORK, TALK),
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),

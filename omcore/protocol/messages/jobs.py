@@ -6,7 +6,7 @@ from typing import ClassVar
 
 import msgspec
 
-from omcore.types import Actor, JobId, JobView, Movable, MoveView, RunSpec
+from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, RunSpec
 
 
 class AskJobs(msgspec.Struct, frozen=True):
@@ -79,3 +79,18 @@ class Wished(msgspec.Struct, frozen=True):
     hint: str
     cpu_s: float  # CPU time that it used before it came to its node
     spreads: bool = False  # its processes may leave one by one
+
+
+class AskNetwork(msgspec.Struct, frozen=True):
+    """To the home of a `--net home` job: how does its pod here reach its network?"""
+
+    job: JobId
+
+
+class Network(msgspec.Struct, frozen=True):
+    """Answer to `AskNetwork`."""
+
+    door: HomeDoor | None  # None: the asker is the home
+    resolv_conf: bytes
+    hosts: bytes
+    small_windows: bool = False  # home's socket buffers are small

@@ -59,6 +59,7 @@ class CheckNeeds(msgspec.Struct, frozen=True):
     lazy: bool = False
     source: NodeId | None = None
     places: dict[str, str] = {}  # for scratch files, at home: see `omcore.files.scratch`
+    home_net: bool = False  # its network lives at its home
 
 
 class NeedsChecked(msgspec.Struct, frozen=True):
@@ -69,6 +70,7 @@ class NeedsChecked(msgspec.Struct, frozen=True):
     room_bytes: int
     lacking: tuple[str, ...] = ()  # paths of files that must come along
     apart: tuple[str, ...] | None = None  # the places that are not home's; None: an engine that takes none along
+    home_net: bool = False  # this engine knows such networks
 
 
 class SumFiles(msgspec.Struct, frozen=True):
