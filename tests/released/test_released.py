@@ -1,0 +1,50 @@
+"""What a released version offered is still offered, and what it stored still opens."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from omcore.checkpoint.criu import find_criu
+from tests.released import surface
+
+HERE = Path(__file__).parent
+PROMISED = {line for path in HERE.glob("surface-*.txt") for line in path.read_text("utf-8").splitlines()}
+PRINTED = {line for line in PROMISED if line.startswith("printed ")}
+as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="it takes root and CRIU")
+
+
+def test_commands_settings_keys_and_the_client_are_all_there() -> None:
+    assert len(PROMISED) > 1000
+    assert sorted(PROMISED - PRINTED - {line for part in surface.WRITTEN for line in part()}) == []
+
+
+@as_root
+@pytest.mark.lab
+def test_every_json_field_is_still_printed_and_is_in_the_manual() -> None:
+    printed = set(surface.printed())
+    # An empty list shows no fields, and those of an audit line depend on what happened.
+    objects = {line.rpartition(".")[0] for line in printed if "omview audit" not in line}
+    assert len(objects) > 25
+    assert sorted(line for line in PRINTED - printed if line.rpartition(".")[0] in objects) == []
+    described = set(re.findall(r"\w+", " ".join((surface.ROOT / "docs/json.md").read_text("utf-8").split("`")[1::2])))
+    assert sorted(line for line in printed if line.rpartition(".")[2] not in described) == []
+
+
+@as_root
+@pytest.mark.lab
+@pytest.mark.parametrize("state", sorted(path.name for path in HERE.glob("state-*.tar.xz")))
+def test_stored_state_opens_whole(state: str) -> None:
+    words = [
+        sys.executable,
+        str(HERE / "state_check.py"),
+        str(HERE / state),
+        str(Path(sys.executable).parent / "omview"),
+    ]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert [line for line in done.stdout.splitlines() if not line.startswith("ok")] == ["all is there"], done.stderr
