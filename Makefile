@@ -7,7 +7,7 @@ PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.installed
 
-.PHONY: help venv apt criu demo test check format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test check docs test-install format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -31,11 +31,18 @@ test: venv criu ## Run all the tests, three at a time: many of them wait
 	@bash tools/apt.sh chromium
 	@$(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 
-check: venv ## Format, lint, types, import contracts
+check: venv ## Format, lint, types, import contracts, generated pages
 	@$(BIN)/ruff format --check .
 	@$(BIN)/ruff check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
+	@$(BIN)/python -m tools.docs --check
+
+docs: venv ## Write the reference pages and the man pages from the code
+	@$(BIN)/python -m tools.docs
+
+test-install: venv apt criu ## Install the last commit by pipx, uv and a wheel, and move a job: INSTALL_PYTHON=/path/to/python
+	@INSTALL_WAYS="pipx uv wheel" $(BIN)/python -m pytest tests/e2e/test_install.py
 
 format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .

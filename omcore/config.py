@@ -58,56 +58,96 @@ Level = Annotated[str, Meta(pattern="^(debug|info|warning|error)$")]
 class GossipSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The table [gossip]: how fresh the figures are, and how soon a node is given up.  Best alike on all nodes."""
 
-    interval_s: Seconds = 1.0  # between two messages with load figures, each to one other node
-    window: Window = 0  # entries in such a message; 0: an eighth of the nodes, at least 32, at most 512
-    stale_s: Stale = 3.0  # a younger figure never counts as stale; in a big cluster it may be older by chance
-    probe_s: Seconds = 1.0  # between two questions "do you run?"; half of it is the time to answer
-    suspicion: Times = 4.0  # a silent node has this many probe_s to object (more beyond 10 nodes), then it is lost
+    interval_s: Seconds = 1.0
+    """Seconds between two messages with load figures, each to one node. Take 5 between sites."""
+    window: Window = 0
+    """Entries in such a message. 0 means an eighth of the nodes, at least 32 and at most 512."""
+    stale_s: Stale = 3.0
+    """A younger figure never counts as stale."""
+    probe_s: Seconds = 1.0
+    """Seconds between two checks whether a node is alive. Take 5 between sites."""
+    suspicion: Times = 4.0
+    """A silent node is lost after so many `probe_s`; after more in clusters of over 10 nodes."""
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """All settings of one engine; the defaults are those of a user engine on a machine of its own."""
 
-    name: Name = ""  # of this node; "" takes the host name
-    listen: tuple[str, ...] = ()  # addresses for peers; none: the private ones, once there is a second node
-    port: Port = DEFAULT_PORT  # for peers; the next free one is taken if it is in use; 0: any
-    move_ports: Ports = ""  # where images and files come in, the first free one; "": 14 to 32 above `port`
-    peers: tuple[str, ...] = ()  # "host:port" to dial at start, besides those remembered
-    map: str = ""  # an openmosix.map with the nodes' addresses; a relative path begins at config.toml
-    discover: bool = True  # announce and look for members on the bound networks, once there are two
-    share: Share = "work"  # what other members may do here: "work", or "look" (see figures only)
-    invites: Invites = (
-        "members"  # whose invitations and removals a keyholder signs: those of "members", or "keyholders"
-    )
-    pass_days: Days = 0  # after which a pass signed here runs out unless renewed; 0: never
-    balance: bool = False  # jobs go by themselves to where there is more room
-    adopt: Annotated[str, Meta(pattern="^(manual|auto)$")] = "manual"  # "auto": balancing takes programs of any shell
-    adopt_users: Users = ()  # whose; none named: those of all ordinary users
-    adopt_programs: tuple[str, ...] = ()  # which; none named: all
-    alerts: Alerts = ()  # "load>4 for 60s -> notify": what to watch, also while nobody looks
-    alerts_act: bool = False  # alert rules may lock and move jobs; else they only say what they would do
-    guest_tasks: Limit = 0  # processes and threads that a guest may have; 0: as many as it likes
-    guest_memory: Limit = 0  # bytes; 0: as many as it likes
-    max_guests: Count = 64  # guests at the same time; 0: none come
-    guests: Users = ()  # whose jobs are taken; none named: those of all
-    shutdown_s: Leave = 60.0  # that jobs have to leave a machine that is shut down; 0: they end with it
-    net: Annotated[str, Meta(pattern="^(host|home|none)$")] = "host"  # of jobs that are started here without --net
-    net_allow: Annotated[tuple[str, ...], Meta(max_length=1024)] = ()  # where --net home may connect; none: anywhere
-    job_addresses: tuple[str, ...] = ()  # of the local network, free for `omview run --net own`
+    name: Name = ""
+    """The node's name; by default the host name. Digits, home, best, all, any and none get `node-` in front."""
+    listen: tuple[str, ...] = ()
+    """Addresses for other nodes; by default the private ones, once there is a second node."""
+    port: Port = DEFAULT_PORT
+    """The port for other nodes. If it is taken, the next free one is used. 0 means any."""
+    move_ports: Ports = ""
+    """Where images and files come in; by default 14 to 32 above `port`. If none is free, any is used."""
+    peers: tuple[str, ...] = ()
+    """Nodes to dial at the start, besides those remembered."""
+    map: str = ""
+    """A file with the nodes' addresses. A relative path begins beside config.toml."""
+    discover: bool = True
+    """Look for members on the local network, once there is a second node."""
+    share: Share = "work"
+    """What other nodes may do here. With `look` they only see figures."""
+    invites: Invites = "members"
+    """Whose invitations and removals this keyholder signs. With `keyholders` only its own."""
+    pass_days: Days = 0
+    """Memberships that this keyholder signs expire after so many days, unless it renews them."""
+    balance: bool = False
+    """Jobs leave by themselves for nodes with more room, until `omview node` says otherwise."""
+    adopt: Annotated[str, Meta(pattern="^(manual|auto)$")] = "manual"
+    """With `auto`, root's engine also balances programs that nobody started as jobs."""
+    adopt_users: Users = ()
+    """Whose programs it adopts."""
+    adopt_programs: tuple[str, ...] = ()
+    """Which programs it adopts."""
+    alerts: Alerts = ()
+    """Alert rules that the engine watches."""
+    alerts_act: bool = False
+    """Alert rules may lock and move jobs. Otherwise they only say what they would do."""
+    guest_tasks: Limit = 0
+    """Processes and threads of each guest. If the engine may not make cgroups, a limit keeps all guests away."""
+    guest_memory: Limit = 0
+    """Memory of each guest; one that wants more is killed. It needs cgroups, too."""
+    max_guests: Count = 64
+    """Guests at the same time."""
+    guests: Users = ()
+    """Whose jobs are taken from other nodes."""
+    shutdown_s: Leave = 60.0
+    """How long jobs have to leave when the machine shuts down."""
+    net: Annotated[str, Meta(pattern="^(host|home|none)$")] = "host"
+    """The network of jobs that are started here without `--net`."""
+    net_allow: Annotated[tuple[str, ...], Meta(max_length=1024)] = ()
+    """Where jobs with `--net home` may connect; by default anywhere."""
+    job_addresses: tuple[str, ...] = ()
+    """Free addresses of the local network, for `omview run --net own`."""
     gossip: GossipSettings = GossipSettings()
-    keys: Keys = {}  # of the app: `job.lock = "L"`; `omview.keymap` knows the ids
-    grant_sync: bool = False  # a job that comes here goes on only when the disk knows it: spares doubts
-    move_rate: Rate = 0  # bytes a second of memory that each move from here sends at most; 0: as fast as it can
-    compress: Compress = "off"  # memory on its way, where both ends have zstd; "auto": while that is faster
+    keys: Keys = {}
+    """Your own keys for the app."""
+    grant_sync: bool = False
+    """An arriving job resumes only after a disk write. A crash in that moment then leaves no doubt."""
+    move_rate: Rate = 0
+    """How fast each move from here may send."""
+    compress: Compress = "off"
+    """Compress memory on its way; with `auto` while that is faster. Both nodes need the extra `zstd`."""
     log_level: Level = "info"
-    homes: Nodes = ()  # of a system engine: nodes whose users and jobs are taken here; "*": of all members
-    root_peers: Nodes = ()  # of a system engine: nodes between which, named by both, jobs of root move
-    remote_pull: bool = False  # of a system engine: other nodes may order a job of this one to any node
-    may_host: Nodes = ()  # of a system engine: nodes to which they may order it all the same
-    views: Views = "full"  # of a system engine: users see others' command lines as /proc shows them, or only "names"
-    keep_files_bytes: FileBytes = 4096 * MIB  # of files that came along with guests; 0: none come
-    keep_log_bytes: LogBytes = 1 * MIB  # of each job's output, for `omview logs`
-    users: Users = ()  # of a system engine: accounts that may run programs although they are no people with a shell
+    """How much goes into engine.log."""
+    homes: Nodes = ()
+    """System engine: nodes whose users and jobs are taken here."""
+    root_peers: Nodes = ()
+    """System engine: nodes to and from which root's jobs move. Both must name the other."""
+    remote_pull: bool = False
+    """System engine: other nodes may order a job from here to any node, not only home or back after a drain."""
+    may_host: Nodes = ()
+    """System engine: nodes to which they may order it even without `remote_pull`."""
+    views: Views = "full"
+    """System engine: users see others' command lines as /proc shows them, or only their names."""
+    keep_files_bytes: FileBytes = 4096 * MIB
+    """Room for files that came with guests. With 0 none are taken."""
+    keep_log_bytes: LogBytes = 1 * MIB
+    """How much output of each job is kept for `omview logs`."""
+    users: Users = ()
+    """System engine: accounts that may run programs although they are services or have no login shell."""
 
 
 ALLOWED = {

@@ -303,3 +303,9 @@ def _unescape(field: str) -> str:
     for escape, char in (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")):
         field = field.replace(escape, char)
     return field
+
+
+def manual() -> Path:
+    """Where the pages of the manual lie: inside an installed package, or else in the source tree."""
+    above = Path(__file__).parents[1]
+    return above / "omview/manual" if (above / "omview/manual").is_dir() else above / "docs"

@@ -22,6 +22,7 @@ import msgspec
 
 import omcore
 from omcore.errors import OmError
+from omcore.paths import manual
 
 PACKAGES = ("omcore", "omview")
 NO_PACKAGE = "This omview was not installed by pip, so no wheel can be made of it."
@@ -64,16 +65,19 @@ class Kind(msgspec.Struct, frozen=True):
 def code() -> Iterator[tuple[str, bytes]]:
     """Return the files of omview as (name in a wheel, bytes), sorted by name."""
     above = Path(omcore.__file__).parent.parent
-    for package in PACKAGES:
-        for path in sorted((above / package).rglob("*")):
-            if path.is_file() and "__pycache__" not in path.parts and path.suffix != ".pyc":
-                yield path.relative_to(above).as_posix(), path.read_bytes()
+    folders = {**{package: above / package for package in PACKAGES}, "omview/manual": manual()}
+    files = {f"{name}/{path.relative_to(top)}": path for name, top in folders.items() for path in top.rglob("*")}
+    for name, path in sorted(files.items()):
+        if path.is_file() and "__pycache__" not in path.parts and path.suffix != ".pyc":
+            yield name, path.read_bytes()
 
 
 def imprint() -> str:
     """Return a checksum of all files of omview: 32 hex digits, equal for a source tree and an installed package."""
     total = hashlib.blake2b(digest_size=16, person=b"omview-imprint")
     for name, data in code():
+        if name == "omcore/_version.py":
+            continue  # a source tree keeps that of its last build
         total.update(f"{name}\0{len(data)}\0".encode())
         total.update(data)
     return total.hexdigest()

@@ -65,7 +65,7 @@ VERBS = {
     "sessions": Verb("omview.cli.sessions", "sessions", "Show who is logged in to which node, from where, over which"),
     "tell": Verb("omview.cli.sessions", "tell", "Write a line to the terminal of a session", acts=True),
     "disconnect": Verb("omview.cli.sessions", "disconnect", "End a session, after a question", acts=True),
-    "board": Verb("omview.cli.board", "board", "Show who knows what of whom, and how old it is"),
+    "board": Verb("omview.cli.board", "board", "Show how fresh each node's view of the cluster is"),
     "net": Verb("omview.cli.net", "net", "Show what goes to and comes from each node, and what is dropped"),
     "matrix": Verb("omview.cli.matrix", "matrix", "Show between which nodes jobs can move, and why not"),
     "can-move": Verb(
@@ -96,14 +96,16 @@ VERBS = {
         "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
     ),
     "lab": Verb("omview.cli.lab", "lab", "A cluster of test hosts on this one machine", Reach.HERE),
-    "sim": Verb("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own machines", Reach.HERE),
+    "sim": Verb("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
     "record": Verb("omview.cli.record", "record", "Record what the jobs of the cluster do, for omview sim replay"),
     "key": Verb("omview.cli.key", "key", "Show keys and keyholders; export, import or share the cluster key"),
     "audit": Verb("omview.cli.audit", "audit", "Say who did what on this node", Reach.THERE),
     "doctor": Verb(
-        "omview.cli.doctor", "doctor", "Say what this machine can do, and mend what can be mended", Reach.THERE
+        "omview.cli.doctor", "doctor", "Say what this machine can do, and fix what can be fixed", Reach.THERE
     ),
-    "version": Verb("omview.cli.version", "version", "Print the versions of omview and what it stands on", Reach.THERE),
+    "version": Verb("omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE),
+    "help": Verb("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
+    "completion": Verb("omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE),
     "stdio": Verb("omview.cli.stdio", "stdio", "", Reach.HERE),
 }
 
@@ -129,6 +131,10 @@ class LazyGroup(click.Group):
         command: object = getattr(import_module(verb.module), verb.attribute)
         startup.loaded()
         assert isinstance(command, click.Command)
+        if ctx.resilient_parsing:  # a shell asks for completions
+            from omview.cli.completion import offer_names
+
+            offer_names(command)
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -148,7 +154,7 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the verb, or fail with the nearest one there is."""
-        if args and args[0] not in VERBS and not args[0].startswith("-"):
+        if args and args[0] not in VERBS and not args[0].startswith("-") and not ctx.resilient_parsing:
             raise click.UsageError(f"There is no verb {ascii(args[0])}.{_did_you_mean(args[0])}", ctx)
         ctx.meta[WORDS] = list(args)
         return super().resolve_command(ctx, args)
@@ -224,7 +230,7 @@ def _show_in_browser(port: int, control: bool, words: list[str], host: str | Non
     try:
         from omview.web import serve
     except ImportError as error:
-        raise UsageError("The web view needs textual-serve.", "pip install 'omview[web]'") from error
+        raise UsageError("The web view needs textual-serve.", "In a clone: pip install '.[web]'") from error
     serve(port, control)
 
 
