@@ -3,7 +3,7 @@
 apt does the work: it knows the mirror, the proxy and Debian's signing keys, and it checks every package against
 them.  It is told to think that nothing is installed (so that it fetches the whole closure, libc included) and to
 keep its lists elsewhere, so an ordinary user may run it.  The result is a small file system that is run by its own
-dynamic loader.  About 8 s and 25 MB.
+dynamic loader.  About 8 s and 25 MB.  passt, for `--net home`, lies in the same tree.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from omcore import remedies
@@ -32,6 +32,7 @@ KEYRINGS = (
 LICENCES = Path("/usr/share/common-licenses")
 BY_HAND = "install CRIU 4.2 or newer yourself and set OMVIEW_CRIU to its path"
 _ABSENT = "Unable to locate package|no installation candidate"
+PASST = ("usr/share/doc/passt/copyright", "usr/bin/pesto", "usr/bin/passt.avx2", "usr/bin/passt")
 APT_SECONDS = 300.0
 Say = Callable[[str], None]
 
@@ -64,6 +65,26 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
     raise NoCriu(f"the Debian mirror {mirror} has no CRIU 4.2 yet", BY_HAND)
 
 
+def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
+    """Make sure that passt lies beside the CRIU under `prefix`, which running jobs may be using.  Raises NoCriu."""
+    get_criu(prefix, say)
+    with workshop(prefix) as scratch:
+        if prefix_command(prefix, PASST[-1]):
+            return
+        say(f"getting passt from Debian {SUITES[0]} ...")
+        fresh = scratch / "fresh"
+        if shutil.which("apt-get"):
+            _install(scratch, fresh, find_mirror(), SUITES[0], _keyring())
+        if not prefix_command(fresh, PASST[-1]):
+            raise NoCriu("apt has no passt from Debian here", remedies.install("passt"))
+        for name in PASST:
+            if (fresh / "root" / name).exists():
+                for folder in reversed(Path(name).parents):
+                    (prefix / "root" / folder).mkdir(exist_ok=True)
+                    (prefix / "root" / folder).chmod(0o755)  # the tree of a system engine is run by all users
+                (fresh / "root" / name).replace(prefix / "root" / name)
+
+
 def _elsewhere() -> str:
     """Return how a machine without a Debian mirror gets CRIU."""
     brought = "`omview add` on a node that has one brings it along, or set OMVIEW_CRIU"
@@ -72,10 +93,10 @@ def _elsewhere() -> str:
     return f"{remedies.install('criu')}; where that is older than 4.2, {brought}"
 
 
-def prefix_command(prefix: Path) -> tuple[str, ...]:
-    """How to run the CRIU under this prefix: its loader, its libraries, the program; () when it is not whole."""
+def prefix_command(prefix: Path, name: str = "usr/sbin/criu") -> tuple[str, ...]:
+    """How to run a program under this prefix: its loader, its libraries, the program; () when it is not whole."""
     root = prefix / "root"
-    program = root / "usr/sbin/criu"
+    program = root / name
     libraries = sorted(root.glob("usr/lib/*/libc.so.6"))
     if not program.is_file() or not libraries:
         return ()
@@ -169,6 +190,8 @@ def _install(work: Path, target: Path, mirror: str, suite: str, keyring: Path) -
         if re.search(_ABSENT, error.text):  # packages drop out of Debian's testing for a while
             return False
         raise
+    with suppress(NoCriu):  # all but --net home works without
+        _apt_run(work, "--download-only", "install", "passt")
     root = work / "criu" / "root"
     for package in sorted((work / "cache/archives").glob("*.deb")):
         _unpack(package, root)
@@ -180,7 +203,7 @@ def _install(work: Path, target: Path, mirror: str, suite: str, keyring: Path) -
 
 
 def _thin_out(root: Path) -> None:
-    """Delete all but CRIU, its libraries and licences, because `omview add` copies the tree to other machines."""
+    """Delete all but programs, libraries and licences, because `omview add` copies the tree to other machines."""
     licences = {path: path.read_bytes() for path in root.glob("usr/share/doc/*/copyright") if path.is_file()}
     for unneeded in ("usr/share", "usr/include", "var"):
         shutil.rmtree(root / unneeded, ignore_errors=True)
@@ -291,6 +314,7 @@ def main() -> int:
     """`make criu`: get it and say where it is."""
     try:
         prefix = get_criu(say=lambda line: print(line, flush=True))
+        get_passt(prefix, print)
     except OmError as error:
         print(f"omview: {error.text}\n  hint: {error.hint}", file=sys.stderr)
         return 1

@@ -200,7 +200,7 @@ def _surroundings(findings: Findings) -> Iterator[Check]:
 def _sockets(findings: Findings, tcp: str) -> Iterator[Check]:
     multipath = [Held(s.owner, s.local) for s in findings.sockets if s.kind == "multipath"]
     text = "{owner} uses multipath TCP, which cannot be saved ({thing})"
-    hint = "Programs in Go do without when started with GODEBUG=multipathtcp=0, or by omview run --net none."
+    hint = "Programs in Go do without when started with GODEBUG=multipathtcp=0, or by omview run --net home."
     yield from _each("multipath", multipath, text, hint)
     families = [Held(s.owner, s.kind) for s in findings.sockets if s.kind not in _SUPPORTED_FAMILIES]
     yield from _each("socket_kind", families, "{owner} has a socket that cannot be saved: {thing}", _WITHOUT)
@@ -214,7 +214,9 @@ def _sockets(findings: Findings, tcp: str) -> Iterator[Check]:
     yield from _connections(findings, tcp)
     listening = [Held(s.owner, f"port {s.port}") for s in findings.sockets if s.state == "listen" and not s.own_net]
     text = "{owner} listens on {thing}: after the move it is reached at the other node"
-    yield from _each("tcp_listen", listening, text, fatal=False, loss=True)
+    yield from _each(
+        "tcp_listen", listening, text, "omview run --net home --port keeps a port at home.", fatal=False, loss=True
+    )
     queued = [
         Held(s.owner, s.local or "no address yet") for s in findings.sockets if s.kind in ("udp", "raw", "packet")
     ]
@@ -249,12 +251,12 @@ def _connections(findings: Findings, tcp: str) -> Iterator[Check]:
         text = "TCP connection of {owner} to {thing} closes"
         yield from _each("tcp_closes", outside + inside, text, fatal=False, loss=True)
     elif fate == "":
-        hint = "It can move when that is closed; omview migrate --tcp close breaks it, omview run --net none has none."
+        hint = "It can move when that is closed; omview migrate --tcp close breaks it, omview run --net home keeps it."
         yield from _each("tcp_established", outside, "{owner} has an open connection to {thing}", hint)
         if not outside:
             text = "{owner} has a connection inside the job, to {thing}, which cannot be saved without root"
-            yield from _each("tcp_inside", inside, text, "omview run --net none gives it a network of its own.")
-    if fate != "close":
+            yield from _each("tcp_inside", inside, text, "omview run --net home gives it a network of its own.")
+    if fate != "close" and tcp != "keep":  # there callers are kept back until the job has accepted the others
         waiting = [Held(s.owner, f"port {s.port}") for s in findings.sockets if s.waiting]
         text = "{owner} has not accepted a connection that waits at {thing}"
         yield from _each("tcp_waiting", waiting, text, "Try again in a moment.")

@@ -22,6 +22,7 @@ from omcore.handoff.records import Epoch, Journal, Record
 from omcore.handoff.takeover import receivers
 from omcore.jobs.guests import reserve
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import account_for, keep_cgroups
 from omcore.jobs.registry import Jobs
@@ -91,7 +92,8 @@ class JobManager:
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
         self.homes, self.held, self.records = jobs.homes, jobs.held, jobs.records
         self.job_settings = JobSettings(jobs)
-        self.starting = JobStarter(jobs, self.job_settings, place)
+        self.networks = HomeNetworks(jobs)
+        self.starting = JobStarter(jobs, self.job_settings, self.networks, place)
         self.home_files = HomeFiles(jobs)
         self.examining = Preflight(jobs, reachability)
         self.shipping = FileTransfer(jobs, self.examining)
@@ -105,7 +107,9 @@ class JobManager:
         self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
         self.parting = Parts(jobs, self.moving)
         self.part_runner = PartRunner(jobs, self.examining)
-        self.at_home = AtHome(jobs, self.job_settings, self.moving, self.deciding, self.heirs, self.parting)
+        self.at_home = AtHome(
+            jobs, self.job_settings, self.networks, self.moving, self.deciding, self.heirs, self.parting
+        )
 
     # -- life
 
@@ -130,7 +134,7 @@ class JobManager:
             if journal is not None:
                 home = self.homes[meta.id] = HomeJob(self.jobs, meta, journal, new=False)
                 if home.end and not home.hopeful:
-                    self.home_files.ended(home.id)
+                    self.ended(home.id)
         self.deputies.recovered()
         self._forget_old()
 
@@ -187,6 +191,7 @@ class JobManager:
         self.parting.watch.tick()
         self.part_runner.tick(now)
         self.job_settings.tick(now)
+        self.networks.tick()
         self.examining.tick(now)
         self.jobs.pod_fork_server.reap()
         self._forget_old()
@@ -236,6 +241,7 @@ class JobManager:
         """Those that answer other nodes or front ends."""
         return (
             self.starting,
+            self.networks,
             self.examining,
             self.shipping,
             self.parking,
@@ -254,6 +260,8 @@ class JobManager:
 
     def ended(self, job: JobId) -> None:
         self.home_files.ended(job)
+        if job in self.homes:
+            self.networks.ended(self.homes[job])
 
     def account_for(self, home: NodeId, actor: Actor | None, job: JobId) -> Account | None:
         return account_for(self.jobs, home, actor, job)

@@ -15,6 +15,7 @@ from omcore.checkpoint.criu import Criu
 from omcore.handoff.messages import Message, Prepare
 from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import Epoch, Journal, Record
+from omcore.homenet.relays import Relays
 from omcore.jobs.addresses import Addresses
 from omcore.jobs.criu_logs import CriuLogs
 from omcore.jobs.freeze_slots import FreezeSlots
@@ -150,6 +151,7 @@ class JobContext:
         self.grants = Grants(paths.state)
         self.incarnation = incarnation(mortal).encode()
         self.addresses = Addresses(mortal / "addresses")
+        self.relays = Relays(paths.runtime / "net")
         self.settings = KnownSettings()
         self.measuring = UsageMeter(host, self.settings)
         self.freeze_slots = FreezeSlots()

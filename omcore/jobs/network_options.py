@@ -9,12 +9,13 @@ import msgspec
 from omcore.config import COMPRESS
 from omcore.errors import UsageError
 from omcore.jobs.info import About, checked_about
+from omcore.language.ports import checked_home_ports, parse_ports
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import unpack
 from omcore.shim.scratch_files import PLACES
-from omcore.types import PACE, Pace, replace
+from omcore.types import PACE, JobPort, Pace, RunSpec, replace
 
-NET_FORMS = "host, none, own or own=ADDRESS"
+NET_FORMS = "host, home, none, own or own=ADDRESS"
 TCP_CHOICES = ("refuse", "close")
 LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
 
@@ -22,14 +23,21 @@ LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
 class Ties(msgspec.Struct, frozen=True):
     """What was asked for when the job was started; the same wherever it is.
 
-    `net`: "host", the network of its node; "none", one of its own with only a loopback; or "own", one with an address
-    (IPv4) that moves along.
+    `net`: "host", the network of its node; "home", that of its home (`omcore/homenet/`); "none", one of its own with
+    only a loopback; or "own", one with an address (IPv4) that moves along.
     """
 
     net: str = "host"
     address: str = ""
     tcp: str = "refuse"  # what open connections to the outside do with a move: forbid it, or break
     lazy: bool = False  # its memory follows after it runs again
+    ports: tuple[JobPort, ...] = ()  # they may change; only the home's list counts
+    home_ports: tuple[int, ...] = ()
+
+    @property
+    def at_home(self) -> bool:
+        """True if the job's network lives at its home."""
+        return self.net == "home"
 
     @property
     def own_net(self) -> bool:
@@ -55,7 +63,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
 def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
     """Checked ties from words of a person, "own" without an address included; raises `UsageError`."""
     kind, _, address = net.partition("=")
-    if kind not in ("host", "none", "own") or (address and kind != "own"):
+    if kind not in ("host", "home", "none", "own") or (address and kind != "own"):
         raise UsageError(f"There is no --net {net[:40]!r}.", f"It is one of: {NET_FORMS}")
     if address:
         try:
@@ -66,12 +74,20 @@ def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
     return Ties(kind, address, checked_tcp(tcp), lazy)
 
 
+def ties_for(spec: RunSpec, usual: str = "host") -> Ties:
+    """Return the checked ties of a job to start; `usual` is the net where none is chosen.  Raises `UsageError`."""
+    ties = ties_of(usual if spec.net == "host" and not spec.net_chosen else spec.net, spec.tcp, spec.lazy)
+    if (spec.ports or spec.home_ports) and not ties.at_home:
+        raise UsageError(f"--port and --home-port do not go with --net {ties.net}.", "omview run --net home")
+    return replace(ties, ports=parse_ports(spec.ports), home_ports=checked_home_ports(spec.home_ports))
+
+
 def checked(ties: Ties) -> Ties:
     """Validate network options that another node sent; raises `UsageError`."""
     again = ties_of(f"{ties.net}={ties.address}" if ties.address else ties.net, ties.tcp, ties.lazy)
     if again.net == "own" and not again.address:
         raise UsageError("A job with an address of its own must have one.")
-    return again
+    return replace(again, home_ports=checked_home_ports(ties.home_ports))
 
 
 def checked_pace(pace: Pace) -> Pace:

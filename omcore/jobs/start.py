@@ -14,10 +14,11 @@ from omcore.handoff.records import first_journal
 from omcore.jobs.addresses import candidates
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
-from omcore.jobs.network_options import Ties, ties_of
+from omcore.jobs.network_options import Ties, ties_for
 from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -47,11 +48,14 @@ MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
 class JobStarter:
     """The jobs that begin on this node, or whose home is here."""
 
-    def __init__(self, jobs: Jobs, settings: JobSettings, place: Callable[[str, int, JobWishes], NodeId]) -> None:
+    def __init__(
+        self, jobs: Jobs, settings: JobSettings, networks: HomeNetworks, place: Callable[[str, int, JobWishes], NodeId]
+    ) -> None:
         """`place`: the node that a person means, or the best one for so many bytes and such wishes."""
         self._jobs = jobs
         self._context = jobs.context
         self._settings = settings
+        self._networks = networks
         self._place = place
 
     def handlers(self) -> Handlers:
@@ -62,7 +66,7 @@ class JobStarter:
 
         `gid`: his group, as the kernel tells it.  Raises `OmError`.
         """
-        ties = ties_of(spec.net, spec.tcp, spec.lazy)
+        ties = ties_for(spec, self._context.config.net)
         account = self._jobs.permissions.account(actor, gid)
         if account is not None:
             check_request(self._jobs, spec, ties)
@@ -71,8 +75,7 @@ class JobStarter:
         if not spec.command or not spec.command[0] or any("\0" in word for word in spec.command):
             raise UsageError("There is no command to run.", "omview run -- COMMAND ARG...")
         ties = await self._tied(ties)
-        if ties.address:
-            spec = replace(spec, net=f"own={ties.address}")
+        spec = replace(spec, net=f"own={ties.address}" if ties.address else ties.net)
         wishes = self._settings.wishes(spec.wishes)
         owner = self._place(spec.on, spec.mem_bytes, wishes)
         if owner == self._context.me and self._context.settings.drain:
@@ -118,6 +121,7 @@ class JobStarter:
     ) -> None:
         """Start it where it shall run; only what certainly did not start is forgotten."""
         try:
+            await self._networks.open(home)
             if owner == self._context.me:
                 await self._start_here(home.id, spec, owner, token, account)
             else:
@@ -129,6 +133,7 @@ class JobStarter:
             hint = "If it started all the same, it shows up in: omview jobs"
             raise PeerUnreachable(f"{error.text.rstrip('.')}: nobody knows whether the job started.", hint) from error
         except Exception:
+            self._networks.ended(home)
             home.close()
             self._jobs.homes.pop(home.id, None)
             self._jobs.homes_store.forget(home.id)

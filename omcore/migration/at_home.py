@@ -9,9 +9,11 @@ from typing import Any, Protocol
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import signal_name
 from omcore.jobs.home.terminal import MOST_SIGNALS
+from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner
 from omcore.jobs.registry import Jobs
+from omcore.language import ports
 from omcore.migration.migrate import Migrator
 from omcore.migration.resolve import Resolver
 from omcore.migration.takeover import ANYWAY, Takeovers
@@ -36,10 +38,18 @@ class AtHome:
     """Carries out what people wish of the jobs whose home is here."""
 
     def __init__(
-        self, jobs: Jobs, settings: JobSettings, moving: Migrator, deciding: Resolver, heirs: Takeovers, parts: Parts
+        self,
+        jobs: Jobs,
+        settings: JobSettings,
+        networks: HomeNetworks,
+        moving: Migrator,
+        deciding: Resolver,
+        heirs: Takeovers,
+        parts: Parts,
     ) -> None:
         self._jobs = jobs
         self._settings = settings
+        self._networks = networks
         self._moving = moving
         self._deciding = deciding
         self._heirs = heirs
@@ -80,6 +90,8 @@ class AtHome:
                 return requests.Text(await self._heirs.take_over(message.job, message.node == ANYWAY))
             case requests.Resolve():
                 return requests.Text(await self._deciding.resolve(message.job, message.choice, message.node))
+            case requests.SetJob() if any(word in ports.WORDS for word in message.words[::2]):
+                return requests.Text(await self._networks.change_ports(message.job, message.words))
             case requests.SetJob():
                 return requests.Text(self._settings.set(message.job, message.words))
             case requests.Lock():

@@ -15,7 +15,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, Track
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
-from omcore.jobs.network_options import MoveTerms, checked_pace, checked_tcp
+from omcore.jobs.network_options import MoveTerms, Ties, checked_pace, checked_tcp
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
@@ -117,7 +117,7 @@ class Migrator:
                 *(
                     self._target(
                         examined,
-                        ties.address,
+                        ties,
                         view,
                         source,
                         parcels,
@@ -155,9 +155,9 @@ class Migrator:
 
         async def target(view: NodeView) -> Target:
             if whole is None:
-                return await self._target(examined, "", view, source)
+                return await self._target(examined, Ties(), view, source)
             files, unwished = self._policy(whole, view, None), self._settings.why_not(whole, view.id)
-            return await self._target(examined, "", view, source, None, files, unwished, parted=True)
+            return await self._target(examined, Ties(), view, source, None, files, unwished, parted=True)
 
         return plan_targets(await asyncio.gather(*map(target, views)))
 
@@ -182,7 +182,7 @@ class Migrator:
     async def _target(
         self,
         examined: Examined,
-        address: str,
+        ties: Ties,
         view: NodeView,
         source: NodeView | None,
         parcels: Parcels | None = None,
@@ -209,12 +209,13 @@ class Migrator:
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
                 places = await self._places(examined)
-                question = CheckNeeds(examined.needs, address, files, lazy, source.id if source else None, places)
+                sender = source.id if source else None
+                question = CheckNeeds(examined.needs, ties.address, files, lazy, sender, places, ties.at_home)
                 answer, closed = await asyncio.gather(
                     self._context.ask(view.id, question, NeedsChecked, patience),
-                    self._closed_home(view.id, files),
+                    self._closed_home(view.id, files, ties),
                 )
-                checks = (*closed, *answer.checks, *_stays(examined, answer, view.name, parted))
+                checks = (*closed, *answer.checks, *_stays(examined, answer, view.name, parted, ties))
                 if parcels is not None and answer.lacking and not any(check.fatal for check in checks):
                     parcel = await parcels.look(view.id, answer.lacking)
             except OmError as error:
@@ -317,9 +318,11 @@ class Migrator:
             files_bytes=parcel.lacking_bytes,
         )
 
-    async def _closed_home(self, dest: NodeId, files: Files, parks: NodeId | None = None) -> tuple[Check, ...]:
-        """What keeps the job from its home's files there, or its source from parking images here: a closed port."""
-        closed = await self._reachability.why_not(dest) if files == "home" else ()
+    async def _closed_home(
+        self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None
+    ) -> tuple[Check, ...]:
+        """What keeps the job from its home's files or network there, or its source from parking images here."""
+        closed = await self._reachability.why_not(dest) if files == "home" or ties.at_home else ()
         if parks not in (None, dest) and self._context.me != dest:
             closed += await self._reachability.why_no_stream(parks)
         return closed
@@ -381,7 +384,7 @@ class Migrator:
         self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track
     ) -> tuple[Examined, Parcel, Taken]:
         """Preflight on both sides, before anything is touched; what must go along goes now, while the job runs."""
-        name = self._context.cluster.name(dest)
+        name, ties = self._context.cluster.name(dest), terms.ties
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = _steady(await self._examine(home, terms.tcp, terms.lazy), before)
@@ -391,12 +394,12 @@ class Migrator:
             places = await self._places(examined)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
                 places |= dict.fromkeys(examined.apart or (), "")
-            question = CheckNeeds(examined.needs, terms.ties.address, files, terms.lazy, home.owner, places)
+            question = CheckNeeds(examined.needs, ties.address, files, terms.lazy, home.owner, places, ties.at_home)
             answer, closed = await asyncio.gather(
                 self._context.ask(dest, question, NeedsChecked, ASK_S),
-                self._closed_home(dest, files, home.owner if terms.park else None),
+                self._closed_home(dest, files, ties, home.owner if terms.park else None),
             )
-            checks = (*closed, *answer.checks, *_stays(examined, answer, name, self._parted(home)))
+            checks = (*closed, *answer.checks, *_stays(examined, answer, name, self._parted(home), ties))
             fatal = next((check for check in checks if check.fatal), None)
             if fatal is None or fatal.code not in PASSING:
                 break  # else: it may have been renamed or deleted between the looks
@@ -438,8 +441,11 @@ def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
     return replace(examined, needs=pack(still(before, now))), now
 
 
-def _stays(examined: Examined, answer: NeedsChecked, name: str, parted: bool) -> Iterator[Check]:
+def _stays(examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: Ties) -> Iterator[Check]:
     """What an older engine at the destination does not take along."""
+    if ties.at_home and not answer.home_net:
+        text = f"{name} has an older omview, which knows no --net home"
+        yield Check(False, True, "home_net", text, f"Update omview on {name}.")
     if parted and answer.apart is None:
         yield Check(
             False, True, "parts", f"{name} has an older omview, which knows no parts", f"Update omview on {name}."

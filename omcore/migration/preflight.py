@@ -16,6 +16,7 @@ from omcore.files import scratch
 from omcore.files.as_user import as_owner
 from omcore.files.home_mount import mount_checks
 from omcore.files.missing import Lacking, find_lacking
+from omcore.homenet.requirements import tun_checks
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
@@ -120,7 +121,8 @@ class Preflight:
             if held is not None and held.part is not None:
                 looked = self.answered(held.part.seen())
             else:
-                tcp_fate = tcp or self._jobs.records.ties(job).tcp
+                ties = self._jobs.records.ties(job)
+                tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
                 looked = await self.look(pid, await self._system_v(held), tcp_fate, owner)
             if job in self._jobs.held:
                 self._paths[job] = {file.path for file in looked.needs.files}
@@ -258,7 +260,8 @@ class Preflight:
             asyncio.to_thread(self._check_needs, needs, machine, question.address, compared, question.lazy, account),
             self._reachability.why_no_stream(question.source or self._context.me),
         )
-        return NeedsChecked((*closed, *checks, *lacking.checks), self._jobs.room(), lacking.paths, apart)
+        checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
+        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True)
 
     def _check_needs(
         self, needs: Needs, machine: Machine, address: str, files: bool, lazy: bool, account: Account | None

@@ -174,7 +174,7 @@ class Takeovers:
             locked=about.locked,
             wishes=self._wishes(about),
             moves=about.moves,
-            ties=self._jobs.records.ties(held.id),
+            ties=replace(self._jobs.records.ties(held.id), home_ports=()),  # they were services of its old home
             files=about.files,
             began=held.streams.acked,
         )

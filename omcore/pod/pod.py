@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -48,7 +49,9 @@ from omcore.pod.events import (
     Whole,
 )
 from omcore.pod.spawn import (
+    PAGES,
     PodSpec,
+    short_name,
 )
 from omcore.protocol import frames
 from omcore.shim.images import MAX_RELAY, RELAY
@@ -126,6 +129,17 @@ class Pod(PodConnection):
         answer = await self._call("address", address=address, gateway=gateway)
         if not answer["ok"]:
             raise PodError(f"the job's address cannot be set: {answer['text']}", answer["hint"])
+
+    async def tap(self) -> list[int]:
+        """Return a pidfd of the shim, the pod's tap and its tables of TCP sockets; the caller closes them.
+
+        Raises OmError or OSError.
+        """
+        with socket.socket(socket.AF_UNIX) as sock, short_name(self.directory) as place:
+            sock.setblocking(False)
+            sock.connect(f"{place}/{PAGES}")
+            await self._simple("tap")
+            return [os.dup(self._pidfd), *socket.recv_fds(sock, 1, 3)[1]]
 
     async def probe(self) -> None:
         """Have CRIU find out about this kernel, in a pod that is still empty; raises PodError."""

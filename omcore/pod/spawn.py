@@ -32,6 +32,14 @@ SHIM = ("-I", "-S", str(STANDALONE), "shim.main")
 _MADE = b"ok"
 
 
+class TapSpec(msgspec.Struct, frozen=True):
+    """What a pod needs whose network lives at home: see `shim/tap.py`."""
+
+    home_ports: tuple[int, ...]
+    small_windows: bool
+    names: dict[str, bytes]  # files of /etc
+
+
 class PodSpec(msgspec.Struct, frozen=True):
     """What a pod needs to be made."""
 
@@ -48,6 +56,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     home: HomeDoor | None = None  # its root is home's file system, behind this door
     account: Account | None = None  # whose it is, where that is not the engine's own user
     helper: Helper | None = None  # who makes it then
+    tap: TapSpec | None = None  # its own network leads to its home
 
 
 @contextlib.contextmanager
@@ -174,6 +183,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "masks": [str(spec.directory), *spec.masks],
             "kdat": str(spec.kdat) if spec.kdat else "",
             "own_net": spec.own_net,
+            "tap": msgspec.structs.asdict(spec.tap) if spec.tap else {},
             "apart": list(spec.apart),
             "kept": [prefix_of(spec.criu)] if spec.criu else [],
             "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},

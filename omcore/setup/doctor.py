@@ -20,10 +20,11 @@ from pathlib import Path
 
 from omcore import remedies
 from omcore.checkpoint.criu import check, find_criu
-from omcore.checkpoint.get_criu import MINIMUM, get_criu
+from omcore.checkpoint.get_criu import MINIMUM, get_criu, get_passt
 from omcore.errors import OmError
 from omcore.files.home_mount import prefix_of
 from omcore.paths import Paths, find_paths, is_taken, is_tmpfs, places_in_use, private_fault
+from omcore.setup.doctor_network import network_lines, wants_passt
 from omcore.setup.doctor_ports import port_lines
 from omcore.setup.doctor_security import memory_lines
 from omcore.setup.doctor_trial import why_no_move
@@ -60,6 +61,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
             place_lines(places, in_use),
             port_lines(in_use),
             map_lines(in_use),
+            network_lines(in_use),
             logout_lines(places),
             terminal_lines(),
         )
@@ -68,7 +70,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
 
 
 def mend(say: Say, paths: Paths | None = None) -> None:
-    """Repair what needs neither root nor a decision: get CRIU, close directories that others can read.
+    """Repair what needs neither root nor a decision: get CRIU and passt, close directories that others can read.
 
     Goes on after a failure, and reports each in a line.
     """
@@ -77,11 +79,14 @@ def mend(say: Say, paths: Paths | None = None) -> None:
     for path in (places.state,) if shared else (places.state, places.runtime):
         if path.is_dir() and not path.is_symlink() and path.stat().st_uid == os.geteuid():
             os.chmod(path, 0o700)
-    if _wants_criu():
-        try:
+    in_use = places_in_use() if shared and os.geteuid() == 0 else places
+    try:
+        if _wants_criu():
             get_criu(places.criu, say)
-        except OmError as error:
-            say(f"{error.text}; {error.hint}")
+        if wants_passt(in_use):
+            get_passt(in_use.criu, say)
+    except OmError as error:
+        say(f"{error.text}; {error.hint}")
 
 
 def _wants_criu() -> bool:

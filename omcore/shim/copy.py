@@ -17,7 +17,7 @@ import os
 import termios
 import time
 
-from omcore.shim import exec, network, part, processes, scratch
+from omcore.shim import exec, network, part, processes, scratch, tap
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
 from omcore.shim.restore import Restoring
@@ -51,7 +51,7 @@ class Copy(Dumping, Restoring):
         """Do what an engine asks, or say why not; a dump and a restore are answered when criu has ended."""
         try:
             operation = call["op"]
-            if _NEEDED.get(operation) != self.phase:
+            if operation != "tap" and _NEEDED.get(operation) != self.phase:
                 raise Refused(f"cannot {operation}: the pod is {self.phase}")
             getattr(self, "_" + operation)(call)
         except Refused as refusal:
@@ -81,6 +81,10 @@ class Copy(Dumping, Restoring):
 
     def _address(self, call: dict[str, Any]) -> None:
         network.configure(call["address"], call["gateway"])
+        self._answer(call, ok=True)
+
+    def _tap(self, call: dict[str, Any]) -> None:
+        tap.hand_over(self.hardening.tap, self.pages.stream())
         self._answer(call, ok=True)
 
     def _probe(self, call: dict[str, Any]) -> None:

@@ -11,7 +11,7 @@ import os
 import resource
 
 from omcore.linux import syscalls
-from omcore.shim import scratch
+from omcore.shim import scratch, tap
 from omcore.shim.file_mounts import Files
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
@@ -75,6 +75,7 @@ class Hardening:
         self.old_libraries = OldLibraries([])
         self.apart = list(apart)  # of `scratch.PLACES`, those that it has for itself
         self.home = home  # the root is home's file system
+        self.tap = -1  # of a network that lives at home
 
 
 WENT, HELD = b"1", b"0"
@@ -117,17 +118,21 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     if own_net:
         syscalls.raise_loopback()
         _no_multipath()
+    at_home = config.get("tap")
+    link = tap.make(at_home["home_ports"], at_home["small_windows"]) if at_home else -1
     if os.fork():
         os._exit(0)
     os.setsid()
     os.chdir("/")
     os.umask(0o077)
     files = Files(config["files"])
-    _mounts(config["masks"], uid)
+    _mounts(config["masks"], uid, () if at_home else _KEEP_IN_RUN)
     scratch.give(config["apart"], config["kept"])
     files.mount()
     if home:
         home.become()
+    if at_home:
+        tap.mount_names(at_home["names"])
     if userns:
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")
@@ -138,6 +143,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     syscalls.set_name(b"omview-pod")
     hardening = Hardening(userns, core, home, config["apart"])
     hardening.old_libraries = files.old
+    hardening.tap = link
     return host, hardening
 
 
@@ -150,10 +156,10 @@ def _await_maps(said: int, heard: int) -> None:
     os.close(heard)
 
 
-def _mounts(masks: list[str], uid: int) -> None:
+def _mounts(masks: list[str], uid: int, resolvers: Iterable[str]) -> None:
     """Private mounts: own /proc, an empty /run but for name resolution, empty read-only masks."""
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_PRIVATE)
-    kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in _KEEP_IN_RUN if os.path.isdir(path)]
+    kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in resolvers if os.path.isdir(path)]
     hidden = [os.open(path, os.O_PATH | os.O_CLOEXEC) for path in masks if os.path.isdir(path)]
     for fd in hidden:
         flags = syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC

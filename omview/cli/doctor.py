@@ -12,7 +12,7 @@ STYLES = {"ok": "good", "warn": "busy", "bad": "bad"}
 
 
 @click.command()
-@click.option("--fix", is_flag=True, help="Mend what needs no decision: get CRIU, close private directories.")
+@click.option("--fix", is_flag=True, help="Mend what needs no decision: get CRIU and passt, close directories.")
 @click.option("--security", is_flag=True, help="Ask instead whether keys, ports and files are as safe as meant.")
 @as_json
 def doctor(fix: bool, security: bool, as_json: bool) -> int:

@@ -83,6 +83,8 @@ def settings(job: str, words: tuple[str, ...]) -> None:
     max-moves N|any     so often an hour it may be moved by itself; by hand it may more
     hint cpu|io|none    it will always compute; or it should stay near its files
     together on|off     balancing moves it whole, not process by process
+    port PORT[:JOB_PORT]  this port of its home leads to a job with --net home
+    no-port PORT        it does no longer; open connections stay
 
     A job stays where it runs now, whatever is set. `omview lock` forbids all moves.
     """
@@ -91,7 +93,8 @@ def settings(job: str, words: tuple[str, ...]) -> None:
         found = find_job(await first_view(client), job)
         if words:
             return await client.set_job(found.id, words)
-        said = ", ".join(found.wishes.words) or "nothing is set, it goes where there is room"
+        ports = (*(f"port {port.word}" for port in found.ports), *(f"home-port {port}" for port in found.home_ports))
+        said = ", ".join((*found.wishes.words, *ports)) or "nothing is set, it goes where there is room"
         return f"{found.name or found.id[:SHORT_ID]}: {said}" + (", locked" if found.locked else "")
 
     click.echo(clean(with_client(session), 1000))

@@ -243,6 +243,9 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
             **({"together": True} if job.wishes.together else {}),
         },
         "part_of": job.part_of or None,
+        "net": job.net,
+        "ports": [{"address": port.address, "home": port.home, "job": port.job} for port in job.ports],
+        "home_ports": list(job.home_ports),
     }
 
 
@@ -325,6 +328,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
 
 
 def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]) -> None:
+    with_ports = any(job.ports for job in chosen)
     columns = (
         Column("ID", keep=2),
         Column("NAME", cut=True),
@@ -336,12 +340,13 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
         Column("MEM", "right", keep=6),
         Column("MOVES", "right", keep=7),
         Column("MOVABLE", keep=4),
+        *([Column("PORTS", cut=True)] if with_ports else []),
         Column("COMMAND", cut=True),
     )
-    print_table(columns, [_job_row(view, families, job) for job in chosen])
+    print_table(columns, [_job_row(view, families, job, with_ports) for job in chosen])
 
 
-def _job_row(view: ClusterView, families: Families, job: JobView) -> list[Cell | str]:
+def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool) -> list[Cell | str]:
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.state in (JobState.MOVING, JobState.STOPPED)
     state = job.state.value if job.status is None else f"{job.state.value} {ending(job.status)}"
@@ -363,6 +368,7 @@ def _job_row(view: ClusterView, families: Families, job: JobView) -> list[Cell |
         memory(whole.rss_bytes),
         str(job.moves) if job.moves else "·",
         Cell(movable, "" if movable == Movable.YES.value else "busy"),
+        *([",".join(port.word for port in job.ports) or "·"] if with_ports else []),
         shlex.join(job.command),
     ]
 

@@ -233,7 +233,8 @@ async def _watch(client: Client, job: JobId, say: Say) -> None:
                     said.append(move.step)
                     say(move.step.value)
             note = next((one.note for one in view.jobs if one.id == job), "")
-            if note and not noted and said:
+            is_open = any(move.job == job and move.step not in ENDS for move in view.moves)
+            if note and not noted and is_open:  # the reason for its end comes with the result
                 noted = note
                 click.echo(f"\nomview: {note}", err=True)
     finally:

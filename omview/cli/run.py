@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 
 import click
 
 from omcore.client import SocketClient, connect
+from omcore.errors import UsageError
+from omcore.language.ports import parse_ports
 from omcore.launch import connect_or_start
 from omcore.protocol import requests
 from omcore.text import clean, lines_of
-from omcore.types import FILES, Files, JobId, RunSpec, replace
+from omcore.types import FILES, ClusterView, Files, JobId, RunSpec, replace
+from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.run_each import MOST_AT_ONCE, run_each
 from omview.cli.sizes import size
@@ -47,11 +51,25 @@ from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_
 )
 @click.option(
     "--net",
-    default="host",
+    default="",
     metavar="NET",
-    show_default=True,
-    help="Its network: the node's (host), one of its own with only a loopback (none), or with an address that moves "
-    "along (own=ADDRESS, or own: one of job_addresses).",
+    help="Its network: the node's (host); this node's, so that connections survive moves (home); only a loopback "
+    "(none); or an address that moves along (own=ADDRESS, or own: one of job_addresses).  Else the setting net: host.",
+)
+@click.option(
+    "--port",
+    "ports",
+    multiple=True,
+    metavar="[ADDRESS:]PORT[:JOB_PORT]",
+    help="This TCP port here leads to the job wherever it runs; means --net home.",
+)
+@click.option(
+    "--home-port",
+    "home_ports",
+    multiple=True,
+    type=click.IntRange(1, 65535),
+    metavar="PORT",
+    help="The job reaches this port of this node's 127.0.0.1 wherever it runs; means --net home.",
 )
 @click.option(
     "--files",
@@ -70,6 +88,8 @@ def run(
     no_tty: bool,
     tcp: str,
     net: str,
+    ports: tuple[str, ...],
+    home_ports: tuple[int, ...],
     files: Files,
     lazy: bool,
     only: str | None,
@@ -96,13 +116,20 @@ def run(
     given = {"only": only, "not": never, "priority": priority, "max-moves": max_moves, "hint": hint}
     given["together"] = "on" if together else None
     settings = tuple(str(word) for name, value in given.items() if value is not None for word in (name, value))
+    parse_ports(ports)
+    net = net or ("home" if ports or home_ports else "")
+    if net == "home" and (command or each):
+        _ask_consent()
 
     def with_all(spec: RunSpec) -> RunSpec:
-        return replace(spec, tcp=tcp, net=net, files=files, lazy=lazy, mem_bytes=mem, wishes=settings)
+        spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
+        return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings)
 
     if each is not None:
-        if command or detach or name:
-            raise click.UsageError("--each takes its commands from a file: no COMMAND, --detach or --name with it.")
+        if command or detach or name or ports:
+            raise click.UsageError(
+                "--each takes its commands from a file: no COMMAND, --detach, --name or --port with it."
+            )
 
         def make(line: str) -> RunSpec:
             shell = ("/bin/sh", "-c", line)
@@ -116,6 +143,23 @@ def run(
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
     status = asyncio.run(_run(spec))
     sys.exit(end_like(status))
+
+
+def _ask_consent() -> None:
+    """Ask once for each cluster whether its nodes may use this node's network.  In a script the option is the yes."""
+
+    async def look() -> ClusterView:
+        async with await connect_or_start() as client:
+            return await client.snapshot()
+
+    in_front = False
+    with contextlib.suppress(OSError):
+        in_front = sys.stderr.isatty() and os.tcgetpgrp(0) == os.getpgrp()
+    if not in_front or not net_consent.is_needed(view := asyncio.run(look())):
+        return
+    if not click.confirm(f"{net_consent.RISK}\n{net_consent.QUESTION}", err=True):
+        raise UsageError("The job was not started.", "net_allow in config.toml limits where such jobs may connect.")
+    net_consent.remember(view)
 
 
 async def _run(spec: RunSpec) -> int:

@@ -445,6 +445,9 @@ class HomeJob(HomeBook):
             wishes=meta.wishes,
             generation=self.machine.book.generation,
             part_of=meta.part_of,
+            net=meta.ties.net,
+            ports=() if self.given_up else meta.ties.ports,
+            home_ports=meta.ties.home_ports,
         )
 
     def close(self) -> None:

@@ -11,9 +11,10 @@ from typing import Any, Protocol
 from omcore.checkpoint.as_user import Seen
 from omcore.handoff import inputs
 from omcore.handoff.participant import Participant
-from omcore.handoff.records import Epoch, Record
+from omcore.handoff.records import CopyState, Epoch, Record
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
+from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.linux import freezer
 from omcore.pod import limits
@@ -51,6 +52,7 @@ class CopyPods(ABC):
         self.id = job
         self.machine = Participant(job, self._context.me, jobs.incarnation, *jobs.grants.load(job))
         self.pod_options = PodOptions(jobs, job)
+        self.network = RunnerNetwork(jobs, job)
         self.pods: dict[Epoch, Pod] = {}
         self._burials: dict[Epoch, asyncio.Task[None]] = {}
         self._starter: NodeId | None = None  # its home, until there is a record
@@ -97,7 +99,9 @@ class CopyPods(ABC):
         if burial := self._burials.get(epoch):
             # The one before it in that directory: until it is dead there is no place, and its burial sweeps the place.
             await asyncio.wait({burial})
-        spec = await self.pod_options.spec(epoch, self.home() or self._starter)
+        home = self.home() or self._starter
+        may_refuse = self.record is None or self.record.state is CopyState.INVITED
+        spec = await self.pod_options.spec(epoch, home, await self.network.prepare(home, may_refuse))
         try:
             pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
         except BaseException:
@@ -109,6 +113,7 @@ class CopyPods(ABC):
         if address := self._jobs.records.ties(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)
             await pod.configure(address, GATEWAY)
+        await self.network.attach(pod, home, may_refuse)
         return pod
 
     async def address(self, pod: Pod, deed: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:

@@ -15,7 +15,7 @@ from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, End, Epoch, How, Record, first_record
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
-from omcore.jobs.network_options import Ties, checked, ties_of
+from omcore.jobs.network_options import Ties, checked, ties_for
 from omcore.jobs.runner.copy_pods import CopyPods, Part
 from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.source import Source
@@ -77,7 +77,7 @@ class LocalCopy(CopyPods):
         """
         record = first_record(self.id, home, token)
         self._starter = home
-        ties = checked(ties_of(spec.net, spec.tcp, spec.lazy))
+        ties = checked(ties_for(spec))
         if ties.address:
             await self._jobs.addresses.claim(ties.address)
         self._jobs.records.write_ties(self.id, ties)
@@ -85,6 +85,7 @@ class LocalCopy(CopyPods):
         try:
             pod = await self.create(record.pod)
             await self.address(pod, self._jobs.addresses.answer)
+            await self.network.join(pod, home)
             self._jobs.records.write(record)
         except (OmError, OSError):
             await self.forget_pod(record.pod)
@@ -294,13 +295,14 @@ class LocalCopy(CopyPods):
         return certainly_held(self._jobs.records.directory(self.id, epoch))
 
     async def _speak(self, pod: Pod) -> None:
-        """Answer for the job's own address; what fails is tried again: a job without network is better than none."""
+        """Connect the job to its network; what fails is tried again: a job without network is better than none."""
         async with self.voice:
             record = self.record
             if record is None or record.state is not CopyState.RUNNING or self.pods.get(record.pod) is not pod:
                 return  # frozen meanwhile, or gone: another node may have the word
             try:
                 await self.address(pod, self._jobs.addresses.answer)
+                await self.network.join(pod, record.authority)
                 self._mute = False
                 return
             except OmError as error:
@@ -394,7 +396,7 @@ class LocalCopy(CopyPods):
         pod, record = self.pod, self.record
         if pod is not None and record is not None and pod.fetching and pod.phase == "running":
             self.report(record.epoch, Step.COMMIT)  # home knows by it that the move goes on
-        if self._mute and (pod := self.pod) is not None:
+        if (self._mute or self.network.due(now)) and (pod := self.pod) is not None:
             self._start(self._speak(pod))
 
     # -- the end

@@ -11,6 +11,7 @@ from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.pod import limits
 from omcore.pod.pod import Pod, PodSpec
+from omcore.pod.spawn import TapSpec
 from omcore.types import Account, JobId, NodeId
 
 
@@ -22,7 +23,7 @@ class PodOptions:
         self._context = jobs.context
         self._id = job
 
-    async def spec(self, epoch: Epoch, home: NodeId | None) -> PodSpec:
+    async def spec(self, epoch: Epoch, home: NodeId | None, tap: TapSpec | None) -> PodSpec:
         """How a pod of this epoch is to be; raises `PodError`."""
         records = self._jobs.records
         files, account = records.files(self._id), records.owner(self._id)
@@ -41,6 +42,7 @@ class PodOptions:
             account=account,
             helper=self._jobs.permissions.helper,
             cgroups=cgroups,
+            tap=tap,
         )
 
     def _limit(self, epoch: Epoch, home: NodeId | None) -> tuple[Path, ...]:

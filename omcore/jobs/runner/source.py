@@ -113,6 +113,8 @@ class Source:
             self._held.report(action.epoch, Step.FREEZE)
             report = await self._save(pod, self._jobs.records.images(self._held.id, action.epoch), terms, tcp)
             self._frozen_at = self._context.now() - report.criu_s - report.cut_s
+            if pod is not None:
+                await self._held.network.leave(pod)
         except (OmError, OSError, AssertionError) as error:
             self._jobs.criu_logs.note(self._held.id, self._held.home(), error)
             reason, hint = words_of(error)
@@ -134,6 +136,7 @@ class Source:
             return await self._held.part.save(images, within_s, scratch)
         async with self._held.voice:
             await self._held.address(pod, self._jobs.addresses.silence)
+            await self._held.network.cut(pod, self._held.machine.patience)
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch)
         cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)

@@ -1,0 +1,96 @@
+"""What an engine tells a relay: one order and one `Reply` for each connection to the relay's socket.
+
+A relay outlives updates of omview.  So these only grow, and a new field has a default.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.types import HomeDoor, JobId, JobPort, NodeId
+
+MOST_BYTES = 128 * 1024
+
+
+class Program(msgspec.Struct, frozen=True):
+    """How to run passt, and pesto, which changes the ports of a running passt; () where that is too old for it."""
+
+    passt: tuple[str, ...]
+    pesto: tuple[str, ...]
+    version: str  # its date, 2025-05-03
+
+
+class Open(msgspec.Struct, frozen=True, tag=True):
+    """Make a job's gateway, or bring its ports and rules up to date."""
+
+    job: JobId
+    program: Program
+    ports: tuple[JobPort, ...] = ()
+    home_ports: tuple[int, ...] = ()
+    allow: tuple[str, ...] = ()  # `net_allow`
+    name_servers: tuple[str, ...] = ()
+
+
+class Admit(msgspec.Struct, frozen=True, tag=True):
+    """Let a node's carrier in, at this address and the first free port; the reply has the door."""
+
+    job: JobId
+    node: NodeId
+    host: str
+    ports: tuple[int, ...] = ()
+
+
+class Settle(msgspec.Struct, frozen=True, tag=True):
+    """Shut the doors of all nodes but the one that runs the job."""
+
+    job: JobId
+    node: NodeId
+
+
+class End(msgspec.Struct, frozen=True, tag=True):
+    """Close the gateway of an ended job, once its last bytes have passed."""
+
+    job: JobId
+
+
+class Carry(msgspec.Struct, frozen=True, tag=True):
+    """Connect a pod's carrier with the gateway behind this door, or in this relay.  No frame passes before `Join`.
+
+    For a new carrier, descriptors come along: a pidfd of the shim, the tap, and the tables of TCP sockets.
+    """
+
+    pod: str
+    job: JobId
+    door: HomeDoor | None
+
+
+class Join(msgspec.Struct, frozen=True, tag=True):
+    """Let frames pass: the job runs in this pod."""
+
+    pod: str
+
+
+class Cut(msgspec.Struct, frozen=True, tag=True):
+    """Let nothing reach the job any more, before a dump."""
+
+    pod: str
+    patience: float = 1.0
+
+
+class Leave(msgspec.Struct, frozen=True, tag=True):
+    """Deliver the job's last frames, after a dump."""
+
+    pod: str
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The answer to any order."""
+
+    error: str = ""
+    hint: str = ""
+    known: bool = True  # the relay has that gateway or carrier
+    connected: bool = False  # the carrier has a line
+    door: HomeDoor | None = None
+
+
+Order = Open | Admit | Settle | End | Carry | Join | Cut | Leave

@@ -1,0 +1,141 @@
+"""The network of a `--net home` job on its runner: what its pods need of the home, and the orders for their carriers.
+
+For any other job the methods here do nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import logging
+import os
+
+from omcore.errors import OmError, PodError, Refused, RemoteProtocolError
+from omcore.homenet import names, orders
+from omcore.homenet.relays import uid_of
+from omcore.homenet.requirements import tun_checks
+from omcore.jobs.context import JobContext
+from omcore.pod.pod import Pod
+from omcore.pod.spawn import TapSpec
+from omcore.protocol.messages import AskNetwork, Network
+from omcore.types import HomeDoor, JobId, NodeId
+
+log = logging.getLogger(__name__)
+
+ASK_S = 10.0
+CHECK_S = 5.0
+"""How often a running job's carrier is asked whether it has a line."""
+
+
+class RunnerNetwork:
+    """The runner's side of one job's network."""
+
+    def __init__(self, jobs: JobContext, job: JobId) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._id = job
+        self._offered: Network | None = None
+        self._checked: float | None = None
+        self._mending = False
+
+    @property
+    def _at_home(self) -> bool:
+        return self._jobs.records.ties(self._id).at_home
+
+    async def prepare(self, home: NodeId | None, needed: bool) -> TapSpec | None:
+        """Return what a new pod needs for its tap.
+
+        Raises `OmError` if the network is `needed`.  A job that has no other copy is better off running without.
+        """
+        if not self._at_home:
+            return None
+        for check in tun_checks(self._jobs.records.owner(self._id)):
+            raise Refused(f"On {self._context.info.name}, {check.text}.", check.hint)
+        if home is not None and (needed or self._offered is None):
+            with contextlib.suppress(*(() if needed else (OmError,))):
+                await self._ask(home)
+        offered = self._offered or Network(None, names.resolv_conf(), names.hosts())
+        files = {"resolv.conf": offered.resolv_conf, "hosts": names.with_own_name(offered.hosts)}
+        return TapSpec(self._jobs.records.ties(self._id).home_ports, offered.small_windows, files)
+
+    async def attach(self, pod: Pod, home: NodeId | None, needed: bool) -> None:
+        """Give a new pod a carrier, which is silent until `join`; raises `OmError` if the network is `needed`."""
+        if not self._at_home:
+            return
+        try:
+            await self._carry(pod)
+        except OmError as error:
+            if needed and home is not None:
+                cluster = self._context.cluster
+                text = f"{self._context.info.name} does not reach the job's network at {cluster.name(home)}"
+                raise PodError(f"{text}: {error.text}", error.hint or cluster.opening(home)) from error
+
+    async def join(self, pod: Pod, home: NodeId) -> None:
+        """Let frames pass to this pod; harmless if they do.  What is broken is mended in the background."""
+        if not self._at_home:
+            return
+        self._checked = self._context.now()
+        reply = await self._tell(orders.Join(_name(pod)))
+        if not (reply.connected or self._mending or self._context.is_lost(home)):
+            self._mending = True
+            self._context.spawn(self._mend(pod, home))
+
+    def due(self, now: float) -> bool:
+        """True if it is time to `join` again, which finds out whether the carrier still works."""
+        return self._checked is not None and now - self._checked > CHECK_S
+
+    async def cut(self, pod: Pod, patience: float) -> None:
+        """Let nothing reach the job any more, before its dump; raises `OmError`."""
+        if self._at_home:
+            await self._tell(orders.Cut(_name(pod), patience))
+
+    async def leave(self, pod: Pod) -> None:
+        """Deliver the job's last frames, after its dump; raises `OmError`."""
+        if self._at_home:
+            await self._tell(orders.Leave(_name(pod)))
+
+    async def _mend(self, pod: Pod, home: NodeId) -> None:
+        """Start anew with the home: a relay may have died, or the job has another home now."""
+        try:
+            await self._ask(home)
+            await self._carry(pod)
+            self._checked = 0.0
+        except (OmError, OSError) as error:
+            log.warning("no network job=%s error=%s", self._id[:8], error)
+        finally:
+            self._mending = False
+
+    async def _ask(self, home: NodeId) -> None:
+        offered = await self._context.ask(home, AskNetwork(self._id), Network, ASK_S)
+        if home != self._context.me and not _sound(offered.door):
+            raise RemoteProtocolError("The job's home names no way to its network.")
+        self._offered = offered
+
+    async def _carry(self, pod: Pod) -> None:
+        order = orders.Carry(_name(pod), self._id, self._offered.door if self._offered else None)
+        if (await self._tell(order)).known:
+            return
+        descriptors = await pod.tap()
+        try:
+            await self._jobs.relays.begin(self._jobs.records.owner(self._id), order, descriptors)
+        finally:
+            for fd in descriptors:
+                os.close(fd)
+
+    async def _tell(self, order: orders.Order) -> orders.Reply:
+        return await self._jobs.relays.tell(uid_of(self._jobs.records.owner(self._id)), order)
+
+
+def _name(pod: Pod) -> str:
+    """Name a pod for its relay.  The directory alone would not do: a pod that died is made again in the same one."""
+    return f"{pod.directory.parent.name}/{pod.directory.name}/{pod.shim_pid}"
+
+
+def _sound(door: HomeDoor | None) -> bool:
+    if door is None:
+        return False
+    try:
+        ipaddress.ip_address(door.host)
+    except ValueError:
+        return False
+    return 0 < door.port < 65536 and (len(door.door), len(door.key)) == (16, 32)

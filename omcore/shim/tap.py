@@ -1,0 +1,150 @@
+"""The inside of a network that lives at home (`omcore/homenet/`): a tap, its routes, and home's files for names.
+
+Every pod of every such job gets the same addresses, because each job has a gateway of its own.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+
+from omcore.linux import syscalls
+from omcore.shim.file_mounts import read_only
+from omcore.shim.network import LINK
+
+TUN = "/dev/net/tun"
+MAC = bytes.fromhex("026f6d000001")
+MTU = 65520
+# 192.0.0.0/29 is reserved for use inside one host (RFC 7335), so these hide no real machine.
+GATEWAY4, JOB4, NAMES4 = (bytes((192, 0, 0, last)) for last in (1, 2, 3))
+GATEWAY6, JOB6, NAMES6, HOME6 = (bytes.fromhex(f"fd6f6d7669657700{last:016x}") for last in (1, 2, 3, 4))
+LOOPBACK4 = bytes((127, 0, 0, 1))
+HOME4 = bytes((169, 254, 213, 2))
+"""Stands for home's 127.0.0.1.  Both add the same to a checksum, so one can replace the other in a packet."""
+
+_NAMES = "/run/omview/names"
+_SETTINGS = {
+    # passt drops what its own socket does not take.  A small send buffer keeps that loss small.
+    "ipv4/tcp_wmem": "4096 65536 262144",
+    "ipv4/ip_unprivileged_port_start": "0",
+}
+_RTO_MIN_MS = 10  # and this repairs it soon: with the kernel's 200 ms an upload stalls for seconds
+_SMALL_WINDOWS = {"ipv4/tcp_rmem": "4096 65536 262144"}
+_FROM_LOOPBACK = {f"ipv4/conf/{LINK}/{name}": "1" for name in ("route_localnet", "accept_local")}
+_NO_PATH_FILTER = {f"ipv4/conf/{link}/rp_filter": "0" for link in ("all", LINK)}
+_IPV6 = {f"ipv6/conf/{LINK}/{name}": "0" for name in ("accept_ra", "disable_ipv6")}
+
+_TUNSETIFF, _TAP_WITHOUT_HEADER, _SIOCGIFINDEX = 0x400454CA, 0x1002, 0x8933
+_INET, _INET6, _NETLINK, _RAW_CLOEXEC = 2, 10, 16, 3 | os.O_CLOEXEC
+_SETLINK, _NEWADDR, _NEWROUTE, _NEWRULE, _DELRULE = 19, 20, 24, 32, 33
+_REQUEST_ACK, _CREATE = 5, 0x400
+_UP_NOARP, _NODAD = 0x81, 2
+_IFLA_ADDRESS, _IFLA_MTU, _IFA_LOCAL = 1, 4, 2
+_RTA_OIF, _RTA_PREFSRC, _RTA_METRICS, _RTAX_LOCK, _RTAX_RTO_MIN = 4, 7, 8, 1, 13
+_FRA_DST, _FRA_PRIORITY, _FRA_DPORT_RANGE = 1, 6, 24
+_MAIN, _LOCAL, _TO_HOME = 254, 255, 100  # routing tables
+
+
+def make(home_ports: list[int], small_windows: bool) -> int:
+    """Create the pod's link and return its descriptor; the link lives as long as that is open.  Raises OSError."""
+    tap = os.open(TUN, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
+    fcntl.ioctl(tap, _TUNSETIFF, struct.pack("16sH22x", LINK.encode(), _TAP_WITHOUT_HEADER))
+    addresses = {_INET: JOB4}
+    _set(_SETTINGS | (_SMALL_WINDOWS if small_windows else {}))
+    if os.path.isdir("/proc/sys/net/ipv6"):
+        _set(_IPV6)
+        addresses[_INET6] = JOB6
+    kernel = syscalls.open_socket(_NETLINK, _RAW_CLOEXEC)
+    try:
+        (index,) = struct.unpack_from("i", fcntl.ioctl(kernel, _SIOCGIFINDEX, struct.pack("40s", LINK.encode())), 16)
+        # Without ARP a restored job speaks at once, and an idle one never does.
+        _ask(kernel, _SETLINK, struct.pack("4xiII", index, _UP_NOARP, _UP_NOARP), {_IFLA_ADDRESS: MAC, _IFLA_MTU: MTU})
+        for family, address in addresses.items():
+            _ask(kernel, _NEWADDR, struct.pack("BBBxi", family, 8 * len(address), _NODAD, index), {_IFA_LOCAL: address})
+            _route_all(kernel, family, _MAIN, {_RTA_OIF: index})
+        if home_ports:
+            _lead_home(kernel, index, home_ports)
+    finally:
+        os.close(kernel)
+    return tap
+
+
+def hand_over(tap: int, stream: int) -> None:
+    """Send the tap to the engine, with the pod's tables of TCP sockets: they stay readable after the pod's end."""
+    paths = filter(os.path.exists, ("/proc/net/tcp", "/proc/net/tcp6"))
+    tables = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in paths]
+    try:
+        syscalls.send_fds(stream, [tap, *tables])
+    finally:
+        for fd in (stream, *tables):
+            os.close(fd)
+
+
+def mount_names(files: dict[str, bytes]) -> None:
+    """Show the job these contents for files in /etc, such as resolv.conf."""
+    before = os.umask(0o022)
+    os.makedirs(_NAMES)
+    # On a file system of their own they are not among the job's files in /run, which move with it.
+    syscalls.mount("omview-names", _NAMES, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755")
+    for name, content in files.items():
+        with open(f"{_NAMES}/{name}", "wb") as file:
+            file.write(content)
+        target = os.path.realpath(f"/etc/{name}")
+        if target.startswith("/run/") and not os.path.exists(target):  # a link to the node's resolver
+            os.makedirs(os.path.dirname(target), exist_ok=True)
+            os.mknod(target)
+        if os.path.exists(target):
+            syscalls.mount(f"{_NAMES}/{name}", target, flags=syscalls.MS_BIND)
+            read_only(target)
+    os.umask(before)
+
+
+def _lead_home(kernel: int, index: int, ports: list[int]) -> None:
+    """Route these ports of 127.0.0.1 out through the link.  Unlike NAT, that keeps no state which a move would lose."""
+    _set(_FROM_LOOPBACK | _NO_PATH_FILTER)
+    _route_all(kernel, _INET, _TO_HOME, {_RTA_OIF: index, _RTA_PREFSRC: JOB4})
+    # The rule for local addresses comes before all others; it must make room.
+    _ask(kernel, _NEWRULE, _head(_INET, _LOCAL), {_FRA_PRIORITY: 2})
+    _ask(kernel, _DELRULE, _head(_INET, _LOCAL), {_FRA_PRIORITY: 0})
+    for port in ports:
+        only = struct.pack("HH", port, port)
+        _ask(
+            kernel,
+            _NEWRULE,
+            _head(_INET, _TO_HOME, 32),
+            {_FRA_PRIORITY: 1, _FRA_DST: LOOPBACK4, _FRA_DPORT_RANGE: only},
+        )
+
+
+def _route_all(kernel: int, family: int, table: int, way: dict[int, bytes | int]) -> None:
+    metrics = _attributes({_RTAX_LOCK: 1 << _RTAX_RTO_MIN, _RTAX_RTO_MIN: _RTO_MIN_MS})
+    _ask(kernel, _NEWROUTE, _head(family, table), {**way, _RTA_METRICS: metrics})
+
+
+def _head(family: int, table: int, prefix: int = 0) -> bytes:
+    """Return a struct rtmsg of a unicast route, which is also the header of a rule that selects this table."""
+    return struct.pack("BB2xB2xB4x", family, prefix, table, 1)
+
+
+def _attributes(values: dict[int, bytes | int]) -> bytes:
+    packed = b""
+    for kind, value in values.items():
+        data = struct.pack("I", value) if isinstance(value, int) else value
+        packed += struct.pack("HH", 4 + len(data), kind) + data + bytes(-len(data) % 4)
+    return packed
+
+
+def _ask(kernel: int, request: int, head: bytes, values: dict[int, bytes | int]) -> None:
+    body = head + _attributes(values)
+    flags = _REQUEST_ACK | (_CREATE if request in (_NEWADDR, _NEWROUTE, _NEWRULE) else 0)
+    os.write(kernel, struct.pack("IHH8x", 16 + len(body), request, flags) + body)
+    (error,) = struct.unpack_from("i", os.read(kernel, 4096), 16)
+    if error:
+        raise OSError(-error, os.strerror(-error), f"netlink request {request} for {LINK}")
+
+
+def _set(settings: dict[str, str]) -> None:
+    for name, value in settings.items():
+        with open(f"/proc/sys/net/{name}", "w", encoding="utf-8") as file:
+            file.write(value)

@@ -1,0 +1,167 @@
+"""`omview run --net home` in a lab: connections survive moves, and what goes wrong around them."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.e2e.kit import Screen
+from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, eventually, hear, say, scene
+from tests.e2e.test_refusals import cannot_restore, refused
+
+__all__ = ["cannot_restore", "scene"]
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+
+REFUSED = "ConnectionRefusedError"
+WHO = shlex.join((*TRAFFIC, "who"))
+
+WRITES_AND_CLOSES = """
+import socket, sys
+with socket.create_connection((sys.argv[1], 7001), 0.5) as sock:
+    sent = 0
+    try:
+        while True:
+            sent += sock.send(bytes(65536))
+    except TimeoutError:
+        pass
+print("sent", sent, flush=True)
+sys.stdin.readline()
+"""
+READS_LATE = """
+import socket, sys
+listener = socket.create_server(("", 7001))
+print("up", flush=True)
+sys.stdin.readline()
+print("sent", len(listener.accept()[0].makefile("rb").read()))
+"""
+
+
+def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
+    for number in (1, 3):  # node2 has no IPv6
+        address = f"fd77::{number}/64 dev eth0"
+        scene.sh(f"node{number}", f"ip address add {address} nodad", undo=f"ip address del {address}")
+    scene.beside("node3", *TRAFFIC, "serve", "7000")
+    hosts = {"datagrams": SERVER, "call": "fd77::3", "get": SERVER, "put": "fd77::3"}
+    jobs = [scene.job(role, *TRAFFIC, role, host, "7000", scene.stop) for role, host in hosts.items()]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(scene.tour, hosts))
+    for job in jobs:
+        assert scene.figures(job)["rounds"] > 4
+
+
+def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> None:
+    omview = scene.cluster.omview
+    scene.job("web", "--port", "8080:80", *TRAFFIC, "serve", "80")
+    callers = [scene.beside("node3", *TRAFFIC, role, HOME, "8080", scene.stop) for role in ("talk", "call")]
+    scene.tour("web")
+    scene.cluster.migrate("web", "node2")
+    for caller in callers:
+        scene.figures(caller)
+    assert scene.who("node3", HOME, 8080) == SERVER
+    assert scene.who("node3", GUEST, 8080) == REFUSED
+    refused(scene.run("--port", "8080", "true"), "Port 8080", "taken")
+
+    changed = omview("node3", "job", "web", "port", "127.0.0.1:8081:80", "no-port", "8080")
+    assert changed.stdout == "web: port 127.0.0.1:8081:80\n", changed
+    assert scene.who("node1", "localhost", 8081) == "169.254.213.2"
+    assert [scene.who("node3", HOME, port) for port in (8080, 8081)] == [REFUSED] * 2
+    assert "127.0.0.1:8081:80" in omview("node1", "jobs").stdout
+    assert scene.cluster.jobs()["web"]["ports"] == [{"address": "127.0.0.1", "home": 8081, "job": 80}]
+    omview("node1", "kill", "web")
+    eventually(lambda: not scene.sh("node1", "ss -Hltn sport 8081; pgrep -f 'pass[t].* --fd' || true"))
+
+
+def test_of_homes_loopback_a_job_reaches_the_named_ports_and_the_name_server(scene: Scene) -> None:
+    for port in ("7000", "7002"):
+        scene.beside("node1", *TRAFFIC, "serve", port)
+    job = scene.job("local", "--home-port", "7000", *TRAFFIC, "talk", "localhost", "7000", scene.stop)
+    scene.tour("local")
+    scene.figures(job)
+    others = "; ".join(f"{WHO} {host} 7002" for host in ("127.0.0.1", "169.254.213.2", "192.0.0.1", HOME))
+    assert scene.run("--on", "node2", "--home-port", "7000", "sh", "-c", others).stdout.split() == [REFUSED] * 3 + [
+        HOME
+    ]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give one host other files in /etc")
+def test_names_resolve_as_at_home(scene: Scene) -> None:
+    scene.beside("node1", *TRAFFIC, "names", "127.0.0.53", "10.77.0.99")
+    files = {"resolv.conf": "nameserver 127.0.0.53\nsearch home.test\n", "hosts": "10.77.0.98 printer\n"}
+    for name, text in files.items():
+        (scene.place / name).write_text(text)
+        scene.sh("node1", f"mount --bind {scene.place}/{name} /etc/{name}", undo=f"umount /etc/{name}")
+    job = scene.job("names", "sh", "-c", "echo up; read go; getent hosts db printer")
+    scene.cluster.migrate("names", "node2")
+    assert ended_well(job).split() == ["10.77.0.99", "db.home.test", "10.77.0.98", "printer"]
+
+
+@pytest.mark.parametrize("then", ["moves", "ends"])
+def test_what_a_job_wrote_before_it_closed_still_arrives(scene: Scene, then: str) -> None:
+    reader = scene.beside("node3", sys.executable, "-c", READS_LATE)
+    job = scene.job("writer", "--on", "node2", sys.executable, "-c", WRITES_AND_CLOSES, SERVER, ready=None)
+    sent = hear(job, "sent")
+    if then == "moves":
+        scene.cluster.migrate("writer", "node1")
+    else:
+        ended_well(job)
+    assert ended_well(reader) == sent
+
+
+def test_a_caller_that_the_job_leaves_waiting_keeps_it_where_it_is(scene: Scene) -> None:
+    job = scene.job("deaf", "--port", "7001", sys.executable, "-c", READS_LATE)
+    scene.sh("node3", f"bash -c 'echo hello > /dev/tcp/{HOME}/7001'")
+    refused(scene.cluster.omview("node1", "migrate", "deaf", "node2"), "waits at port 7001")
+    assert ended_well(job) == "sent 6\n"
+
+
+@pytest.mark.usefixtures("cannot_restore")
+def test_connections_survive_a_move_that_is_taken_back_and_engines_that_die(scene: Scene) -> None:
+    scene.beside("node3", *TRAFFIC, "serve", "7000")
+    job = scene.job("steady", *TRAFFIC, "talk", SERVER, "7000", scene.stop)
+    for there in ("node3", "node1"):
+        refused(scene.cluster.omview("node1", "migrate", "steady", "node2"), "stays on")
+        scene.cluster.migrate("steady", there)
+        if there == "node3":
+            scene.cluster.restart("node3")
+            scene.cluster.restart("node1")
+            scene.cluster.until("steady", state="running")
+    scene.figures(job)
+
+
+def test_the_settings_choose_the_net_and_limit_it(scene: Scene) -> None:
+    for port in ("7000", "7002"):
+        scene.beside("node3", *TRAFFIC, "serve", port)
+    config = "$XDG_CONFIG_HOME/omview/config.toml"
+    scene.callback(scene.cluster.restart, "node1")
+    added = f"-e '1i net = \"home\"' -e '1i net_allow = [\"{SERVER}:7000\"]'"
+    scene.sh("node1", f"sed -i {added} {config}", undo=f"sed -i 1,2d {config}")
+    scene.cluster.restart("node1")
+    (scene.place / "lines").write_text(f"{WHO} {SERVER} 7000; {WHO} {SERVER} 7002\n")
+    each = ("--on", "node2", "--each", str(scene.place / "lines"))
+    assert scene.run(*each).stdout.split() == [HOME, REFUSED]
+    assert scene.run("--net", "host", *each).stdout.split() == [GUEST, GUEST]
+
+
+def test_a_job_without_traffic_has_no_passt_and_its_children_stay_with_it(scene: Scene) -> None:
+    job = scene.job("family", "sh", "-c", "sleep 4711 & echo up; read go")
+    eventually(lambda: not scene.sh("node1", "pgrep -f 'pass[t].* --fd' || true"))
+    child = scene.sh("node1", "pgrep -xf 'sleep 4711'").strip()
+    refused(scene.cluster.omview("node1", "migrate", child, "node2"), "network of its own", "Move all of the job")
+    scene.cluster.migrate("family", "node2")
+    say(job, "")
+    ended_well(job)
+
+
+def test_a_person_is_asked_once(scene: Scene) -> None:
+    for answer, expected in (("n\n", "was not started"), ("y\n", "ran"), ("", "^ran")):
+        screen = Screen(scene.cluster.words("node1", "sh", "-ic", "omview run --net home echo ran"))
+        scene.callback(screen.close)
+        if answer:
+            screen.wait("Allow that in this cluster")
+            screen.type(answer)
+        screen.wait(expected)
