@@ -73,7 +73,7 @@ class Addresses:
         if not _may_administer():
             return (
                 "only an engine of root can give a job an address of its own",
-                "omview run --net none needs no root.",
+                "omview run --net home needs no root.",
             )
         if not _ip_command():
             return "there is no ip command (iproute2)", remedies.install("iproute2")

@@ -76,7 +76,7 @@ def test_who_is_not_root_hears_why(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
     monkeypatch.setattr(addresses, "_may_administer", lambda: False)
     reason, hint = Addresses(tmp_path / "none").why_not("10.0.0.5")
     assert "root" in reason
-    assert "--net none" in hint
+    assert "--net home" in hint
 
 
 def heard(mac: bytes, sender: bytes, target: bytes) -> bytes:
