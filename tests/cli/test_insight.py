@@ -15,7 +15,8 @@ from tests.cli.fake import FakeClient, Omview
 BOARD_FIELDS = "node number error window stale_after_s expected_age_s average_age_s oldest_s histogram entries"
 NET_FIELDS = "node number listening discovery up_s dials dials_most inbound inbound_most refused dropped peers"
 PEER_FIELDS = (
-    "name number link address retry_s heard_s sent sent_bytes received received_bytes dials failures error dropped"
+    "name number link one_way address retry_s heard_s sent sent_bytes "
+    "received received_bytes dials failures error dropped"
 )
 
 
