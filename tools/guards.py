@@ -84,7 +84,7 @@ def main(words: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="omguards") as directory:
         copy = Path(directory)
         copy.chmod(0o755)  # some tests run as other users
-        for folder in ("omcore", "omview", "tests", "tools"):
+        for folder in ("omcore", "omview", "tests", "tools", "docs"):
             shutil.copytree(ROOT / folder, copy / folder)
         shutil.copy(ROOT / "pyproject.toml", copy)
         for guard in chosen:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import Path
 
 import click
 import msgspec
 
 from omcore.errors import EngineUnreachable
+from omcore.paths import manual
 from omcore.protocol.requests import MovesCounted
 from omcore.text import clean
 from omview.cli.connect import with_client
 from omview.cli.output import print_json
 
-PAGE = Path(__file__).with_name("what-moves.md")
+PAGE = manual() / "what-moves.md"
 """A link to the page in docs/; a wheel has a copy."""
 NO_SUBJECTS = {"", "a", "the", "three", "common", "mkdir", "chmod"}
 """Rows begin with these words, too.  The commands only prepare the trial."""
