@@ -16,6 +16,8 @@ from omcore.checkpoint.get_criu import MINIMUM, prefix_command
 from omcore.paths import find_paths
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 
+SAME_VERSION = "Install the same version on both nodes."
+SAME_FILES = "Have the same files on both nodes: same system, shared home."
 COMMON = (
     "--no-default-config",
     "-v2",
@@ -215,11 +217,11 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         r"File (\S+) has bad size (\d+) \(expect (\d+)\)",
-        _words("the file /{0} is another one there: {1} bytes, not {2}", "Install the same version on both nodes."),
+        _words("the file /{0} is another one there: {1} bytes, not {2}", SAME_VERSION),
     ),
     (
         r"File (\S+) has bad build-ID",
-        _words("the program or library /{0} is another build there", "Install the same version on both nodes."),
+        _words("the program or library /{0} is another build there", SAME_VERSION),
     ),
     (
         r"File (\S+) has bad mode",
@@ -229,7 +231,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd",
         lambda match: (
             f"the file /{name} is missing there" if (name := match[1] or match[2]) else "a file is missing there",
-            "Have the same files on both nodes: same system, shared home.",
+            SAME_FILES,
         ),
     ),
     (
