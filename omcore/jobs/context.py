@@ -6,6 +6,7 @@ A job knows no other job, nor who moves it, adopts it or takes it over: what con
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
@@ -154,13 +155,13 @@ class JobContext:
         self.relays = Relays(paths.runtime / "net")
         self.settings = KnownSettings()
         self.measuring = UsageMeter(host, self.settings)
-        self.freeze_slots = FreezeSlots()
+        self.freeze_slots: dict[str, FreezeSlots] = defaultdict(FreezeSlots)  # by user
         self.criu_logs = CriuLogs()
         self.fork_server = ForkServer()
         self.ways = Ways(context, self.fork_server)
         self.pod_fork_server = PodForkServer()
         self.image_cleanup = ImageCleanup(busy)
-        self.reserved: dict[JobId, int] = {}  # bytes of memory that are promised to guests on their way
+        self.reserved: dict[JobId, tuple[str, int]] = {}  # guests on their way: user, and promised bytes of memory
         self.probing = asyncio.Lock()
         self.probed: set[Path] = set()  # where it is known what CRIU found out about this kernel
         self._criu = criu
@@ -185,7 +186,7 @@ class JobContext:
     def room(self) -> int:
         """Bytes of memory that are neither used nor promised here."""
         sample = self.context.sample
-        return max(0, sample.mem_total_bytes - sample.mem_used_bytes - sum(self.reserved.values()))
+        return max(0, sample.mem_total_bytes - sample.mem_used_bytes - sum(size for _, size in self.reserved.values()))
 
     def store_of(self, account: Account | None) -> Path:
         """Where the files lie that came with jobs of this owner, None: the engine's own."""

@@ -2,7 +2,7 @@
 
 All that leave together share the processor and the network.  Frozen together, each of them would stand still until the
 last byte of all had gone.  So a large one goes alone; of small ones one is saved while the bytes of another are on
-their way.
+their way.  Each user has a line of their own, so that nobody waits for another's slow move.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ TOGETHER_BYTES = 64 << 20
 
 
 class FreezeSlots:
-    """The jobs that are frozen now, and those that wait for their turn, in order of arrival."""
+    """One user's jobs that are frozen now, and those that wait for their turn, in order of arrival."""
 
     def __init__(self) -> None:
         self._now: dict[JobId, int] = {}

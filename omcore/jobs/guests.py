@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from omcore.errors import Refused
 from omcore.handoff.messages import Prepare
+from omcore.jobs.network_options import terms_of
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.runtime.context import Context
 
 MOVES_IN = 6
-"""Guests that may be on their way to one node at the same time: it refuses more, and people ask for many at once.
+"""Guests of one user that may be on their way to one node at the same time; it refuses more.
 
 The last of ten arrives no sooner with 10 than with 6.  How many of them stand still at the same time:
 `jobs/freeze_slots.py`.
 """
+MOVES_IN_ALL = 4 * MOVES_IN
 
 
 def guests_most(context: Context) -> int:
@@ -41,12 +43,14 @@ def reserve(jobs: Jobs, prepare: Prepare) -> None:
         raise Refused(f"{name} has no CRIU.", "Run there: omview doctor --fix")
     for job in reserved.keys() - set(jobs.coming()):
         del reserved[job]
-    if len(reserved) >= MOVES_IN and prepare.job not in reserved:
-        raise Refused(f"{name} takes in {MOVES_IN} jobs already.", "Try again in a moment.")
+    user = terms_of(prepare.spec).user
+    users = [whose for job, (whose, _) in reserved.items() if job != prepare.job]
+    if users.count(user) >= MOVES_IN or len(users) >= MOVES_IN_ALL:
+        raise Refused(f"{name} takes in {len(users)} jobs already.", "Try again in a moment.")
     if prepare.job not in jobs.homes:
         refuse_guest(jobs)
     if 2 * prepare.rss_bytes > jobs.room():
         raise Refused(
             f"{name} has no room: the move needs {2 * prepare.rss_bytes >> 20} MiB there.", "Choose another node."
         )
-    reserved[prepare.job] = 2 * prepare.rss_bytes
+    reserved[prepare.job] = user, 2 * prepare.rss_bytes

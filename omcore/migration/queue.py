@@ -13,10 +13,10 @@ from omcore.types import NodeId
 
 
 class Queue:
-    """One line for each dest."""
+    """One line for each dest and user."""
 
     def __init__(self) -> None:
-        self._places: dict[NodeId, asyncio.Semaphore] = {}
+        self._places: dict[tuple[NodeId, str], asyncio.Semaphore] = {}
 
     @contextlib.asynccontextmanager
     async def turn(self, track: Track) -> AsyncIterator[None]:
@@ -24,7 +24,7 @@ class Queue:
 
         A move that is ended while it waits leaves the line with its error.
         """
-        places = self._places.setdefault(track.dest, asyncio.Semaphore(MOVES_IN))
+        places = self._places.setdefault((track.dest, track.user), asyncio.Semaphore(MOVES_IN))
         got: asyncio.Future[bool] = asyncio.create_task(places.acquire())
         either: set[asyncio.Future[Any]] = {got, track.done}
         try:

@@ -10,8 +10,9 @@ from omcore.errors import MigrationError, Refused
 from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import Track
 from omcore.migration.queue import Queue
-from omcore.types import JobId, NodeId, Step
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec
+from omcore.protocol import requests
+from omcore.types import JobId, NodeId, Pace, Step, replace
+from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.podkit import CRIU
 
 __all__ = ["ash", "birch", "root"]
@@ -62,3 +63,23 @@ async def test_a_move_that_is_ended_while_it_waits_leaves_the_line() -> None:
         for _ in range(3):  # no turn was lost
             async with all_turns(queue):
                 pass
+
+
+@pytest.mark.criu
+@pytest.mark.skipif(CRIU is None, reason="no CRIU")
+async def test_one_users_slow_moves_hold_up_no_other_user(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    big = spec("bash", "-c", "printf -v held %9000000s; echo full; sleep 1000; :")
+    slow = []
+    for _ in range(MOVES_IN):
+        stream = ash.client.run(big)
+        slow.append(await attached(stream))
+        await anext(item async for item in stream if isinstance(item, requests.Output))
+        home = ash.node.jobs.homes[slow[-1]]
+        home.write_down(replace(home.meta, user="bob"))
+    moves = [asyncio.create_task(ash.node.jobs.moving.migrate(job, "birch", pace=Pace(rate=65536))) for job in slow]
+    await until(lambda: len(birch.node.jobs.jobs.reserved) == MOVES_IN)
+    mine = await attached(ash.client.run(spec("sleep", "1000", detach=True)))
+    assert (await ash.client.migrate(mine, "birch")).ok
+    assert not any(move.done() for move in moves)
+    await asyncio.gather(*map(ash.client.cancel_move, slow), *moves, return_exceptions=True)

@@ -13,6 +13,7 @@ from omcore.errors import MigrationError
 from omcore.handoff.records import CopyState
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
 from omcore.jobs.runner.destination import Destination
+from omcore.linux.user_name import user_name
 from omcore.paths import SHARED_MEMORY
 from omcore.protocol import requests
 from omcore.transfer.stream import BulkSender
@@ -100,7 +101,7 @@ async def test_a_move_that_is_taken_back_while_it_waits_for_its_turn_never_stopp
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job, other = await attached(stream), JobId("0" * 32)
-    standing = ash.node.jobs.jobs.freeze_slots
+    standing = ash.node.jobs.jobs.freeze_slots[user_name(os.getuid())]
     await standing.enter(other, TOGETHER_BYTES + 1, 0.0)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until(lambda: job in standing._waiting)

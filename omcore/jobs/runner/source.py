@@ -38,6 +38,7 @@ class Source:
         self._jobs = jobs
         self._context = jobs.context
         self.dumping: asyncio.Task[None] | None = None
+        self._slots = self._jobs.freeze_slots[""]
         self._sender: BulkSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
@@ -49,7 +50,7 @@ class Source:
 
     def drop(self) -> None:
         """End the stream."""
-        self._jobs.freeze_slots.leave(self._held.id)
+        self._slots.leave(self._held.id)
         if self._sender is not None:
             self._context.spawn(self._sender.close())
             self._sender = None
@@ -103,11 +104,12 @@ class Source:
             async with asyncio.timeout(CONNECT_S * self._held.machine.patience):
                 await asyncio.shield(self._sender_ready)
             size = 0 if terms.lazy else self._jobs.measuring.rss_bytes(self._held.id)
+            self._slots = self._jobs.freeze_slots[terms.user]
             # A third of what home allows: the rest is for the freeze itself.
-            await self._jobs.freeze_slots.enter(self._held.id, size, self._held.machine.max_freeze_s / 3)
+            await self._slots.enter(self._held.id, size, self._held.machine.max_freeze_s / 3)
             await self._jobs.events.clear_pod(self._held.id)
             if not self._freezes(action.epoch):
-                self._jobs.freeze_slots.leave(self._held.id)
+                self._slots.leave(self._held.id)
                 return
             self._frozen_at = self._context.now()
             self._held.report(action.epoch, Step.FREEZE)
@@ -186,14 +188,14 @@ class Source:
         sender = self._sender
         try:
             await sender.seal()
-            self._jobs.freeze_slots.leave(self._held.id)
+            self._slots.leave(self._held.id)
             faults.point("source.seal.sent")
         except OmError as error:
             log.info("stream after seal job=%s error=%s", self._held.id[:8], error.text)
 
     async def undo(self, action: outputs.UndoFreeze) -> None:
         """The move is taken back: let the copy here go on."""
-        self._jobs.freeze_slots.leave(self._held.id)  # it may still wait for its turn to be dumped, and we for that
+        self._slots.leave(self._held.id)  # it may still wait for its turn to be dumped, and we for that
         if self.dumping is not None:
             # CRIU must have let go of the tree; whatever it came to, what counts is the phase it left.
             await asyncio.wait({self.dumping})
