@@ -148,6 +148,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How much output of each job is kept for `omview logs`."""
     users: Users = ()
     """System engine: accounts that may run programs although they are services or have no login shell."""
+    metrics: str = ""
+    """Address and port where Prometheus gets the figures, without a login; "": nowhere."""
+    gpus: bool = True
+    """Read the graphics cards. That keeps NVIDIA's driver in use."""
 
 
 ALLOWED = {
@@ -188,6 +192,8 @@ ALLOWED = {
     **dict.fromkeys(("homes", "root_peers", "may_host"), 'a list of numbers or keys of nodes, or ["*"] for all'),
     "users": 'a list of user names or numbers, e.g. ["backup", "998"]',
     "remote_pull": "true or false",
+    "metrics": 'an address with a port, e.g. "127.0.0.1:9633"',
+    "gpus": "true or false",
     "views": '"full" or "names"',
     "keep_files_bytes": "a whole number of bytes from 0 up",
     "keep_log_bytes": f"a whole number of bytes from 4096 to {1024 * MIB}",
@@ -230,6 +236,8 @@ def parse_config(raw: Mapping[str, object], source: str) -> Config:
         _check_address(address, source)
     for peer in config.peers:
         _check_peer(peer, source)
+    if config.metrics:
+        _check_metrics(config.metrics, source)
     first, last = _ends(config.move_ports or "1")
     if not 0 < first <= last < 65536:
         raise ConfigError(
@@ -343,6 +351,14 @@ def _check_peer(peer: str, source: str) -> None:
         split_peer(peer)
     except ConfigError as error:
         raise ConfigError(f"{source}: peers: {error.text}", error.hint) from None
+
+
+def _check_metrics(address: str, source: str) -> None:
+    try:
+        ipaddress.ip_address(split_peer(address)[0])
+    except (ConfigError, ValueError):
+        text = f"{source}: metrics = {_short(address)} is not allowed"
+        raise ConfigError(text, f"metrics takes {ALLOWED['metrics']}") from None
 
 
 def _check_range(word: str, source: str) -> None:

@@ -11,6 +11,7 @@ from omcore.client import Client
 from omcore.errors import EngineUnreachable, Refused, UsageError
 from omcore.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.types import (
+    KNOWS_NEWS,
     NO_CHOICE,
     PACE,
     BoardRow,
@@ -20,12 +21,16 @@ from omcore.types import (
     Connection,
     Considered,
     DecisionView,
+    DiskView,
     DrainView,
     EventView,
     Files,
     Forecast,
+    Gauges,
+    GpuView,
     HardwareView,
     JobId,
+    JobOutput,
     JobState,
     JobView,
     LoadSample,
@@ -125,13 +130,37 @@ def sample(number: int) -> LoadSample:
     )  # fmt: skip
 
 
+def gauges(number: int) -> Gauges:
+    """atlas has a GPU, a disk that fills, and a busy program that is no job."""
+    root = DiskView("/", 70 * GIB, 252 * GIB)
+    if number != 1:
+        return Gauges((), (root,), 2, ())
+    gpu = GpuView("NVIDIA A100-40GB", 71.0, 31 * GIB, 40 * GIB, 64.0, 212.0)
+    return Gauges(
+        (gpu,),
+        (root, DiskView("/srv", 96 * GIB, 1800 * GIB, 7200.0)),
+        2,
+        (PastProgram("rsync", "ben", 120.0, 31 * MIB),),
+    )
+
+
 def node(number: int, **more: object) -> NodeView:
     """One of the four nodes."""
     name = NAMES[number - 1]
     ident = NodeId(f"{number:064x}")
-    info = NodeInfo(ident, number, name, (f"10.0.0.{number}:7431",), "0.1.0", 1, (4, 2, 1), "6.12.48", "x86_64")
+    info = NodeInfo(
+        ident, number, name, (f"10.0.0.{number}:7431",), "0.1.0", 1, (4, 2, 1), "6.12.48", "x86_64", knows=KNOWS_NEWS
+    )
     view = NodeView(
-        ident, number, name, NodeState.UP, number == 1, (0.2, 0.4, 0.3, 0.9)[number - 1], sample(number), info
+        ident,
+        number,
+        name,
+        NodeState.UP,
+        number == 1,
+        (0.2, 0.4, 0.3, 0.9)[number - 1],
+        sample(number),
+        info,
+        gauges=gauges(number),
     )
     return replace(view, **more)  # type: ignore[arg-type]
 
@@ -199,7 +228,7 @@ def processes() -> tuple[ProcView, ...]:
             user = "root" if index % 10 < 8 else ("ana", "ben", "chen")[index % 3]
             size = 0 if command.startswith("[") else rng.randrange(4, 60) * MIB
             made.append(ProcView(ProcKey(number, pid, pid), 0 if index == 0 else 1, user, "S", 0.0, size, rng.random() * 90, 1, command.split()[0].strip("[]").rsplit("/", 1)[-1], command))  # fmt: skip
-    return tuple(made)
+    return tuple(replace(proc, disk_bps=12_000_000 * (proc.name == "ffmpeg"), net_bps=0) for proc in made)
 
 
 def plan_for(job: JobView) -> MovePlan:
@@ -376,6 +405,9 @@ class DemoClient(Client):
     def __init__(self, first: ClusterView | None = None, procs: tuple[ProcView, ...] | None = None) -> None:
         self.calls: list[tuple[object, ...]] = []
         self.signal_waits = ""
+        self.printed = b"".join(b"frame %d of 9000\r\n" % frame for frame in range(1, 201))
+        self.status: int | None = None  # set: the job whose output is asked for has ended
+        self.specs: list[RunSpec] = []
         self.rebalanced = RebalanceView((), (), None, None)
         self.ruled: tuple[RuleView, ...] = ()
         self.drained: dict[str, tuple[DrainView, ...]] = {}
@@ -485,9 +517,21 @@ class DemoClient(Client):
 
     async def start(self, spec: RunSpec) -> Attached:
         self.calls.append(("start", spec.command, spec.on, spec.detach))
+        self.specs.append(spec)
         if self.refuse is not None:
             raise self.refuse
-        return Attached(JobId("new"), 0, spec.tty, spec.command[0])
+        return Attached(JobId("new"), 0, spec.tty, spec.name or spec.command[0])
+
+    async def output(self, job: JobId, offsets: tuple[int, int, int] = (0, 0, 0), last_bytes: int = 65536) -> JobOutput:
+        return JobOutput(
+            ((0, b""), (0, b""), (offsets[2], self.printed[offsets[2] :])), False, self.status is not None, self.status
+        )
+
+    async def adoptable(self, key: ProcKey) -> tuple[Check, ...]:
+        return self.process_checks
+
+    async def renice(self, key: ProcKey, nice: int) -> None:
+        self.calls.append(("renice", key.pid, nice))
 
     async def matrix(self, nodes: tuple[int, ...] = ()) -> MatrixView:
         raise NotImplementedError

@@ -6,12 +6,13 @@ import asyncio
 
 from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry, part_behind
+from omcore.errors import Refused, UsageError
 from omcore.jobs.registry import Jobs
 from omcore.linux.proc import stat, tree
 from omcore.migration.to_home import ToHome
 from omcore.protocol import requests
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import JobId
+from omcore.types import Check, JobId, MovePlan
 from omcore.users.rules import Deed
 
 
@@ -26,7 +27,27 @@ class ProcessRequests:
         self._to_home = to_home
 
     def handlers(self) -> Handlers:
-        return Handlers(front_ends={requests.AskProcess: self._plan, requests.Adopt: self._adopt})
+        return Handlers(
+            front_ends={
+                requests.AskProcess: self._plan,
+                requests.Adopt: self._adopt,
+                requests.AskAdoptable: self._check,
+            }
+        )
+
+    async def _check(self, caller: Caller, request: requests.AskAdoptable) -> MovePlan:
+        """The checks of this node alone.  A list asks that of many rows, so a no is an answer and not an error."""
+        key = request.key
+        try:
+            await self._permissions.may(caller.actor, Deed.ADOPT, key.pid, key.start)
+            look = await self._adopting.look(key.pid, False, caller.channel.pid)
+            if look.standing.start != key.start:
+                raise UsageError(f"Process {key.pid} has ended.")
+            await self._permissions.may(caller.actor, Deed.ADOPT, key.pid, key.start)
+            checks = look.checks
+        except (Refused, UsageError) as error:
+            checks = (Check(False, True, "unreadable", error.text.rstrip("."), error.hint),)
+        return MovePlan(JobId(""), key.node, 0, (), checks, pid=key.pid)
 
     async def _adopt(self, caller: Caller, request: requests.Adopt) -> object:
         """Adopt a process; one of a job's goes alone, and the job moves where its root or its deputy is meant."""

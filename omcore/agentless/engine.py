@@ -126,7 +126,7 @@ class Onlooker:
         nodes = tuple(machine.view() for machine in self._machines)
         warning = f"view only, by plain ssh; so that programs can move: {self._upgrade()}"
         now = time.monotonic()
-        events = tuple(EventView(serial, now - at, *said) for serial, at, *said in self._events)
+        events = tuple(EventView(serial, now - at, kind, name, text) for serial, at, kind, name, text in self._events)
         return ClusterView(NodeId(""), 0, "", "agentless", nodes, (), (), events, warnings=(warning,))
 
     async def _lists(self, channel: Channel, numbers: tuple[int, ...]) -> None:

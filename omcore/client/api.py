@@ -17,6 +17,7 @@ from omcore.types import (
     Files,
     HardwareView,
     JobId,
+    JobOutput,
     KeysView,
     MatrixView,
     MoveChoice,
@@ -251,6 +252,18 @@ class Client:
     async def signal_process(self, key: ProcKey, signum: int) -> None:
         """Send a signal to any process on any node, as the calling user."""
         await self._done(requests.SignalProcess(key, signum))
+
+    async def renice(self, key: ProcKey, nice: int) -> None:
+        """Set the niceness (-20 to 19) of any process on any node, as the calling user."""
+        await self._done(requests.Renice(key, nice))
+
+    async def adoptable(self, key: ProcKey) -> tuple[Check, ...]:
+        """What speaks against adopting a process of this machine; no other node is asked."""
+        return (await self._one(requests.AskAdoptable(key), MovePlan)).checks
+
+    async def output(self, job: JobId, offsets: tuple[int, int, int] = (0, 0, 0), last_bytes: int = 65536) -> JobOutput:
+        """The next piece of what a job of any home printed, at most `last_bytes` before the end of each stream."""
+        return await self._one(requests.AskOutput(job, offsets, last_bytes), JobOutput)
 
     async def criu_log(self, job: JobId) -> str:
         """What CRIU said where a move of this job failed."""

@@ -34,11 +34,15 @@ from omcore.monitor.alerts import Alerting
 from omcore.monitor.busiest import LookingBack
 from omcore.monitor.diagnostics import Insight
 from omcore.monitor.follow import Follow
+from omcore.monitor.gauges import Gauging
 from omcore.monitor.hardware import Hardware
 from omcore.monitor.history import Past, Recorder
+from omcore.monitor.journal import Journal
 from omcore.monitor.local import LocalView
 from omcore.monitor.move_counts import MoveCounts
+from omcore.monitor.news import News
 from omcore.monitor.one_process import OneProcess
+from omcore.monitor.output import JobOutputs
 from omcore.monitor.overview import Overview
 from omcore.monitor.processes import ProcessLists
 from omcore.monitor.sessions import Sessions
@@ -172,7 +176,10 @@ class Parts(ABC):
         self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
         self.move_counts = MoveCounts(jobs.jobs, jobs.moving)
         self.hardware = Hardware(context, self.host)
-        self.busiest = LookingBack(context, self.permissions, self.past, self.recorder, jobs.jobs)
+        self.journal = Journal(context, self.past, self.recorder, jobs.moving.moves)
+        self.gauging = Gauging(context, jobs.jobs.roots)
+        self.news = News(context, self.permissions, self.journal, self.gauging, self.sessions.users)
+        self.busiest = LookingBack(context, self.permissions, self.past, self.recorder, jobs.jobs, self.journal)
         self.diagnostics = Insight(
             context,
             self.transport,
@@ -211,7 +218,9 @@ class Parts(ABC):
             jobs.jobs.ways,
             self.rebalance,
             self.overview,
-            Follow(context, self.overview, self.alerts, self.rebalance.best),
+            Follow(context, self.overview, self.alerts, self.news, self.journal, self.rebalance.best),
+            self.news,
+            JobOutputs(jobs.jobs, self.overview),
             LocalView(jobs.jobs, self.overview, self.sessions.stand_ins),
             self.move_counts,
             self.finder,
@@ -244,7 +253,7 @@ class Parts(ABC):
             self.overview,
             self.node_settings,
         )
-        self.processes = ProcessSensor(number)
+        self.processes = ProcessSensor(number, self.gauging.gpus)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)
         self.lists.everybody = lambda: self.permissions.sight(None).eye
         self.answers.add(self.placement, self.balancer, self.lists)

@@ -34,6 +34,7 @@ from omcore.linux.firewall import firewall_here
 from omcore.membership.duplicate_key import Twin, Twins
 from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
+from omcore.monitor.metrics import MetricsServer
 from omcore.paths import RUNTIME_MODE, Paths, claim_images, make_images, make_private, make_public
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import PROTO
@@ -54,14 +55,13 @@ from omcore.trust.guard import Verdict
 from omcore.trust.keys import NODE_KEY
 from omcore.trust.state import State, open_state
 from omcore.types import (
+    KNOWS_NEWS,
     Drop,
-    EventView,
     LoadSample,
     NodeId,
     NodeInfo,
     NodeSettings,
     NodeState,
-    PastEvent,
     replace,
 )
 
@@ -114,7 +114,9 @@ class Node(Parts):
             self.context, self.transport, self.guard, self.gossip_loop, self.joining.joins, self._dispatch
         )
         self.cluster.on_address = self.membership.addressed
-        self.cluster.on_event = self._remember
+        self.journal.start()
+        self.cluster.on_event = self.journal.note
+        self.gauging.tick(self.now())
         self.pass_renewal.start()
         self.roster_freshness.start()
         self.roster_news.warn()
@@ -139,6 +141,8 @@ class Node(Parts):
             self.context.spawn(work)
         if self.criu is None:
             self.context.spawn(self._await_criu())
+        if self.config.metrics:
+            self.context.spawn(MetricsServer(self.context, self.news).run())
         log.info("started name=%s number=%d kind=%s", self.info.name, self.info.number, self.kind)
 
     def handlers(self) -> Handlers:
@@ -226,6 +230,7 @@ class Node(Parts):
         await self.gossip_loop.say_goodbye()
         await asyncio.to_thread(self.past.write, *self.recorder.rest())
         self.past.close()
+        await self.journal.close()
         if self.guard.sure:
             self.roster_freshness.mark()
         await self.transport.close()
@@ -382,6 +387,7 @@ class Node(Parts):
         self.alerts.tick(now)
         self.sessions.tick(now)
         self.hardware.tick(now)
+        self.news.tick(now)
         self.move_counts.tick(now)
         self.jobs.tick(now)  # after those: it writes, and a full disk must not keep them from their turn
         self.processes.mark(self.jobs.jobs.roots())
@@ -389,6 +395,7 @@ class Node(Parts):
 
     def _record(self, now: float) -> None:
         """Keep the figures for the charts of days; a minute is written beside the loop."""
+        gpus = {self.cluster.number(node): gauges.gpu_percent for node, gauges in self.context.gauges.items()}
         figures = [
             Figures(
                 number,
@@ -397,15 +404,13 @@ class Node(Parts):
                 100.0 * sample.mem_used_bytes / sample.mem_total_bytes if sample and sample.mem_total_bytes else 0.0,
                 sample.jobs_here if sample else 0,
                 sample.jobs_guest if sample else 0,
+                gpus.get(number) if state is not NodeState.LOST else None,
             )
             for number, state, sample, _ in self.gossip.view(now)
         ]
         over = self.recorder.add(time.time(), figures)
         if over is not None:
             self.context.spawn(self.busiest.keep(*over))
-
-    def _remember(self, event: EventView) -> None:
-        self.recorder.note(PastEvent(time.time(), event.kind, event.subject, event.text))
 
     def _sense(self) -> None:
         now = self.now()
@@ -447,4 +452,5 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
+        knows=KNOWS_NEWS,
     )

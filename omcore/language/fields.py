@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from omcore.language.query import Number, Vocabulary
-from omcore.types import JobState, JobView, LoadSample, Movable, NodeState, NodeView, ProcKey, ProcView
+from omcore.types import Gauges, JobState, JobView, LoadSample, Movable, NodeState, NodeView, ProcKey, ProcView
 
 UNKNOWN = -1
 """Of whole numbers that cannot be negative, in `root_of`."""
@@ -42,7 +42,7 @@ def _movable(seen: Seen) -> bool:
 
 
 def _found(seen: Seen, needle: str) -> bool:
-    texts = (seen.proc.command, seen.proc.user, seen.node, seen.job.name if seen.job else "")
+    texts = (seen.proc.command, seen.proc.user, seen.node, seen.job.name if seen.job else "", seen.proc.container)
     return needle == str(seen.proc.key.pid) or any(needle in text.lower() for text in texts)
 
 
@@ -55,6 +55,10 @@ PROCESSES: Vocabulary[Seen] = Vocabulary(
         "nice": Number(lambda seen: seen.proc.nice),
         "pid": Number(lambda seen: seen.proc.key.pid),
         "moves": Number(lambda seen: seen.job.moves if seen.job else 0),
+        "disk": Number(lambda seen: seen.proc.disk_bps, "bytes"),
+        "net": Number(lambda seen: seen.proc.net_bps, "bytes"),
+        "gpu": Number(lambda seen: seen.proc.gpu_percent, "%"),
+        "gpumem": Number(lambda seen: seen.proc.gpu_bytes, "bytes"),
     },
     texts={
         "user": lambda seen: seen.proc.user,
@@ -64,6 +68,7 @@ PROCESSES: Vocabulary[Seen] = Vocabulary(
         "command": lambda seen: seen.proc.command,
         "state": lambda seen: seen.proc.state,
         "tty": lambda seen: seen.proc.tty,
+        "container": lambda seen: (seen.proc.container, *seen.proc.container.split(":")) if seen.proc.container else (),
     },
     flags={
         "job": lambda seen: seen.job is not None,
@@ -106,6 +111,11 @@ def _told(get: Callable[[LoadSample], float | None], unit: str = "") -> Number[N
     )
 
 
+def _gauged(get: Callable[[Gauges], float | None], unit: str = "") -> Number[NodeView]:
+    """Make a field of one of the node's gauges."""
+    return Number(lambda node: get(node.gauges) if node.gauges else None, unit)
+
+
 def _mem_percent(sample: LoadSample) -> float | None:
     return 100 * sample.mem_used_bytes / sample.mem_total_bytes if sample.mem_total_bytes else None
 
@@ -126,6 +136,10 @@ NODES: Vocabulary[NodeView] = Vocabulary(
         "guests": _told(lambda sample: sample.jobs_guest),
         "uptime": _told(lambda sample: sample.uptime_s, "seconds"),
         "age": Number(lambda node: node.age_s, "seconds"),
+        "gpu": _gauged(lambda gauges: gauges.gpu_percent, "%"),
+        "gpus": _gauged(lambda gauges: len(gauges.gpus)),
+        "diskfree": _gauged(lambda gauges: gauges.fullest.free_bytes if gauges.fullest else None, "bytes"),
+        "users": _gauged(lambda gauges: gauges.users),
     },
     texts={
         "node": lambda node: (node.name, str(node.number)),

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.registry import Jobs
 from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, Past, Recorder
+from omcore.monitor.journal import Journal
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
@@ -27,7 +28,10 @@ MOST_NODES = 16
 class LookingBack:
     """Stores this node's busiest programs, and asks other nodes for theirs."""
 
-    def __init__(self, context: Context, permissions: Permissions, past: Past, recorder: Recorder, jobs: Jobs) -> None:
+    def __init__(
+        self, context: Context, permissions: Permissions, past: Past, recorder: Recorder, jobs: Jobs, journal: Journal
+    ) -> None:
+        self._journal = journal
         self._context = context
         self._permissions = permissions
         self._past = past
@@ -53,7 +57,10 @@ class LookingBack:
         until = time.time() - min(max(wanted.age_s, 0.0), KEEP_S)
         fresh = self._recorder.events
         past = await asyncio.to_thread(self._past.read, until, span_s, wanted.columns, wanted.figures, fresh)
-        return replace(past, events=caller.sight.events(past.events))
+        await self._journal.write()
+        shared = await asyncio.to_thread(self._journal.file.between, past.start, until)
+        events = sorted((*past.events, *shared), key=lambda event: -event.at)
+        return replace(past, events=caller.sight.events(events))
 
     async def keep(self, at: int, nodes: Sequence[Figures], events: Sequence[PastEvent]) -> None:
         """Write a minute that is over to the history, with the programs that were busiest."""

@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from omcore.monitor.alerts import Alerting
+from omcore.monitor.journal import Journal
+from omcore.monitor.news import News
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import ClusterView, JobView, NodeView, ProposedMove, replace
-from omcore.users.visibility import Sight, alerts_seen
+from omcore.users.visibility import Sight, alerts_seen, gauges_seen
 
 VIEW_S = 1.0
 STEP_S = 0.1
@@ -28,6 +30,8 @@ class Follow:
         context: Context,
         overview: Overview,
         alerts: Alerting,
+        news: News,
+        journal: Journal,
         best: Callable[[Sequence[NodeView], Sequence[JobView]], ProposedMove | None],
     ) -> None:
         """`best`: the move that helps most, see `Rebalancing`."""
@@ -35,17 +39,18 @@ class Follow:
         self._overview = overview
         self._alerts = alerts
         self._best = best
+        self._news, self._journal = news, journal
 
     def handlers(self) -> Handlers:
         return Handlers(front_ends={requests.Follow: self._follow})
 
     async def _follow(self, caller: Caller, request: requests.Follow) -> AsyncIterator[ClusterView]:
-        context, overview = self._context, self._overview
+        context = self._context
         if request.once:
-            await overview.poll()
+            await self._poll(programs=False)
             yield _shown(self._view(), caller.sight)
             return
-        polled = asyncio.create_task(overview.poll())
+        polled = asyncio.create_task(self._poll(programs=False))  # most who ask want one view only
         try:
             await asyncio.wait({polled}, timeout=FIRST_S)
             while True:
@@ -64,14 +69,22 @@ class Follow:
                 except TimeoutError:
                     pass
                 if polled.done():
-                    polled = asyncio.create_task(overview.poll())
+                    polled = asyncio.create_task(self._poll(programs=True))
         finally:
             polled.cancel()
+
+    async def _poll(self, programs: bool) -> None:
+        await asyncio.gather(self._overview.poll(), self._news.poll(programs))
 
     def _view(self) -> ClusterView:
         """The cluster now, with what would help and what alerts hold."""
         view = self._overview.view()
-        return replace(view, best_move=self._best(view.nodes, view.jobs), alerts=self._alerts.holding())
+        return replace(
+            view,
+            moves=self._journal.with_kept(view.moves),
+            best_move=self._best(view.nodes, view.jobs),
+            alerts=self._alerts.holding(),
+        )
 
 
 def _shown(view: ClusterView, sight: Sight) -> ClusterView:
@@ -80,6 +93,7 @@ def _shown(view: ClusterView, sight: Sight) -> ClusterView:
         return view
     return replace(
         view,
+        nodes=tuple(replace(one, gauges=gauges_seen(sight.eye, one.gauges)) if one.me else one for one in view.nodes),
         jobs=sight.jobs(view.jobs),
         moves=sight.moves(view.moves),
         events=sight.events(view.events),

@@ -1,4 +1,6 @@
-"""History on disk: a row a minute with the figures of all nodes, the events, and this node's busiest programs.
+"""History on disk: a row a minute with the figures of all nodes, and this node's busiest programs.
+
+Of events it holds what this node noticed for itself, such as a lost node; `events.py` keeps those that all nodes share.
 
 One SQLite file of mode 0600 in the state directory.  Rows are dropped after `KEEP_S`, and when a table exceeds
 `MOST_BYTES`.  Nothing waits for the history: a damaged file is put aside and a new one begun.
@@ -7,21 +9,17 @@ One SQLite file of mode 0600 in the state directory.  Rows are dropped after `KE
 from __future__ import annotations
 
 import contextlib
-import logging
-import os
 import sqlite3
 import struct
-import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
 
 from omcore.errors import RemoteProtocolError
+from omcore.monitor.database import Database
 from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, PastEvent, PastProgram, PastSeries, PastView, replace
-
-log = logging.getLogger(__name__)
 
 FILE = "history.sqlite"
 MINUTE_S = 60
@@ -32,9 +30,11 @@ TOLD_EVENTS = 500
 MOST_COLUMNS = 600
 MOST_PROGRAMS = 10  # told of one time
 _NODE = struct.Struct("<HHBBHH")  # number, load in hundredths, CPU and memory in percent, jobs of its own, guests
+_GPU = struct.Struct("<HB")  # number, use in percent
 _NO_LOAD = 0xFFFF
 _TABLES = """
 create table if not exists minute (at integer primary key, nodes blob not null);
+create table if not exists gpu (at integer primary key, nodes blob not null);
 create table if not exists busiest (at integer primary key, programs blob not null);
 create table if not exists event (at real not null, kind text not null, subject text not null, text text not null);
 create index if not exists event_at on event (at);
@@ -50,15 +50,14 @@ class Figures(msgspec.Struct, frozen=True):
     mem_percent: float = 0.0
     jobs: int = 0  # running there whose home it is
     guests: int = 0
+    gpu_percent: float | None = None
 
 
-class Past:
+class Past(Database):
     """The file.  Blocking; any thread may use it."""
 
     def __init__(self, directory: Path) -> None:
-        self._path = directory / FILE
-        self._lock = threading.Lock()
-        self._db: sqlite3.Connection | None = None
+        super().__init__(directory / FILE, _TABLES)
 
     def write(
         self, at: int, nodes: Iterable[Figures], events: Iterable[PastEvent], busiest: Sequence[PastProgram] = ()
@@ -67,11 +66,15 @@ class Past:
 
         Errors are logged.
         """
+        nodes = tuple(nodes)
+        gpus = [_GPU.pack(one.node & 0xFFFF, round(one.gpu_percent)) for one in nodes if one.gpu_percent is not None]
         with self._trying(), self._lock:
             db = self._open()
             with db:
                 if blob := b"".join(map(_packed, nodes)):
                     db.execute("insert or replace into minute values (?, ?)", (at, blob))
+                if gpus:
+                    db.execute("insert or replace into gpu values (?, ?)", (at, b"".join(gpus)))
                 db.execute("insert or replace into busiest values (?, ?)", (at, pack(tuple(busiest))))
                 db.executemany(
                     "insert into event values (?, ?, ?, ?)", [(e.at, e.kind, e.subject, e.text) for e in events]
@@ -101,8 +104,18 @@ class Past:
             oldest = db.execute("select min(at) from minute").fetchone()[0]
             fresh = [event for event in reversed(unwritten) if start <= event.at <= until]
             events = tuple(dict.fromkeys((*fresh, *(PastEvent(*row) for row in told))))[:TOLD_EVENTS]
-            return _in_columns(rows, events, start, step, columns, oldest, figures)
+            gpus = db.execute("select at, nodes from gpu where at >= ? and at < ?", (start, until))
+            return _with_gpus(_in_columns(rows, events, start, step, columns, oldest, figures), gpus)
         return PastView(start, step, (), (), (), (), (), None)
+
+    def latest(self, count: int) -> list[PastEvent]:
+        """Return the newest events."""
+        with self._trying(), self._lock:
+            return [
+                PastEvent(*row)
+                for row in self._open().execute("select * from event order by at desc limit ?", (count,))
+            ]
+        return []
 
     def busiest(self, until: float, span_s: float) -> tuple[PastProgram, ...] | None:
         """Return the busiest programs of `span_s` seconds up to `until`, with their means; None without data."""
@@ -127,41 +140,11 @@ class Past:
             return tuple((float(at), _unpacked(blob)) for at, blob in rows if len(blob) % _NODE.size == 0)
         return ()
 
-    def close(self) -> None:
-        """Close the file."""
-        with self._lock:
-            if self._db is not None:
-                self._db.close()
-                self._db = None
-
-    @contextlib.contextmanager
-    def _trying(self) -> Iterator[None]:
-        """Catch errors of a full disk or damaged file, which must not disturb the engine."""
-        try:
-            yield
-        except sqlite3.DatabaseError as error:
-            log.warning("history not kept error=%s", error)
-            self.close()
-            if not isinstance(error, sqlite3.OperationalError):
-                with contextlib.suppress(OSError):
-                    self._path.replace(self._path.with_suffix(".damaged"))
-        except OSError as error:
-            log.warning("history not kept error=%s", error)
-
-    def _open(self) -> sqlite3.Connection:
-        if self._db is None:
-            os.close(os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
-            self._db = sqlite3.connect(self._path, timeout=1.0, check_same_thread=False)
-            self._db.execute("pragma journal_mode = truncate")
-            self._db.execute("pragma synchronous = off")
-            self._db.executescript(_TABLES)
-        return self._db
-
     def _shorten(self, db: sqlite3.Connection, at: int) -> None:
         """Delete old rows, at most once an hour."""
         if at // MINUTE_S % 60:
             return
-        for table, column in (("minute", "nodes"), ("busiest", "programs"), ("event", "text")):
+        for table, column in (("minute", "nodes"), ("gpu", "nodes"), ("busiest", "programs"), ("event", "text")):
             db.execute(f"delete from {table} where at < ?", (at - KEEP_S,))
             size, count = db.execute(f"select coalesce(sum(length({column})), 0), count(*) from {table}").fetchone()
             if size > MOST_BYTES:
@@ -218,6 +201,7 @@ def _minute_of(some: list[Figures]) -> Figures:
         sum(one.mem_percent for one in heard) / count,
         round(sum(one.jobs for one in heard) / count),
         round(sum(one.guests for one in heard) / count),
+        _mean([one.gpu_percent for one in heard if one.gpu_percent is not None]),
     )
 
 
@@ -275,6 +259,17 @@ def _in_columns(
     )
 
 
+def _with_gpus(past: PastView, rows: Iterable[tuple[int, bytes]]) -> PastView:
+    """Add the mean use of the GPUs in each column, for the nodes that have some."""
+    columns = len(past.mem_percent)
+    found: dict[int, dict[int, list[int]]] = {}
+    for at, blob in rows:
+        for node, percent in _GPU.iter_unpack(blob) if len(blob) % _GPU.size == 0 else ():
+            found.setdefault(node, {}).setdefault(int((at - past.start) // past.step_s), []).append(percent)
+    means = {node: tuple(_mean(kept.get(place, ())) for place in range(columns)) for node, kept in found.items()}
+    return replace(past, nodes=tuple(replace(one, gpu_percent=means.get(one.node, ())) for one in past.nodes))
+
+
 def _means(columns: Iterable[list[tuple[int, ...]]]) -> tuple[tuple[float | None, ...], ...]:
     """Return the mean of each figure in each column; nothing if means were not requested."""
     columns = list(columns)
@@ -298,5 +293,5 @@ def _busiest(minutes: list[tuple[PastProgram, ...]]) -> tuple[PastProgram, ...]:
     return tuple(sorted(means, key=lambda one: -one.cpu_percent)[:MOST_PROGRAMS])
 
 
-def _mean(values: list[int]) -> float | None:
+def _mean(values: Sequence[float]) -> float | None:
     return sum(values) / len(values) if values else None

@@ -1,4 +1,4 @@
-"""One process of any node: what it has, and signals to it.  Its own node asks the kernel who may."""
+"""One process of any node: what it has, signals to it, its niceness.  Its own node asks the kernel who may."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from omcore.errors import UsageError
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import NodeId, ProcKey
+from omcore.types import KNOWS_NEWS, NodeId, ProcKey
 from omcore.users.permissions import Permissions
 
 ANSWER_S = 5.0
@@ -21,8 +21,16 @@ class OneProcess:
 
     def handlers(self) -> Handlers:
         return Handlers(
-            nodes={messages.LookInside: self._look_for, messages.SignalHere: self._signal_for},
-            front_ends={requests.AskInside: self._look, requests.SignalProcess: self._signal},
+            nodes={
+                messages.LookInside: self._look_for,
+                messages.SignalHere: self._signal_for,
+                messages.ReniceHere: self._renice_for,
+            },
+            front_ends={
+                requests.AskInside: self._look,
+                requests.SignalProcess: self._signal,
+                requests.Renice: self._renice,
+            },
         )
 
     async def _look(self, caller: Caller, request: requests.AskInside) -> requests.Inside:
@@ -47,6 +55,20 @@ class OneProcess:
     async def _signal_for(self, sender: NodeId, question: messages.SignalHere) -> None:
         actor = self._permissions.admitted(question.actor, sender, self._context.cluster)
         await self._permissions.signal(actor, question.key.pid, question.key.start, question.signum)
+
+    async def _renice(self, caller: Caller, request: requests.Renice) -> None:
+        node, cluster = self._node_of(request.key), self._context.cluster
+        if node == self._context.me:
+            await self._permissions.renice(caller.actor, request.key, request.nice)
+            return
+        if cluster.infos[node].knows < KNOWS_NEWS:
+            raise UsageError(f"The omview on {cluster.name(node)} is too old to renice.", "Update it there.")
+        question = messages.ReniceHere(request.key, request.nice, caller.actor)
+        await self._context.ask(node, question, messages.Nothing, ANSWER_S)
+
+    async def _renice_for(self, sender: NodeId, question: messages.ReniceHere) -> None:
+        actor = self._permissions.admitted(question.actor, sender, self._context.cluster)
+        await self._permissions.renice(actor, question.key, question.nice)
 
     def _node_of(self, key: ProcKey) -> NodeId:
         node = self._context.cluster.numbers.get(key.node)

@@ -23,7 +23,7 @@ EXPIRE_S = 5.0
 MISSING_S = 4.0
 PAGE_BYTES = 128 * 1024
 """Rows in one message, by their estimated size: half of what a message may hold."""
-ROW_BYTES = 320
+ROW_BYTES = 420
 """What a row takes beside its texts, with the names of its fields."""
 KEY_BYTES = 40
 MOST_ROWS = 100_000

@@ -89,6 +89,10 @@ class Sessions:
 
     # -- our own
 
+    def users(self) -> int:
+        """Return how many people were logged in at the last reading."""
+        return len({view.user for view in self._read})
+
     async def here(self) -> messages.Sessions:
         """Return this node's sessions, and the latest logins and logouts, newest first."""
         views = await self._look()

@@ -89,6 +89,8 @@ class Trail:
                 told = _told(question.request)
             case messages.SignalHere():
                 told = {"what": "signal", "target": f"process {question.key.pid}", "signal": question.signum}
+            case messages.ReniceHere():
+                told = {"what": "renice", "target": f"process {question.key.pid}", "to": str(question.nice)}
             case messages.TellTerminal():
                 told = {"what": "tell", "target": f"process {question.key.pid}"}
             case messages.LookInside():
@@ -208,6 +210,9 @@ def _words(message: Any) -> dict[str, str | int] | None:
         case requests.SignalProcess():
             target = f"process {message.key.pid} of node {message.key.node}"
             return {"what": "signal", "target": target, "signal": message.signum}
+        case requests.Renice():
+            target = f"process {message.key.pid} of node {message.key.node}"
+            return {"what": "renice", "target": target, "to": str(message.nice)}
         case requests.AskInside():
             return {"what": "look inside", "target": f"process {message.key.pid} of node {message.key.node}"}
         case requests.Stop():

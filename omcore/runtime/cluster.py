@@ -67,6 +67,7 @@ def checked(info: NodeInfo) -> NodeInfo:
         settings=info.settings,
         ports=info.ports if PORTS.fullmatch(info.ports) else "",  # both become part of a command
         firewall=info.firewall if info.firewall in FIREWALLS else "",
+        knows=info.knows,
     )
 
 
@@ -231,12 +232,17 @@ class Cluster:
         self._events.append((time.monotonic(), event))
         self.on_event(event)
 
+    def recall(self, events: Iterable[EventView]) -> None:
+        """Add events from the disk or from other nodes, each in its place by its age."""
+        now, known = time.monotonic(), list(self._events)
+        for event in events:
+            self._serial += 1
+            known.append((now - event.age_s, replace(event, serial=self._serial)))
+        self._events = deque(sorted(known, key=lambda one: one[0]), maxlen=MAX_EVENTS)
+
     def events(self, now: float) -> tuple[EventView, ...]:
         """Return the events with their ages, newest first."""
-        return tuple(
-            EventView(event.serial, now - at, event.kind, event.subject, event.text)
-            for at, event in newest(self._events, 50)
-        )
+        return tuple(replace(event, age_s=now - at) for at, event in newest(self._events, 50))
 
 
 def _host(address: str) -> str:

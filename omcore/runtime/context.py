@@ -25,7 +25,7 @@ from omcore.runtime.tasks import Tasks
 from omcore.runtime.user_shares import Turns, asking
 from omcore.trust.passes import Role
 from omcore.trust.state import State
-from omcore.types import LoadSample, NodeId, NodeInfo, NodeSettings, NodeState
+from omcore.types import Gauges, LoadSample, NodeId, NodeInfo, NodeSettings, NodeState
 
 T = TypeVar("T")
 LOOK_ONLY = "Its pass says so. It may leave, and join again with an invitation without --look."
@@ -71,6 +71,7 @@ class Context:
         self.settings = NodeSettings()  # what people set of this node while it runs
         self.warnings: tuple[str, ...] = ()  # people see them until they are taken back
         self.sample = LoadSample()  # of this machine, a second old at most
+        self.gauges: dict[NodeId, Gauges] = {}  # of the nodes that told them lately, this one included
         self.speeds: dict[NodeId, float] = {}  # of the other nodes that are heard of; 1.0: a standard core
         self.news = asyncio.Event()
         """Set at the next change that a front end may show.  Then there is another one: take it before you look."""

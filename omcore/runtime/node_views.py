@@ -45,6 +45,7 @@ def _view(
         locked_jobs=locked,
         can_guest=not why,
         why_not=why,
+        gauges=None if state is NodeState.LOST else context.gauges.get(node),
     )
 
 

@@ -14,6 +14,9 @@ from collections.abc import Mapping
 import msgspec
 
 from omcore.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, owner, parse_stat, read_bytes, tty_name
+from omcore.sensors.containers import container_of
+from omcore.sensors.gpus import GpuSensor
+from omcore.sensors.process_io import Traffic, TrafficSensor
 from omcore.text import COMMAND_LIMIT, PROGRAM_LIMIT, clean
 from omcore.types import JobId, ProcKey, ProcView, replace
 
@@ -24,6 +27,9 @@ _SAME_RSS_BYTES = 512 * 1024
 _REREAD_SCANS = 64
 _LOOK_SCANS = 8  # what has not run is read that often: others may renice it, or take memory from it
 _IDLE = 0.1  # percent
+_TRAFFIC_SCANS = 2  # disks, network and GPUs are read that often
+_NO_TRAFFIC = Traffic()
+_NOT_IN_STAT = ("user", "command", "job", "root", "container", *Traffic.__struct_fields__)
 _TICK_NS = 1_000_000_000 // TICKS_PER_S
 _FIRST_S = 0.05  # between the two looks of a first scan
 
@@ -37,6 +43,7 @@ class _Seen(msgspec.Struct):
     used: int  # nanoseconds of CPU until then
     at: int  # when, in monotonic nanoseconds
     view: ProcView
+    traffic: Traffic | None = None  # what `view` says of it
 
 
 def _share(entry: _Seen, used: int, at: int) -> float:
@@ -54,7 +61,11 @@ class ProcessSensor:
     Not thread-safe; blocking, about 7 us for a sleeping process, 20 us for a running one.
     """
 
-    def __init__(self, node: int) -> None:
+    def __init__(self, node: int, gpus: GpuSensor | None = None) -> None:
+        self._gpus = gpus
+        self._traffic = TrafficSensor(gpus)
+        self._ran: set[int] = set()  # since the traffic was read
+        self._container = container_of(os.getpid())  # a node that is one does not say so in every row
         self._node = node
         self._seen: dict[int, _Seen] = {}
         self._roots: Mapping[int, JobId] = {}
@@ -73,6 +84,8 @@ class ProcessSensor:
 
     def forget(self) -> None:
         """Drop the list because nobody looks any more.  The next scan reports every process as changed."""
+        if self._seen:
+            self._traffic = TrafficSensor(self._gpus)
         self._seen.clear()
 
     def scan(self) -> tuple[tuple[ProcView, ...], tuple[ProcKey, ...]]:
@@ -99,8 +112,19 @@ class ProcessSensor:
                 old.at = at
         if first:
             self._measure()
+        if first or self._scans % _TRAFFIC_SCANS == 0:
+            self._add_traffic(fresh)
         self._jobs = self._job_members()
         return self._changed(fresh), tuple(gone)
+
+    def _add_traffic(self, fresh: list[int]) -> None:
+        found = self._traffic.read(time.monotonic(), self._ran, self._seen)
+        self._ran = set()
+        for pid, entry in self._seen.items():
+            traffic = found.get(pid, _NO_TRAFFIC)
+            if traffic != entry.traffic:
+                entry.traffic, entry.view = traffic, replace(entry.view, **msgspec.structs.asdict(traffic))
+                fresh.append(pid)
 
     def _measure(self) -> None:
         """Read all processes a second time, so that the first list has CPU figures."""
@@ -110,6 +134,8 @@ class ProcessSensor:
             if used >= 0:
                 entry.view = replace(entry.view, cpu_percent=_share(entry, used, at))
                 entry.used, entry.at = used, at
+            if entry.view.cpu_percent:
+                self._ran.add(pid)
 
     def _look(self, pid: int, old: _Seen | None, used: int, at: int, gone: list[ProcKey], fresh: list[int]) -> None:
         """Read one process and note what changed."""
@@ -144,11 +170,13 @@ class ProcessSensor:
             fresh.append(pid)
             return
         cpu = _share(old, used, at)
+        if cpu:
+            self._ran.add(pid)
         renamed = stat.comm != old.stat.comm
         old.raw, old.stat, old.used, old.at = raw, stat, used, at
         if renamed or differs(old.view, stat, cpu):
             new = row_of(old.view.key, stat, cpu)
-            old.view = replace(new, user=old.view.user, command=old.view.command, job=old.view.job, root=old.view.root)
+            old.view = replace(new, **{name: getattr(old.view, name) for name in _NOT_IN_STAT})
             fresh.append(pid)
         if renamed:
             self._describe(old)
@@ -162,14 +190,15 @@ class ProcessSensor:
             gone.append(old.view.key)
 
     def _describe(self, entry: _Seen) -> None:
-        """Read user and command line."""
+        """Read user, command line and container."""
         pid, stat = entry.view.key.pid, entry.stat
-        command = ""
+        command = container = ""
         if not stat.flags & _KERNEL_THREAD:
             data = read_bytes(f"/proc/{pid}/cmdline", COMMAND_LIMIT) or b""
             command = data.rstrip(b"\0").replace(b"\0", b" ").decode(errors="surrogateescape")
+            container = found if (found := container_of(pid)) != self._container else ""
         command = clean(command, COMMAND_LIMIT) or f"[{entry.view.name}]"
-        entry.view = replace(entry.view, command=command, user=owner(pid) or entry.view.user)
+        entry.view = replace(entry.view, command=command, user=owner(pid) or entry.view.user, container=container)
 
     def _job_members(self) -> dict[int, tuple[JobId, bool]]:
         """Return the job of each process: that of the nearest job root above it."""

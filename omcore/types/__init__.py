@@ -51,8 +51,12 @@ from omcore.types.moves import (
 )
 from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView, PeerNet
 from omcore.types.nodes import (
+    KNOWS_NEWS,
     VIEW_ONLY,
+    DiskView,
     DoctorLine,
+    Gauges,
+    GpuView,
     HardwareView,
     LoadSample,
     Machine,
@@ -67,7 +71,7 @@ from omcore.types.nodes import (
     Place,
 )
 from omcore.types.past import EventView, NodeThen, PastEvent, PastProgram, PastSeries, PastView, Series
-from omcore.types.processes import ProcDelta, ProcSection, ProcView
+from omcore.types.processes import JobOutput, ProcDelta, ProcSection, ProcView
 from omcore.types.sessions import Connection, SessionEvent, SessionProc, SessionView
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 
@@ -84,6 +88,7 @@ __all__ = [
     "Considered",
     "DecisionView",
     "Direction",
+    "DiskView",
     "DoctorLine",
     "DoubtView",
     "DrainRow",
@@ -92,13 +97,17 @@ __all__ = [
     "Dropped",
     "EventView",
     "FILES",
+    "KNOWS_NEWS",
     "Files",
     "Forecast",
     "HomeDoor",
+    "Gauges",
+    "GpuView",
     "HardwareView",
     "PastFigures",
     "JobId",
     "JobPort",
+    "JobOutput",
     "JobState",
     "JobView",
     "JobWishes",

@@ -10,6 +10,10 @@ import msgspec
 from omcore.types.balance import Price
 from omcore.types.ids import NodeId
 from omcore.types.moves import Check
+from omcore.types.past import PastProgram
+
+KNOWS_NEWS = 1
+"""From this `NodeInfo.knows` on an engine answers questions for news and job output, and renices."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""
@@ -71,6 +75,49 @@ class HardwareView(msgspec.Struct, frozen=True):
     past_figures: tuple[PastFigures, ...] = ()  # in the same steps, oldest first
 
 
+class GpuView(msgspec.Struct, frozen=True):
+    """One graphics card; None where its driver does not tell."""
+
+    name: str
+    busy_percent: float | None = None
+    mem_used_bytes: int | None = None
+    mem_total_bytes: int | None = None
+    temperature_c: float | None = None
+    power_w: float | None = None
+
+
+class DiskView(msgspec.Struct, frozen=True):
+    """One local file system."""
+
+    path: str
+    free_bytes: int  # for ordinary users
+    total_bytes: int
+    full_in_s: float | None = None  # at the pace of the last minutes; None: it does not fill steadily
+
+
+class Gauges(msgspec.Struct, frozen=True):
+    """Figures of a node that are too large for gossip, and are asked for every few seconds."""
+
+    gpus: tuple[GpuView, ...] = ()
+    disks: tuple[DiskView, ...] = ()
+    users: int = 0  # people who are logged in
+    programs: tuple[PastProgram, ...] | None = None  # the busiest; measured only while somebody looks
+    moves_done: int = 0  # of jobs with this home, since the engine started
+    moves_failed: int = 0
+    frozen_s: float = 0.0  # in all those moves together
+
+    @property
+    def gpu_percent(self) -> float | None:
+        """The mean use of all GPUs that tell it."""
+        known = [gpu.busy_percent for gpu in self.gpus if gpu.busy_percent is not None]
+        return sum(known) / len(known) if known else None
+
+    @property
+    def fullest(self) -> DiskView | None:
+        """The file system with the smallest share of free space."""
+        return min(self.disks, key=lambda disk: disk.free_bytes / max(1, disk.total_bytes), default=None)
+
+
 class NodeSettings(msgspec.Struct, frozen=True):
     """What people want of a node (`omview node`): kept by it, spread with its `NodeInfo`, heeded by all."""
 
@@ -127,6 +174,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     settings: NodeSettings = NodeSettings()
     ports: str = ""  # that its firewall must let in, e.g. "4632-4664"
     firewall: str = ""  # which one it has, of `omcore.linux.firewall`
+    knows: int = 0  # which later questions it answers, see `KNOWS_NEWS`; others would count them as nonsense
 
 
 class NodeView(msgspec.Struct, frozen=True):
@@ -143,6 +191,7 @@ class NodeView(msgspec.Struct, frozen=True):
     locked_jobs: int = 0
     can_guest: bool = True
     why_not: str = ""  # why it takes no guests, in words
+    gauges: Gauges | None = None  # None: it has not told them lately
 
     @property
     def view_only(self) -> bool:

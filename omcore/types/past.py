@@ -15,6 +15,7 @@ class EventView(msgspec.Struct, frozen=True):
     kind: str  # "moved" "taken back" "refused" "joined" "lost" "back" "started" "ended" "error"
     subject: str
     text: str
+    node: int = 0  # the other node that told of it; 0: the viewing node
 
 
 class Series(msgspec.Struct, frozen=True):
@@ -32,6 +33,7 @@ class PastEvent(msgspec.Struct, frozen=True):
     kind: str
     subject: str
     text: str
+    node: int = 0  # as in `EventView`
 
 
 class PastSeries(msgspec.Struct, frozen=True):
@@ -43,6 +45,7 @@ class PastSeries(msgspec.Struct, frozen=True):
     mem_percent: tuple[float | None, ...] = ()
     jobs: tuple[float | None, ...] = ()  # running there whose home it is
     guests: tuple[float | None, ...] = ()
+    gpu_percent: tuple[float | None, ...] = ()  # always told, of a node with GPUs
 
 
 class PastProgram(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""Rows of process lists."""
+"""Rows of process lists, what a process has, and what a job printed."""
 
 from __future__ import annotations
 
@@ -24,6 +24,11 @@ class ProcView(msgspec.Struct, frozen=True):
     nice: int = 0
     job: JobId | None = None  # the job it belongs to
     root: bool = False  # it is that job's root
+    disk_bps: int | None = None  # bytes per second read and written; None: not known
+    net_bps: int | None = None  # bytes per second sent and received over TCP
+    gpu_percent: int = 0  # of one GPU
+    gpu_bytes: int = 0  # memory on GPUs
+    container: str = ""  # e.g. "docker:3f2a9c1b77de"
 
 
 class ProcDelta(msgspec.Struct, frozen=True):
@@ -42,3 +47,12 @@ class ProcSection(msgspec.Struct, frozen=True):
     title: str
     lines: tuple[str, ...]
     count: int  # of all lines, also those that are not told
+
+
+class JobOutput(msgspec.Struct, frozen=True):
+    """The next piece of what a job printed."""
+
+    streams: tuple[tuple[int, bytes], tuple[int, bytes], tuple[int, bytes]]  # offset and bytes of out, err, terminal
+    more: bool = False  # further bytes are there already
+    ended: bool = False
+    status: int | None = None  # as in `JobView`

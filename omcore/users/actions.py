@@ -57,6 +57,21 @@ def signal(pid: int, start: int, signum: int, become: Callable[[], None] = lambd
     return 0
 
 
+def renice(pid: int, start: int, nice: int, become: Callable[[], None] = lambda: None) -> int:
+    """Set the niceness of each thread of a process: Linux keeps one for each."""
+    try:
+        os.close(hold(pid, start))
+        become()
+        for task in os.listdir(f"/proc/{pid}/task"):
+            try:
+                os.setpriority(os.PRIO_PROCESS, int(task), nice)
+            except ProcessLookupError:  # that thread has ended
+                continue
+    except OSError as error:
+        return error.errno or errno.EIO
+    return 0
+
+
 def read(pid: int, start: int, become: Callable[[], None] = lambda: None) -> int:
     """Test if the memory of a process may be read, by opening its environment."""
     try:

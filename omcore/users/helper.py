@@ -120,6 +120,13 @@ def signal(helper: Helper | None, account: Account | None, pid: int, start: int,
     return int(helper.ask(account, "signal", pid=pid, start=start, signum=signum)["errno"])
 
 
+def renice(helper: Helper | None, account: Account | None, pid: int, start: int, nice: int) -> int:
+    """Set the niceness of a process as this user; return errno."""
+    if helper is None or account is None:
+        return actions.renice(pid, start, nice)
+    return int(helper.ask(account, "renice", pid=pid, start=start, nice=nice)["errno"])
+
+
 def read(helper: Helper | None, account: Account | None, pid: int, start: int) -> int:
     """Return errno of the question if this user may read the memory of a process."""
     if helper is None or account is None:

@@ -86,6 +86,10 @@ def _signal(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     return {"errno": actions.signal(task["pid"], task["start"], task["signum"], lambda: become(task["as"]))}
 
 
+def _renice(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
+    return {"errno": actions.renice(task["pid"], task["start"], task["nice"], lambda: become(task["as"]))}
+
+
 def _read(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     return {"errno": actions.read(task["pid"], task["start"], lambda: become(task["as"]))}
 
@@ -173,6 +177,7 @@ DEEDS: dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]] = {
     "pod": _pod,
     "directory": _directory,
     "signal": _signal,
+    "renice": _renice,
     "read": _read,
     "who": _who,
 }

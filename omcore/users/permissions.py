@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 from signal import SIGKILL
 from typing import Protocol
@@ -161,4 +162,18 @@ class Permissions:
             account = accounts.owner_of(pid)
         error = await asyncio.to_thread(helper.signal, self.helper, account, pid, start, signum)
         if (refusal := ruling(Deed.SIGNAL, pid, error)) is not None:
+            raise refusal
+
+    async def renice(self, actor: Actor, key: ProcKey, nice: int) -> None:
+        """Set the niceness of a process as this actor; raises as `may`."""
+        if not -20 <= nice <= 19:
+            raise UsageError(f"There is no niceness {nice}.", "It goes from -20 to 19.")
+        user = self.account(actor)
+        error = await asyncio.to_thread(helper.renice, self.helper, user, key.pid, key.start, nice)
+        if error == errno.EPERM and self.system and user is None:  # root's service may lack CAP_SYS_NICE
+            owner = accounts.owner_of(key.pid)
+            error = await asyncio.to_thread(helper.renice, self.helper, owner, key.pid, key.start, nice)
+        if error == errno.EACCES:
+            raise Refused("Lowering the niceness needs privileges.", f"On its node: sudo renice {nice} -p {key.pid}")
+        if (refusal := ruling(Deed.RENICE, key.pid, error)) is not None:
             raise refusal

@@ -25,6 +25,7 @@ class Deed(Enum):
     """What somebody wants to do to a process; the value is how a refusal calls it."""
 
     SIGNAL = "signal"
+    RENICE = "renice"
     LOCK = "lock"
     MIGRATE = "migrate"
     ADOPT = "adopt"
@@ -40,6 +41,7 @@ class Question(Enum):
 
 QUESTIONS: dict[Deed, Question] = {
     Deed.SIGNAL: Question.KILL,
+    Deed.RENICE: Question.KILL,
     Deed.LOCK: Question.KILL,
     Deed.MIGRATE: Question.READ,
     Deed.ADOPT: Question.READ,

@@ -10,6 +10,7 @@ import msgspec
 from omcore.types import (
     AlertView,
     EventView,
+    Gauges,
     JobView,
     MoveView,
     PastEvent,
@@ -116,6 +117,11 @@ def programs_seen(eye: Eye | None, programs: Iterable[PastProgram]) -> tuple[Pas
         return ProcView(ProcKey(0, 0, 0), 0, one.user, "", 0.0, 0, 0.0, 0, one.name, "")
 
     return tuple(one for one in programs if eye(row(one)) is not None)
+
+
+def gauges_seen(eye: Eye | None, gauges: Gauges | None) -> Gauges | None:
+    """A node's gauges with those of its busiest programs that this eye would see."""
+    return replace(gauges, programs=programs_seen(eye, gauges.programs)) if gauges and gauges.programs else gauges
 
 
 def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[JobView, ...]:

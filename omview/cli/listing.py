@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 import click
+import msgspec
 
 from omcore.client import Client
 from omcore.language.fields import NODES, PROCESSES, Seen, root_of
@@ -28,6 +29,7 @@ from omview.model.parts import Families, is_deputy
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
 """The same for a node that has said nothing so long after the last of the others: live ones begin within 0.1 s."""
+WHERE_USED = ("disk_bps", "net_bps", "gpu_percent", "gpu_bytes", "container")  # fields that idle processes lack
 SORTS = {
     "cpu": lambda row: -row.cpu_percent,
     "mem": lambda row: -row.rss_bytes,
@@ -199,6 +201,7 @@ def node_fields(node: NodeView) -> Json:
         "age_s": round(node.age_s, 3) if node.age_s is not None else None,
         "speed": round(sample.speed, 3) if heard else None,
         "settings": settings_fields(node),
+        **({"gpus": msgspec.to_builtins(list(node.gauges.gpus))} if node.gauges and node.gauges.gpus else {}),
     }
 
 
@@ -266,6 +269,7 @@ def proc_fields(view: ClusterView, row: ProcView) -> Json:
         "name": row.name,
         "command": row.command,
         "job": row.job,
+        **{name: value for name in WHERE_USED if (value := getattr(row, name))},
     }
 
 
@@ -294,9 +298,23 @@ def _print_nodes(nodes: Sequence[NodeView], warnings: Sequence[str]) -> None:
         Column("AGE", "right"),
         Column("", keep=9),
     )
-    print_table(columns, [_node_row(node) for node in nodes])
+    rows = [_node_row(node) for node in nodes]
+    if any(node.gauges and node.gauges.gpus for node in nodes):
+        more = Column("GPU%", "right", keep=2), Column("GPU-MEMORY", "right", keep=6)
+        rows = [[*row[:-1], *_gpu_cells(node), row[-1]] for row, node in zip(rows, nodes, strict=True)]
+        print_table((*columns[:-1], *more, columns[-1]), rows)
+    else:
+        print_table(columns, rows)
     for warning in warnings:
         click.echo(f"! {warning}", err=True)
+
+
+def _gpu_cells(node: NodeView) -> tuple[str, str]:
+    if node.gauges is None or not node.gauges.gpus:
+        return ("?", "?") if node.gauges is None else ("-", "-")
+    gpus = node.gauges.gpus
+    used, total = sum(gpu.mem_used_bytes or 0 for gpu in gpus), sum(gpu.mem_total_bytes or 0 for gpu in gpus)
+    return percent(node.gauges.gpu_percent), f"{memory(used)}/{memory(total)}" if total else "?"
 
 
 def _node_row(node: NodeView) -> list[Cell | str]:

@@ -105,7 +105,7 @@ def test_a_disk_that_refuses_costs_the_past_only(past: Past, monkeypatch: pytest
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with monkeypatch.context() as refusing:
-        refusing.setattr("omcore.monitor.history.os.open", full)
+        refusing.setattr("omcore.monitor.database.os.open", full)
         past.write(NOW, [Figures(1, 1.0)], [])
         assert past.read(NOW + 60, 3600, 10).oldest is None
 

@@ -23,6 +23,7 @@ from omcore.protocol.messages.parts import *
 from omcore.protocol.messages.processes import *
 from omcore.protocol.messages.terminal import *
 from omcore.protocol.messages.views import *
+from omcore.types import JobOutput
 
 
 class Who(Enum):
@@ -96,6 +97,8 @@ TABLE = (
     Row(117, views.Hardware, ALL, TALK),
     Row(118, views.AskThen, WORK, TALK),  # it tells names of programs, as process lists do
     Row(119, views.Then, ALL, TALK),
+    Row(120, views.AskNews, ALL, TALK),  # who may only look gets figures, no events and no programs
+    Row(121, views.News, ALL, TALK),
     Row(244, views.AskMoveCount, WORK, TALK),
     Row(245, views.MoveCount, WORK, TALK),
     # processes
@@ -104,6 +107,9 @@ TABLE = (
     Row(15, processes.SignalHere, WORK, ORDER, begins=True),
     Row(211, processes.LookInside, WORK, ORDER, begins=True),  # environments hold more than figures
     Row(212, processes.Inside, WORK, TALK),
+    Row(122, processes.ReniceHere, WORK, ORDER, begins=True),
+    Row(123, processes.ReadOutput, WORK, TALK, begins=True),
+    Row(124, JobOutput, WORK, TALK),
     # jobs
     Row(5, jobs.AskJobs, ALL, TALK),
     Row(6, jobs.Jobs, ALL, TALK),

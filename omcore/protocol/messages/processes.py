@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import Actor, ProcDelta, ProcKey, ProcSection
+from omcore.types import Actor, JobId, ProcDelta, ProcKey, ProcSection
 
 
 class WatchProcesses(msgspec.Struct, frozen=True):
@@ -42,3 +42,20 @@ class Inside(msgspec.Struct, frozen=True):
     """The answer."""
 
     sections: tuple[ProcSection, ...]
+
+
+class ReniceHere(msgspec.Struct, frozen=True):
+    """Set the niceness of a process of yours, as whom you would signal it."""
+
+    key: ProcKey
+    nice: int
+    actor: Actor | None = None
+
+
+class ReadOutput(msgspec.Struct, frozen=True):
+    """To a job's home: `requests.AskOutput` of this actor.  The answer is a `JobOutput`."""
+
+    job: JobId
+    offsets: tuple[int, int, int]
+    last_bytes: int
+    actor: Actor | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import Actor, HardwareView, NodeThen, ProcKey, SessionEvent, SessionView
+from omcore.types import Actor, EventView, Gauges, HardwareView, MoveView, NodeThen, ProcKey, SessionEvent, SessionView
 
 
 class AskBoard(msgspec.Struct, frozen=True):
@@ -82,3 +82,19 @@ class MoveCount(msgspec.Struct, frozen=True):
     moved: int
     failed: int
     reason: str
+
+
+class AskNews(msgspec.Struct, frozen=True):
+    """How are your gauges, and what is in your log after this line?  `programs`: somebody wants the busiest ones."""
+
+    after: int
+    programs: bool = False
+
+
+class News(msgspec.Struct, frozen=True):
+    """Answer to `AskNews`: the lines up to number `last` that the asking node may see."""
+
+    gauges: Gauges | None
+    last: int
+    events: tuple[EventView, ...] = ()  # `serial` is the number of the line
+    moves: tuple[tuple[int, MoveView], ...] = ()

@@ -27,6 +27,7 @@ from omcore.types import (
     ClusterView,
     DrainView,
     HardwareView,
+    JobOutput,
     KeysView,
     MatrixView,
     MovePlan,
@@ -74,6 +75,9 @@ TABLE = (
     Row(3, processes.FollowProcesses, ANYBODY, looks=True),
     Row(95, processes.AskInside, KERNEL),  # environments hold more than figures
     Row(10, processes.SignalProcess, KERNEL),
+    Row(110, processes.Renice, KERNEL),
+    Row(111, processes.AskOutput, OWNER, looks=True),
+    Row(113, processes.AskAdoptable, KERNEL, looks=True),
     # nodes
     Row(80, nodes.SetNode, ROOT),
     Row(81, nodes.Drain, ROOT),
@@ -156,6 +160,7 @@ ITEMS: dict[int, type] = {
     96: processes.Inside,
     98: HardwareView,
     100: views.ThenSeen,
+    112: JobOutput,
     171: nodes.Local,
     173: nodes.NodeMap,
     176: nodes.MovesCounted,

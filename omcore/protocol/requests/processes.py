@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import ProcKey, ProcSection
+from omcore.types import JobId, ProcKey, ProcSection
 
 
 class FollowProcesses(msgspec.Struct, frozen=True):
@@ -31,3 +31,24 @@ class SignalProcess(msgspec.Struct, frozen=True):
 
     key: ProcKey
     signum: int
+
+
+class Renice(msgspec.Struct, frozen=True):
+    """Set the niceness of all threads of any process of any node."""
+
+    key: ProcKey
+    nice: int
+
+
+class AskOutput(msgspec.Struct, frozen=True):
+    """Send one `JobOutput`: each stream from its offset on, but no further back than `last_bytes` before its end."""
+
+    job: JobId
+    offsets: tuple[int, int, int]
+    last_bytes: int
+
+
+class AskAdoptable(msgspec.Struct, frozen=True):
+    """Send one `MovePlan` without targets: what speaks against adopting a process of this machine."""
+
+    key: ProcKey

@@ -1,0 +1,113 @@
+"""What happened in the whole cluster: notes this node's events and moves, takes in those of others, recalls both."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+
+from omcore.monitor.events import OWN, EventFile, LogLine
+from omcore.monitor.history import Past, Recorder
+from omcore.runtime.cluster import MAX_EVENTS
+from omcore.runtime.context import Context
+from omcore.types import EventView, MoveView, PastEvent, Step, replace
+
+MOVES_SHOWN = 50
+SAME_S = 10.0  # ids of moves begin anew with an engine, so their times must agree, too
+_NOTICED_BY_EACH = frozenset(("lost", "joined", "left", "alert"))
+
+
+class Journal:
+    """The engine's side of `EventFile`."""
+
+    def __init__(
+        self, context: Context, past: Past, recorder: Recorder, moves: Callable[[float], Sequence[MoveView]]
+    ) -> None:
+        """`moves`: those of jobs with this home, at a time."""
+        self._context = context
+        self._past, self._recorder, self._own_moves = past, recorder, moves
+        self.file = EventFile(context.paths.state)
+        self.serials: dict[int, int] = {}  # the last line of each node
+        self.moves_done, self.moves_failed, self.frozen_s = 0, 0, 0.0
+        self._unwritten: list[LogLine] = []
+        self._writing = asyncio.Lock()  # a reader must not see a later line without the earlier ones
+        self._noted: set[str] = set()  # ids of own moves
+        self._moves: list[tuple[float, MoveView]] = []  # with their starts, newest first
+
+    def start(self) -> None:
+        """Recall what was before this engine started.  Blocking."""
+        self.serials = self.file.serials()
+        noticed = [
+            LogLine(OWN, 0, one.at, EventView(0, 0.0, one.kind, one.subject, one.text))
+            for one in self._past.latest(MAX_EVENTS)
+        ]
+        self._show([*noticed, *self.file.latest(MAX_EVENTS, moves=False), *self.file.latest(MOVES_SHOWN, moves=True)])
+
+    def note(self, event: EventView) -> None:
+        """Keep an event of this node.  What it thinks of other nodes is not passed on: each judges for itself."""
+        cluster = self._context.cluster
+        others = (name for node, name in cluster.names().items() if node != self._context.me)
+        if event.kind in _NOTICED_BY_EACH or (event.kind in ("back", "error") and event.subject in others):
+            self._recorder.note(PastEvent(time.time(), event.kind, event.subject, event.text))
+        else:
+            self._add(time.time(), event)
+
+    def _add(self, at: float, what: EventView | MoveView) -> LogLine:
+        # By the clock, so that numbers go on rising when the file was lost.
+        self.serials[OWN] = max(self.serials.get(OWN, 0) + 1, time.time_ns() // 1000)
+        self._unwritten.append(LogLine(OWN, self.serials[OWN], at, what))
+        return self._unwritten[-1]
+
+    def tick(self) -> None:
+        """Write what is new beside the loop; called once a second."""
+        if self._unwritten and not self._writing.locked():
+            self._context.spawn(self.write())
+
+    async def write(self) -> None:
+        """Put what was noted on the disk."""
+        async with self._writing:
+            if self._unwritten:
+                self._note_moves()  # each ends with an event
+                lines, self._unwritten = self._unwritten, []
+                await asyncio.to_thread(self.file.add, lines, time.time())
+
+    def _note_moves(self) -> None:
+        ended = [move for move in self._own_moves(self._context.now()) if move.total_s is not None]
+        new = [move for move in ended if move.id not in self._noted]
+        self._noted = {move.id for move in ended}
+        self.moves_done += sum(move.step is Step.DONE for move in new)
+        self.moves_failed += sum(move.step is not Step.DONE for move in new)
+        self.frozen_s += sum(move.freeze_s or 0.0 for move in new)
+        self._show([self._add(time.time() - move.started_age_s, move) for move in new])
+
+    async def take(self, lines: Sequence[LogLine]) -> None:
+        """Keep checked lines of one other node."""
+        if lines:
+            self._show(lines)
+            await asyncio.to_thread(self.file.add, lines, time.time())
+
+    def _show(self, lines: Sequence[LogLine]) -> None:
+        now = time.time()
+        self._context.cluster.recall(
+            replace(one.what, age_s=max(0.0, now - one.at), node=one.node)
+            for one in lines
+            if isinstance(one.what, EventView)
+        )
+        self._moves += ((one.at, one.what) for one in lines if isinstance(one.what, MoveView))
+        self._moves = sorted(self._moves, key=lambda kept: -kept[0])[:MOVES_SHOWN]
+
+    def with_kept(self, moves: Sequence[MoveView]) -> tuple[MoveView, ...]:
+        """Return these moves, and the kept ones that their homes tell of no more; newest first."""
+        now = time.time()
+        starts = {move.id: now - move.started_age_s for move in moves}
+        kept = (
+            replace(move, id=f"{move.id}@{at:.0f}", started_age_s=max(0.0, now - at))
+            for at, move in self._moves
+            if abs(starts.get(move.id, 0.0) - at) > SAME_S
+        )
+        return tuple(sorted((*moves, *kept), key=lambda move: move.started_age_s))
+
+    async def close(self) -> None:
+        """Write the rest."""
+        await self.write()
+        self.file.close()

@@ -1,0 +1,77 @@
+"""The HTTP endpoint for Prometheus.  It asks for no login, so it tells figures of nodes and no names of jobs or users.
+
+The library's own server gives each connection a thread and waits for ever, so a stranger could use up the engine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import re
+
+from omcore.config import split_peer
+from omcore.monitor.news import News
+from omcore.runtime.context import Context
+from omcore.runtime.node_views import node_views
+
+log = logging.getLogger(__name__)
+
+NODE, CLUSTER = "/metrics", "/metrics/cluster"
+MOST_CONNECTIONS = 16
+MOST_HEAD_BYTES = 8192
+REQUEST_S = 10.0
+
+
+class MetricsServer:
+    """Serves at `config.metrics`."""
+
+    def __init__(self, context: Context, news: News) -> None:
+        self._context, self._news = context, news
+        self._open = 0
+
+    async def run(self) -> None:
+        """Serve until cancelled.  An address that cannot be had is a warning: jobs matter more than metrics."""
+        address = self._context.config.metrics
+        try:
+            server = await asyncio.start_server(self._accept, *split_peer(address), limit=MOST_HEAD_BYTES)
+        except OSError as error:
+            why = os.strerror(error.errno) if error.errno else "no such address here"
+            log.warning("no metrics address=%s error=%s", address, why)
+            self._context.warnings += (f"no metrics at {address}: {why}. Change metrics in config.toml",)
+            return
+        with contextlib.closing(server):
+            await asyncio.Event().wait()
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._open >= MOST_CONNECTIONS:
+            writer.transport.abort()
+            return
+        self._open += 1
+        self._context.spawn(self._serve(reader, writer))
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            async with asyncio.timeout(REQUEST_S):
+                status, body, kind = await self._answer((await reader.readuntil(b"\r\n\r\n")).decode("latin-1"))
+                head = f"HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\nConnection: close"
+                writer.write(head.encode() + b"\r\n\r\n" + body)
+                writer.close()
+                await writer.wait_closed()
+        except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+            writer.transport.abort()
+        finally:
+            self._open -= 1
+            writer.close()
+
+    async def _answer(self, head: str) -> tuple[str, bytes, str]:
+        from omcore.client.metrics import OPENMETRICS, render  # here: the library loads OpenSSL and an HTTP client
+
+        asked = re.match(r"GET ([^ ?]+)", head)
+        if asked is None or asked[1] not in (NODE, CLUSTER):
+            return "404 Not Found", f"GET {NODE} for this node, {CLUSTER} for all.\n".encode(), "text/plain"
+        if asked[1] == CLUSTER:
+            await self._news.poll()
+        nodes = [node for node in node_views(self._context) if node.me or asked[1] == CLUSTER]
+        return "200 OK", *render(nodes, accept=OPENMETRICS if "application/openmetrics-text" in head else "")

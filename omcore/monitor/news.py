@@ -1,0 +1,177 @@
+"""Asks the other nodes for their gauges and the new lines of their logs, and answers them.
+
+While somebody looks, all are asked every two seconds.  Otherwise each is asked twice a minute, at most one a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+
+from omcore.errors import OmError, RemoteProtocolError
+from omcore.monitor import gauges
+from omcore.monitor.events import OWN, LogLine
+from omcore.monitor.history import KEEP_S
+from omcore.monitor.journal import Journal
+from omcore.protocol import messages
+from omcore.runtime.context import Context
+from omcore.runtime.foreign_words import plain_name
+from omcore.runtime.handlers import Handlers
+from omcore.text import NODE_LIMIT, USER_LIMIT, clean
+from omcore.trust.passes import Role
+from omcore.types import KNOWS_NEWS, EventView, Gauges, JobId, MoveView, NodeId, Step, replace
+from omcore.users.permissions import Permissions
+from omcore.users.visibility import gauges_seen
+
+log = logging.getLogger(__name__)
+
+WATCHED_S, IDLE_S = 2.0, 30.0
+OLD_S = 120.0  # older gauges are not shown
+ANSWER_S = 3.0
+PAGE = 64  # lines in one answer
+TEXT_LIMIT = 400
+
+
+class News:
+    """Fills `context.gauges` and the journal."""
+
+    def __init__(
+        self,
+        context: Context,
+        permissions: Permissions,
+        journal: Journal,
+        gauging: gauges.Gauging,
+        users: Callable[[], int],
+    ) -> None:
+        self._context, self._permissions = context, permissions
+        self._journal, self._gauging, self._users = journal, gauging, users
+        self._asking: dict[NodeId, asyncio.Task[None]] = {}
+        self._asked_at: dict[NodeId, float] = {}
+        self._told_at: dict[NodeId, float] = {}
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={messages.AskNews: self._answer})
+
+    def tick(self, now: float) -> None:
+        """Measure, write, and ask the node whose turn it is; called once a second."""
+        self._gauging.tick(now)
+        self._journal.tick()
+        self._keep(self._context.me, self._own())
+        for node in [node for node, at in self._told_at.items() if now - at > OLD_S]:
+            del self._told_at[node]
+            self._keep(node, None)
+        for node in self._due(IDLE_S)[:1]:
+            self._begin(node, programs=False)
+
+    async def poll(self, programs: bool = False) -> None:
+        """Hear all nodes that were not asked just now; with `programs` they begin to measure their busiest ones."""
+        if programs:
+            self._gauging.look()
+        self._keep(self._context.me, self._own())
+        if asked := [self._begin(node, programs) for node in self._due(WATCHED_S)]:
+            await asyncio.wait(asked)
+
+    def _own(self) -> Gauges | None:
+        latest, journal = self._gauging.latest, self._journal
+        return latest and replace(
+            latest,
+            users=self._users(),
+            moves_done=journal.moves_done,
+            moves_failed=journal.moves_failed,
+            frozen_s=journal.frozen_s,
+        )
+
+    def _keep(self, node: NodeId, told: Gauges | None) -> None:
+        if told is None:
+            self._context.gauges.pop(node, None)
+        else:
+            self._context.gauges[node] = told
+
+    def _due(self, pause_s: float) -> list[NodeId]:
+        """Return the nodes that were not asked for so long, the longest first."""
+        context, before = self._context, self._context.now() - pause_s
+        asked = {node: self._asked_at.get(node, float("-inf")) for node in context.others() if node not in self._asking}
+        due = {node for node, at in asked.items() if at <= before and context.cluster.infos[node].knows >= KNOWS_NEWS}
+        return sorted(due - context.lost(), key=asked.__getitem__) if due else []
+
+    def _begin(self, node: NodeId, programs: bool) -> asyncio.Task[None]:
+        self._asked_at[node] = self._context.now()
+        self._asking[node] = self._context.spawn(self._ask(node, programs))
+        return self._asking[node]
+
+    async def _ask(self, node: NodeId, programs: bool) -> None:
+        context, serials = self._context, self._journal.serials
+        number = context.cluster.number(node)
+        question = messages.AskNews(serials.get(number, 0), programs)
+        try:
+            told = await context.ask(node, question, messages.News, ANSWER_S)
+            lines = checked_lines(told, number, question.after, time.time())
+            self._keep(node, told.gauges and gauges.checked(told.gauges))
+            self._told_at[node], serials[number] = context.now(), told.last
+            await self._journal.take(lines)
+            if len(lines) > PAGE // 2:  # there may be more
+                self._asked_at[node] -= IDLE_S
+        except OmError as error:
+            log.debug("no news told by=%s error=%s", context.cluster.name(node), error)
+        finally:
+            del self._asking[node]
+
+    async def _answer(self, asker: NodeId, question: messages.AskNews) -> messages.News:
+        context, own, after = self._context, self._own(), max(0, min(question.after, 2**62))
+        if context.role(asker) is not Role.WORK or context.config.share != "work":
+            return messages.News(own and replace(own, programs=None), after)
+        if question.programs:
+            self._gauging.look()
+        lines = []
+        if after < self._journal.serials.get(OWN, 0):
+            await self._journal.write()
+            lines = await asyncio.to_thread(self._journal.file.own_after, after, PAGE)
+        sight, now = self._permissions.sight(None), time.time()
+        events: list[EventView] = []
+        moves: list[tuple[int, MoveView]] = []
+        for line in lines:
+            if isinstance(line.what, EventView):
+                events.append(replace(_plain_event(line.what), serial=line.serial, age_s=now - line.at))
+            else:
+                (move,) = sight.moves([replace(_plain_move(line.what), started_age_s=now - line.at)])
+                moves.append((line.serial, move))
+        last = lines[-1].serial if lines else after
+        return messages.News(gauges_seen(sight.eye, own), last, sight.events(events), tuple(moves))
+
+
+def checked_lines(told: messages.News, node: int, after: int, now: float) -> list[LogLine]:
+    """Return the cleaned lines of another node's answer; raises `RemoteProtocolError` if it cannot be true."""
+    if node == OWN or len(told.events) + len(told.moves) > PAGE or not after <= told.last <= 2**62:
+        raise RemoteProtocolError("news out of bounds")
+    lines = [LogLine(node, one.serial, now - max(0.0, one.age_s), _plain_event(one)) for one in told.events]
+    lines += (
+        LogLine(node, serial, now - max(0.0, one.started_age_s), _plain_move(one))
+        for serial, one in told.moves
+        if _has_ended(one)
+    )
+    return [line for line in lines if after < line.serial <= told.last and line.at > now - KEEP_S]
+
+
+def _has_ended(move: MoveView) -> bool:
+    times = move.total_s, move.freeze_s, move.forecast_total_s, move.forecast_freeze_s
+    over = move.step in (Step.DONE, Step.BACK, Step.REFUSED) and move.total_s is not None
+    return over and all(0 <= (one or 0) < KEEP_S for one in times)
+
+
+def _plain_event(one: EventView) -> EventView:
+    return EventView(0, 0.0, clean(one.kind, 16), clean(one.subject, NODE_LIMIT), clean(one.text, TEXT_LIMIT))
+
+
+def _plain_move(one: MoveView) -> MoveView:
+    return replace(
+        one,
+        id=clean(one.id, NODE_LIMIT),
+        job=JobId(clean(one.job, NODE_LIMIT)),
+        name=plain_name(one.name[:NODE_LIMIT]),
+        user=clean(one.user, USER_LIMIT),
+        by=clean(one.by, USER_LIMIT),
+        error=clean(one.error, TEXT_LIMIT),
+        hint="",
+    )

@@ -1,0 +1,64 @@
+"""The kept output of a job, from any node.  Readers ask again and again, so none can hold the job up."""
+
+from __future__ import annotations
+
+from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.jobs.ownership import check_owner
+from omcore.jobs.registry import Jobs
+from omcore.monitor.overview import Overview
+from omcore.protocol import messages, requests
+from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import STREAMS
+from omcore.runtime.handlers import Caller, Handlers
+from omcore.types import KNOWS_NEWS, Actor, JobOutput, NodeId
+
+ANSWER_S = 5.0
+
+
+class JobOutputs:
+    """Reads the logs of jobs whose home is here, and asks other homes."""
+
+    def __init__(self, jobs: Jobs, overview: Overview) -> None:
+        self._jobs, self._overview = jobs, overview
+        self._context, self._permissions = jobs.context, jobs.permissions
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={messages.ReadOutput: self._answer}, front_ends={requests.AskOutput: self._ask})
+
+    async def _ask(self, caller: Caller, request: requests.AskOutput) -> JobOutput:
+        cluster = self._context.cluster
+        number = next((job.home for job in self._overview.jobs() if job.id == request.job), cluster.me.number)
+        home = cluster.numbers.get(number, self._context.me)
+        question = messages.ReadOutput(request.job, request.offsets, request.last_bytes, caller.actor)
+        if home == self._context.me:
+            return self._read(question, caller.actor)
+        if cluster.infos[home].knows < KNOWS_NEWS:
+            raise UsageError(
+                f"The omview on {cluster.name(home)} is too old to pass output on.", "There: omview logs JOB"
+            )
+        return await self._context.ask(home, question, JobOutput, ANSWER_S)
+
+    def _answer(self, sender: NodeId, question: messages.ReadOutput) -> JobOutput:
+        cluster = self._context.cluster
+        actor = self._permissions.admitted(question.actor, sender, cluster)
+        if not self._permissions.may_pull(sender, cluster.number(sender)):  # output is as private as memory
+            raise Refused(
+                f"{cluster.me.name} does not show the output of its jobs on {cluster.name(sender)}.",
+                f'Look on {cluster.me.name}; or root there adds "{cluster.number(sender)}" to may_host in config.toml.',
+            )
+        return self._read(question, actor)
+
+    def _read(self, question: messages.ReadOutput, actor: Actor) -> JobOutput:
+        if question.last_bytes < 0:
+            raise RemoteProtocolError("a size below zero")
+        check_owner(self._jobs, question.job, actor)
+        home = self._jobs.home_of(question.job)
+        logs = [home.terminal.logs[name] for name in STREAMS]
+        starts = [
+            min(log.end, max(offset, log.floor, log.end - question.last_bytes))
+            for log, offset in zip(logs, question.offsets, strict=True)
+        ]
+        out, err, tty = ((start, log.read(start, CHUNK)) for log, start in zip(logs, starts, strict=True))
+        more = any(start + CHUNK < log.end for log, start in zip(logs, starts, strict=True))
+        ended = home.ended.is_set()
+        return JobOutput((out, err, tty), more, ended, home.status if ended else None)
