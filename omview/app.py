@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Coroutine
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from rich.console import RenderableType
@@ -33,7 +34,7 @@ from omview.dialogs import job_actions
 from omview.feed import Connect, EngineGone, Feed, HistoryArrived, ListFailed, SnapshotArrived
 from omview.keymap import Keys, changes, remapped
 from omview.keymap import mosmon as mosmon_keys
-from omview.model.cluster import Book, Moments, job_label, live_jobs, node_name, running_moves
+from omview.model.cluster import Book, Moments, doings, job_label, live_jobs, node_name, running_moves
 from omview.saved_layouts import Memory, View
 from omview.screens.base import OmScreen
 from omview.screens.cluster import ClusterScreen
@@ -51,40 +52,9 @@ SLOW_S, SLOW_CHART_S = 5, 60.0  # between two pictures, and two steps of the cha
 LIST_RETRY_S = 2.0
 
 
-def _node_screen() -> Screen[Any]:
-    from omview.screens.node import NodeScreen  # each screen is imported when it is first looked at
-
-    return NodeScreen()
-
-
-def _process_screen() -> Screen[Any]:
-    from omview.screens.processes import ProcessScreen
-
-    return ProcessScreen()
-
-
-def _migration_screen() -> Screen[Any]:
-    from omview.screens.migrations import MigrationScreen
-
-    return MigrationScreen()
-
-
-def _session_screen() -> Screen[Any]:
-    from omview.screens.sessions import SessionScreen
-
-    return SessionScreen()
-
-
-def _decision_screen() -> Screen[Any]:
-    from omview.screens.decisions import DecisionScreen
-
-    return DecisionScreen()
-
-
-def _history_screen() -> Screen[Any]:
-    from omview.screens.history import HistoryScreen
-
-    return HistoryScreen()
+def _later(module: str, name: str) -> Callable[[], Screen[Any]]:
+    """Return what makes a screen, which is imported when it is first looked at."""
+    return lambda: getattr(import_module(f"omview.screens.{module}"), name)()
 
 
 class OmView(App[int]):
@@ -99,12 +69,12 @@ class OmView(App[int]):
     AUTO_FOCUS = ""
     MODES: ClassVar[dict[str, str | Callable[[], Screen[Any]]]] = {
         "cluster": ClusterScreen,
-        "node": _node_screen,
-        "processes": _process_screen,
-        "migrations": _migration_screen,
-        "sessions": _session_screen,
-        "decisions": _decision_screen,
-        "history": _history_screen,
+        "node": _later("node", "NodeScreen"),
+        "processes": _later("processes", "ProcessScreen"),
+        "migrations": _later("migrations", "MigrationScreen"),
+        "sessions": _later("sessions", "SessionScreen"),
+        "decisions": _later("decisions", "DecisionScreen"),
+        "history": _later("history", "HistoryScreen"),
     }
     DEFAULT_MODE = "cluster"
 
@@ -150,6 +120,9 @@ class OmView(App[int]):
         self.asked_why: JobView | None = None  # of whom screen 6 shall show the last decision
         self.show_jobs_of = 0  # a node whose jobs the process screen shall list
         self.processes_to_show: ProcessesToShow | None = None
+        self.came_from: list[str] = []
+        self.just_run: tuple[JobId, str] | None = None
+        self.lent = False
         self.live = True
         self.waits = False  # for the first news, and long enough to say so
         self.paused = False
@@ -209,7 +182,7 @@ class OmView(App[int]):
     def redraw(self) -> None:
         """Draw the screen on top, if it is one of ours; a screen below a dialog is not drawn."""
         stack = self.screen_stack
-        if stack and isinstance(stack[-1], OmScreen):
+        if stack and isinstance(stack[-1], OmScreen) and not self.lent:
             stack[-1].redraw()
 
     def _repaint(self) -> None:
@@ -221,7 +194,8 @@ class OmView(App[int]):
 
     def _display(self, screen: Screen[Any], renderable: RenderableType | None) -> None:
         """Textual's hook for output: write only the cells that changed."""
-        super()._display(screen, tightened(renderable))
+        if not self.lent:
+            super()._display(screen, tightened(renderable))
 
     def on_key(self, event: events.Key) -> None:
         """Handle a key typed right after `/`, before the filter line had the focus."""
@@ -240,6 +214,8 @@ class OmView(App[int]):
         back = not self.live
         self.view, self.live, self._gone = message.view, True, None
         self._arrived = self.clock()
+        if back:  # another engine numbers its events anew
+            self.moments = Moments()
         self.moments.forget_except(message.view)
         numbers = [node.number for node in message.view.nodes]
         if self.node not in numbers:
@@ -256,7 +232,7 @@ class OmView(App[int]):
     def _is_news(self, before: ClusterView, view: ClusterView) -> bool:
         """True if a picture must be drawn at once.  Over a slow connection only a job that moved justifies that."""
         if not self.slow:
-            return (before.moves, before.jobs) != (view.moves, view.jobs)
+            return doings(before) != doings(view)
         return {(job.id, job.node, job.state) for job in before.jobs} != {
             (job.id, job.node, job.state) for job in view.jobs
         }
@@ -269,7 +245,7 @@ class OmView(App[int]):
         for rule in dict.fromkeys(alert.rule for alert in new):
             names = [f"{alert.name} {alert.pid or ''}".strip() for alert in new if alert.rule == rule]
             self.sentence(f"alert {rule}", f"{fmt.some(names)}: {rule}", spec="busy")
-        if new:
+        if new and not self.lent:
             self.bell()
 
     def on_history_arrived(self, message: HistoryArrived) -> None:
@@ -334,8 +310,9 @@ class OmView(App[int]):
     # ---- small things
 
     def go(self, screen: str) -> None:
-        """Switch to another screen."""
+        """Switch to another screen; `esc` there leads back."""
         if screen != self.current_mode:
+            self.came_from = [*self.came_from[-len(self.MODES) :], self.current_mode]
             self._note_state()
             self.switch_mode(screen)
 
@@ -349,6 +326,7 @@ class OmView(App[int]):
             else:
                 self.memory.lay_out(view)
                 self.go(view.screen)
+                self.came_from = []
 
     def remember(self) -> None:
         """Store the layout of all screens for the next run."""
@@ -420,7 +398,7 @@ class OmView(App[int]):
     def say_not_now(self, job: JobView | None, reason: str) -> None:
         """Say why the command behind a key cannot work now."""
         name = f"{job_label(job)}: " if job else ""
-        self.sentence("not-now", f"Not now. {name}{reason}.", spec="busy")
+        self.sentence("not-now", f"Not now. {name}{reason}." if name else f"Not now: {reason}.", spec="busy")
 
     def say_past(self) -> None:
         """Say that commands do not work while a past moment is shown."""

@@ -1,16 +1,16 @@
-"""The table of all commands of the app.  Key bindings, footer, help and palette are made from it.  Pure.
-
-`when(situation)` returns "" if a command can work now, else the reason in words.  `HIDDEN` means that the command makes
-no sense here at all.
-"""
+"""The table of all commands of the app.  Key bindings, footer, help and palette are made from it.  Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
-from omcore.types import JobState, JobView, NodeSettings, ProcView
+from omcore.types import JobState
+from omview import when
+from omview.when import HIDDEN as HIDDEN
+from omview.when import Situation as Situation
+from omview.when import When
 
 ALL = ("cluster", "node", "processes", "migrations", "sessions", "decisions", "history")
 LISTS = ("node", "processes", "migrations", "decisions")
@@ -18,187 +18,8 @@ MAPS = ("cluster", "node", "migrations")  # on which a node is chosen
 TAGGED = ("cluster", "processes")  # on which many can be tagged
 FOUND = ("cluster", "processes", "migrations", "sessions", "decisions")  # with a list that can be searched
 FILTERED = (*FOUND, "history")
-HIDDEN = "-"
+NO_KEY = "unbound"  # of a command whose usual key the user gave to another one
 LAST = 99  # place in the footer of what is offered there only for what is tagged
-
-
-class Situation(msgspec.Struct, frozen=True):
-    """What decides which commands can work now."""
-
-    screen: str
-    live: bool = True  # the engine answers
-    nodes: int = 1
-    node_name: str = ""
-    job: JobView | None = None  # the job under the cursor
-    home_name: str = ""
-    proc: ProcView | None = None  # the process under the cursor
-    rows: int = 0  # how many rows there are to move in
-    filtered: bool = False
-    undo: str = ""  # what `U` would bring back, "" nothing
-    zoomed: bool = False
-    toasts: bool = False
-    moving: int = 0
-    doubts: int = 0  # jobs that only a person can settle, or that wait for a silent node
-    layout: str = ""  # of the nodes on Cluster: "cards", "rows", "bars" or "map"
-    cards_fit: bool = False
-    typing: bool = False  # letters go into the filter
-    heard: bool = True  # the node on which the job runs
-    settings: NodeSettings = NodeSettings()  # of the node under the cursor
-    node_heard: bool = True
-    best: bool = False  # there is a move that would help
-    tagged: int = 0  # processes, on Cluster nodes, on which a verb acts together
-    view_only: bool = False  # nodes without an engine, looked at by plain ssh
-    mapped: bool = False  # there is a map of moves
-    on_map: bool = False  # and the cursor is on a node of it
-    past: bool = False  # a past moment is shown
-    aim: str = ""  # the node that is being chosen there for a job
-    program: bool = False  # the row under the cursor stands for all processes of a program
-    parts_away: bool = False  # of the job
-
-
-When = Callable[[Situation], str]
-
-
-def _always(_: Situation) -> str:
-    return ""
-
-
-def _live(now: Situation) -> str:
-    return "" if now.live else "the engine does not answer"
-
-
-def _job(now: Situation) -> str:
-    """A job of one's own under the cursor, that can be acted on at all."""
-    if now.job is None:
-        return HIDDEN
-    if not now.live:
-        return "the engine does not answer"
-    if now.job.state is JobState.ENDED:
-        return "it has ended"
-    if now.job.state is JobState.DOUBT:
-        unheard = now.job.doubt is not None and now.job.doubt.unheard_s is not None
-        return f"it {'may be lost' if unheard else 'is in doubt'}: {key_for('job.decide')} decides"
-    if not now.heard:
-        return "its node is not heard"
-    return "it is moving" if now.job.state is JobState.MOVING else ""
-
-
-def _job_there(now: Situation) -> str:
-    return HIDDEN if now.job is None else ""
-
-
-def _job_settings(now: Situation) -> str:
-    if now.job is None:
-        return HIDDEN
-    return "it has ended" if now.job.state is JobState.ENDED else _live(now)
-
-
-def _migrate(now: Situation) -> str:
-    if now.job is None:  # a process that is no job: `m` explains, so it stays pressable
-        return "" if now.proc is not None and now.live else HIDDEN
-    if now.nodes < 2:
-        return "there is no other node"
-    return "it is locked" if now.job.locked else _job(now)
-
-
-def _adopt(now: Situation) -> str:
-    return _live(now) if now.job is None and now.proc is not None and now.proc.key.pid > 0 else HIDDEN
-
-
-def _cancel(now: Situation) -> str:
-    return _live(now) if now.job is not None and now.job.state is JobState.MOVING else HIDDEN
-
-
-def _decide(now: Situation) -> str:
-    return _live(now) if now.doubts else HIDDEN
-
-
-def _home(now: Situation) -> str:
-    if now.job is not None and now.job.node == now.job.home and not now.parts_away:
-        return "it is at home"
-    return _migrate(now) if now.job is not None else HIDDEN
-
-
-def _kill(now: Situation) -> str:
-    if now.job is None and (now.proc is None or now.proc.key.pid <= 0):
-        return HIDDEN
-    if now.job is not None and not now.heard:
-        return "its node is not heard"
-    return _live(now)
-
-
-def _inside(now: Situation) -> str:
-    return _live(now) if now.proc is not None and now.proc.key.pid > 0 else HIDDEN
-
-
-def _session(now: Situation) -> str:
-    return _live(now) if now.rows else HIDDEN
-
-
-def _stop(now: Situation) -> str:
-    return _job(now)
-
-
-def _undo(now: Situation) -> str:
-    return _live(now) if now.undo else "nothing was moved from here yet"
-
-
-def _node(now: Situation) -> str:
-    return _live(now) if now.node_heard else "it is not heard"
-
-
-def _drain(now: Situation) -> str:
-    return _node(now) if now.nodes > 1 or now.settings.drain else "there is one node only"
-
-
-def _best(now: Situation) -> str:
-    return _live(now) if now.best else "no move would help now"
-
-
-def _add(now: Situation) -> str:
-    return _live(now) if now.view_only else HIDDEN
-
-
-def _many(now: Situation) -> str:
-    return "" if now.nodes > 1 else "there is one node only"
-
-
-def _not_on(screen: str) -> When:
-    return lambda now: HIDDEN if now.screen == screen else ""
-
-
-def _cards(now: Situation) -> str:
-    if now.layout == "cards":
-        return HIDDEN
-    return "" if now.cards_fit else "the window is too small for cards"
-
-
-def _on_map(now: Situation) -> str:
-    return "" if now.layout == "map" else HIDDEN
-
-
-def _as_rows(now: Situation) -> str:
-    return HIDDEN if now.layout == "rows" else ""
-
-
-def _there(now: Situation) -> str:
-    return "" if now.aim or now.on_map else HIDDEN
-
-
-def _map(now: Situation) -> str:
-    return "" if now.mapped else HIDDEN
-
-
-def _past(now: Situation) -> str:
-    return "" if now.past or now.screen == "history" else HIDDEN
-
-
-def _escape(now: Situation) -> str:
-    return "" if now.aim or now.filtered or now.zoomed or now.toasts else HIDDEN
-
-
-def _rows(now: Situation) -> str:
-    return "" if now.rows else HIDDEN
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -211,121 +32,137 @@ class Command(msgspec.Struct, frozen=True):
     help: str  # in help and tooltips
     group: str  # "job", "node", "session", "shown", "everywhere"
     screens: tuple[str, ...] = ALL
-    when: When = _always
+    when: When = when.always
     rank: int = 0  # place in the footer, 1 first; 0: not shown there
     name: str = ""  # in the palette, with {job} {node} {home}; "" not there
+    yields: bool = False  # it gives its key up to the user's own keys, which may be older than it
 
 
 COMMANDS: tuple[Command, ...] = (
     # on a job
-    Command("job.details", ("enter",), "open", "details", "details: can it move?", "job", ("processes",), _rows, 1),
-    Command("job.migrate", ("m",), "migrate", "migrate", "migrate: choose where", "job", LISTS, _migrate, 2, "Move {job} to …"),
-    Command("job.home", ("h",), "home", "home", "bring it home", "job", LISTS, _home, 4, "Bring {job} home to {home}"),
-    Command("job.lock", ("l",), "lock", "lock", "lock, unlock", "job", LISTS, _job, 3, "Lock or unlock {job}"),
-    Command("job.adopt", ("a",), "adopt", "adopt", "adopt: make it a job", "job", ("processes",), _adopt, 0, "Adopt this process: make it a job"),
-    Command("job.stop", ("z",), "stop", "stop", "stop, go on", "job", LISTS, _stop, 0, "Stop {job}, or let it go on"),
-    Command("job.kill", ("K", "f9"), "kill", "kill", "kill: choose the signal", "job", LISTS, _kill, 8, "Kill {job} …"),
-    Command("job.wishes", ("w",), "job_settings", "settings", "settings: where, how often", "job", LISTS, _job_settings, 0, "Settings of {job}: where it may run, priority …"),
-    Command("job.why", ("y",), "why", "why", "why: the last decision", "job", ("node", "processes", "migrations"), _job_there, 0, "Why is {job} on its node?"),
-    Command("job.undo", ("U",), "undo", "undo", "undo the last move", "job", ALL, _undo, 7, "Undo the last move{undo}"),
-    Command("job.cancel", ("x",), "cancel", "cancel move", "cancel its move", "job", LISTS, _cancel, 1, "Cancel the move of {job}"),
-    Command("job.decide", ("d",), "decide", "decide", "decide: a job in doubt", "job", LISTS, _decide, 1, "Decide about a job in doubt"),
+    Command("job.details", ("enter",), "open", "details", "details: can it move?", "job", ("processes",), when.rows, 1),
+    Command("job.migrate", ("m",), "migrate", "migrate", "migrate: choose where", "job", LISTS, when.migrate, 2, "Move {job} to …"),
+    Command("job.output", ("L",), "output", "output", "its output, live", "job", ALL[1:], when.output, 2, "Output of {job}", True),
+    Command("job.attach", ("A",), "attach", "attach", "attach to its terminal", "job", LISTS[1:], when.job_settings, 0, "Attach to {job}", True),
+    Command("job.renice", ("r", "f7"), "renice", "nice", "renice this process", "job", ("processes",), when.inside, 0, "Renice this process …", True),
+    Command("job.home", ("h",), "home", "home", "bring it home", "job", LISTS, when.home, 4, "Bring {job} home to {home}"),
+    Command("job.lock", ("l",), "lock", "lock", "lock, unlock", "job", LISTS, when.job, 3, "Lock or unlock {job}"),
+    Command("job.adopt", ("a",), "adopt", "adopt", "adopt: make it a job", "job", ("processes",), when.adopt, 0, "Adopt this process: make it a job"),
+    Command("job.stop", ("z",), "stop", "stop", "stop, go on", "job", LISTS, when.stop, 0, "Stop {job}, or let it go on"),
+    Command("job.kill", ("K", "f9"), "kill", "kill", "kill: choose the signal", "job", LISTS, when.kill, 8, "Kill {job} …"),
+    Command("job.wishes", ("w",), "job_settings", "settings", "settings: where, how often", "job", LISTS, when.job_settings, 0, "Settings of {job}: where it may run, priority …"),
+    Command("job.why", ("y",), "why", "why", "why: the last decision", "job", ("node", "processes", "migrations"), when.job_there, 0, "Why is {job} on its node?"),
+    Command("job.undo", ("U",), "undo", "undo", "undo the last move", "job", ALL, when.undo, 7, "Undo the last move{undo}"),
+    Command("job.cancel", ("x",), "cancel", "cancel move", "cancel its move", "job", LISTS, when.cancel, 1, "Cancel the move of {job}"),
+    Command("job.decide", ("d",), "decide", "decide", "decide: a job in doubt", "job", LISTS, when.decide, 1, "Decide about a job in doubt"),
     # on a node
-    Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), _rows, 1, "Open {node}"),
-    Command("node.there", ("enter",), "there", "open node", "open node; after m: there?", "node", ("migrations",), _there, 1, "Open {node}"),
-    Command("node.move", ("m",), "move_from", "move a job", "move a job from here", "node", ("cluster",), _live, 2, "Move a job off {node}"),
-    Command("node.settings", ("n",), "settings", "settings", "settings of this node", "node", ALL, _node, 14, "Settings of {node} …"),
-    Command("node.stay", ("S",), "stay", "stay", "stay: nothing leaves", "node", MAPS, _node, 0, "Stay on {node}, on or off"),
-    Command("node.block", ("B",), "block", "block", "block: no guests come", "node", MAPS, _node, 0, "Block {node}, or take guests again"),
-    Command("node.drain", ("D",), "drain", "drain", "drain: all jobs leave", "node", MAPS, _drain, 15, "Drain {node} …, or undrain it"),
-    Command("node.balance", ("a",), "balance", "balance", "all nodes balance, or none", "node", ("decisions",), _live, 3, "Balance: all nodes by themselves, or none"),
-    Command("node.home", ("H",), "all_home", "bring home", "bring all its jobs home", "node", MAPS, _node, 0, "Bring all jobs of {node} home"),
-    Command("node.zoom", ("enter",), "open", "zoom chart", "zoom the chosen chart", "node", ("node",), _always, 5, "Zoom the chosen chart"),
-    Command("node.pane", ("tab",), "pane(1)", "next chart", "next chart", "shown", ("node",), _always, 6),
-    Command("node.pane_before", ("shift+tab",), "pane(-1)", "", "chart before", "shown", ("node",), _always, 0),
-    Command("node.longer", ("minus",), "span(1)", "", "charts: a longer span", "shown", ("node",), _always, 0, "Charts go back further"),
-    Command("node.shorter", ("plus", "equals_sign"), "span(-1)", "", "charts: a shorter span", "shown", ("node",), _always, 0, "Charts go back less far"),
-    Command("node.chart", ("g",), "zoom", "big chart", "all nodes in one chart", "node", ("cluster",), _rows, 3, "Chart of all nodes"),
-    Command("node.add", ("A",), "add_machine", "add", "add: install omview there", "node", ("cluster", "node"), _add, 2, "Add {node} to your cluster …"),
+    Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
+    Command("node.there", ("enter",), "there", "open node", "open node; after m: there?", "node", ("migrations",), when.there, 1, "Open {node}"),
+    Command("node.move", ("m",), "move_from", "move a job", "move a job from here", "node", ("cluster",), when.live, 2, "Move a job off {node}"),
+    Command("node.settings", ("n",), "settings", "settings", "settings of this node", "node", ALL, when.node, 14, "Settings of {node} …"),
+    Command("node.shell", ("dollar_sign",), "shell", "shell", "a shell on this node", "node", ALL, when.always, 0, "Open a shell on {node}", True),
+    Command("node.stay", ("S",), "stay", "stay", "stay: nothing leaves", "node", MAPS, when.node, 0, "Stay on {node}, on or off"),
+    Command("node.block", ("B",), "block", "block", "block: no guests come", "node", MAPS, when.node, 0, "Block {node}, or take guests again"),
+    Command("node.drain", ("D",), "drain", "drain", "drain: all jobs leave", "node", MAPS, when.drain, 15, "Drain {node} …, or undrain it"),
+    Command("node.balance", ("a",), "balance", "balance", "all nodes balance, or none", "node", ("decisions",), when.live, 3, "Balance: all nodes by themselves, or none"),
+    Command("node.home", ("H",), "all_home", "bring home", "bring all its jobs home", "node", MAPS, when.node, 0, "Bring all jobs of {node} home"),
+    Command("node.zoom", ("enter",), "open", "zoom chart", "zoom the chosen chart", "node", ("node",), when.always, 5, "Zoom the chosen chart"),
+    Command("node.pane", ("tab",), "pane(1)", "next chart", "next chart", "shown", ("node",), when.always, 6),
+    Command("node.pane_before", ("shift+tab",), "pane(-1)", "", "chart before", "shown", ("node",), when.always, 0),
+    Command("node.longer", ("minus",), "span(1)", "", "charts: a longer span", "shown", ("node",), when.always, 0, "Charts go back further"),
+    Command("node.shorter", ("plus", "equals_sign"), "span(-1)", "", "charts: a shorter span", "shown", ("node",), when.always, 0, "Charts go back less far"),
+    Command("node.chart", ("g",), "zoom", "big chart", "all nodes in one chart", "node", ("cluster",), when.rows, 3, "Chart of all nodes"),
+    Command("node.add", ("A",), "add_machine", "add", "add: install omview there", "node", ("cluster", "node"), when.add, 2, "Add {node} to your cluster …"),
     # on a session
-    Command("session.open", ("enter",), "open", "open tree", "its processes as a tree", "session", ("sessions",), _rows, 1, "Open the processes of this session"),
-    Command("session.migrate", ("m",), "open", "migrate what runs", "migrate, lock what runs", "session", ("sessions",), _rows, 2),
-    Command("session.follow", ("f",), "follow", "follow", "go to what is in front", "session", ("sessions",), _rows, 5, "Go to the program in front"),
-    Command("session.tell", ("w",), "tell", "write", "write to its terminal", "session", ("sessions",), _session, 3, "Write to the terminal of this session …"),
-    Command("session.disconnect", ("X",), "disconnect", "disconnect", "disconnect: asks first", "session", ("sessions",), _session, 4, "Disconnect this session …"),
+    Command("session.open", ("enter",), "open", "open tree", "its processes as a tree", "session", ("sessions",), when.rows, 1, "Open the processes of this session"),
+    Command("session.migrate", ("m",), "open", "migrate what runs", "migrate, lock what runs", "session", ("sessions",), when.rows, 2),
+    Command("session.follow", ("f",), "follow", "follow", "go to what is in front", "session", ("sessions",), when.rows, 5, "Go to the program in front"),
+    Command("session.tell", ("w",), "tell", "write", "write to its terminal", "session", ("sessions",), when.session, 3, "Write to the terminal of this session …"),
+    Command("session.disconnect", ("X",), "disconnect", "disconnect", "disconnect: asks first", "session", ("sessions",), when.session, 4, "Disconnect this session …"),
     # what is shown
-    Command("show.longer", ("minus",), "longer", "longer", "a longer span", "shown", ("history",), _always, 2, "Show a longer span"),
-    Command("show.shorter", ("plus", "equals_sign"), "shorter", "shorter", "a shorter span", "shown", ("history",), _always, 3, "Show a shorter span"),
-    Command("show.views", ("v",), "views", "views", "all, moved, left, events", "shown", ("decisions",), _always, 6, "Show all decisions and events, or some"),
-    Command("show.export", ("e",), "export", "export", "what is listed, to a file", "shown", ("decisions",), _rows, 7, "Export what is listed as JSON lines"),
-    Command("show.group", ("g",), "group", "group", "by person, node, origin", "shown", ("sessions",), _rows, 6, "Group sessions by person, node or origin"),
-    Command("show.pane", ("tab",), "pane", "next pane", "from the map to the lists", "shown", ("migrations",), _map, 5),
-    Command("show.filter", ("slash", "f4"), "filter", "filter", "filter, live", "shown", FILTERED, _always, 6, "Filter what is listed"),
-    Command("show.find", ("f3",), "find", "", "find, find next", "shown", FOUND, _always, 0, "Find, and go to the next one"),
-    Command("show.order", ("o", "f6"), "order", "order", "order by the next column", "shown", ("processes",), _always, 6, "Order by the next column"),
-    Command("show.reverse", ("O",), "reverse", "reverse", "reverse the order", "shown", ("processes",), _always, 0, "Reverse the order"),
-    Command("show.tree", ("t", "f5"), "tree", "tree", "tree, flat", "shown", ("processes",), _always, 9, "Tree or flat list"),
-    Command("show.jobs", ("J",), "jobs_only", "jobs only", "jobs only, all processes", "shown", ("processes",), _always, 7, "Jobs only, or all processes"),
-    Command("show.programs", ("g",), "programs", "group", "group by program", "shown", ("processes",), _always, 9, "Group processes by program"),
-    Command("show.follow", ("f",), "follow", "follow", "follow it to its end", "shown", ("processes",), _rows, 9, "Follow this process wherever it goes, to its end"),
-    Command("show.columns", ("c",), "columns", "columns", "choose columns", "shown", ("processes",), _always, 9, "Choose the columns"),
-    Command("tag.one", ("space",), "tag", "tag", "tag: verbs act on all", "shown", TAGGED, _rows, 9, "Tag what the cursor is on: verbs act on all that is tagged"),
-    Command("tag.all", ("asterisk",), "tag_all", "", "tag all shown, or none", "shown", TAGGED, _rows, 0, "Tag all that are shown, or none"),
-    Command("tag.range", ("ctrl+@",), "tag_range", "", "tag up to here", "shown", TAGGED, _rows, 0, "Tag all from the last one to here"),
-    Command("job.inside", ("e",), "inside", "more", "files, sockets, limits …", "job", ("processes",), _inside, 10, "Files, sockets, limits, environment of this process"),
-    Command("show.side", ("E",), "side", "", "details pane, on and off", "shown", ("processes",), _always, 0, "Details beside the list"),
-    Command("show.previous", ("left_square_bracket",), "node_before", "", "node before", "shown", ("processes", "node"), _many, 0),
-    Command("show.next", ("right_square_bracket",), "node_after", "node", "node after", "shown", ("processes", "node"), _many, 10),
-    Command("show.all", ("backslash",), "all_nodes", "", "all nodes", "shown", ("processes",), _always, 0, "Processes of all nodes"),
-    Command("show.cards", ("c",), "layout('cards')", "cards", "cards", "shown", ("cluster",), _cards, 5, "Show nodes as cards"),
-    Command("show.rows", ("w",), "layout('rows')", "rows", "wide rows", "shown", ("cluster",), _as_rows, 6, "Show nodes as rows"),
-    Command("show.bars", ("v",), "layout('bars')", "bars", "upright bars", "shown", ("cluster",), _always, 7, "Show nodes as upright bars"),
-    Command("show.map", ("V",), "layout('map')", "map", "a map of heat", "shown", ("cluster",), _always, 8, "Show nodes as a map of heat"),
-    Command("bars.load", ("l",), "display('l')", "", "bars: load per core", "shown", ("cluster",), _always, 0, "Bars show the load per core"),
-    Command("bars.log", ("L",), "display('L')", "", "bars: load, logarithmic", "shown", ("cluster",), _always, 0, "Bars show the load on a logarithmic scale"),
-    Command("bars.speed", ("s",), "display('s')", "", "bars: speed of a core", "shown", ("cluster",), _always, 0, "Bars show the speed of a core"),
-    Command("bars.memory", ("M",), "display('M')", "", "bars: memory, share", "shown", ("cluster",), _always, 0, "Bars show the share of memory in use"),
-    Command("bars.raw", ("r",), "display('r')", "", "bars: memory in GiB", "shown", ("cluster",), _always, 0, "Bars show the memory in use in GiB"),
-    Command("bars.useful", ("u",), "display('u')", "", "bars: time cores worked", "shown", ("cluster",), _always, 0, "Bars show how long cores worked"),
-    Command("bars.wait", ("i",), "display('i')", "", "bars: time tasks waited", "shown", ("cluster",), _always, 0, "Bars show how long tasks waited"),
-    Command("show.larger", ("plus", "equals_sign"), "size(1)", "", "larger cells of the map", "shown", ("cluster",), _on_map, 0),
-    Command("show.smaller", ("minus",), "size(-1)", "", "smaller cells of the map", "shown", ("cluster",), _on_map, 0),
-    Command("show.by_load", ("o",), "by_load", "by load", "by load, by number", "shown", ("cluster",), _many, 9, "Order nodes by load, or by number"),
-    Command("show.lost", ("d",), "lost", "", "lost nodes, on and off", "shown", ("cluster",), _always, 0, "Show lost nodes, or leave them out"),
-    Command("show.totals", ("t",), "totals", "", "totals, on and off", "shown", ("cluster",), _always, 0, "Show totals of the cluster"),
-    Command("show.yardstick", ("Y",), "yardstick", "", "what 1.00 means", "shown", ("cluster",), _always, 0, "What a speed and a load of 1.00 mean"),
-    Command("show.auto", ("a",), "layout('auto')", "", "what fits", "shown", ("cluster",), _always, 0, "Show nodes as fits"),
-    Command("show.compare", ("c",), "compare", "compare", "values, or what changed", "shown", ("history",), _always, 8, "Show what changed instead of values"),
-    Command("show.marker", ("M",), "marker", "marker", "compare with this moment", "shown", ("history",), _always, 7, "Set a marker: compare with this moment"),
-    Command("show.play", ("f",), "play", "play", "play from here to now", "shown", ("history",), _always, 9, "Play from here to now"),
+    Command("show.longer", ("minus",), "longer", "longer", "a longer span", "shown", ("history",), when.always, 2, "Show a longer span"),
+    Command("show.shorter", ("plus", "equals_sign"), "shorter", "shorter", "a shorter span", "shown", ("history",), when.always, 3, "Show a shorter span"),
+    Command("show.views", ("v",), "views", "views", "all, moved, left, events", "shown", ("decisions",), when.always, 6, "Show all decisions and events, or some"),
+    Command("show.export", ("e",), "export", "export", "what is listed, to a file", "shown", ("decisions",), when.rows, 7, "Export what is listed as JSON lines"),
+    Command("show.group", ("g",), "group", "group", "by person, node, origin", "shown", ("sessions",), when.rows, 6, "Group sessions by person, node or origin"),
+    Command("show.pane", ("tab",), "pane", "next pane", "from the map to the lists", "shown", ("migrations",), when.map, 5),
+    Command("show.filter", ("slash", "f4"), "filter", "filter", "filter, live", "shown", FILTERED, when.always, 6, "Filter what is listed"),
+    Command("show.find", ("f3",), "find", "", "find, find next", "shown", FOUND, when.always, 0, "Find, and go to the next one"),
+    Command("show.order", ("o", "f6"), "order", "order", "order by the next column", "shown", ("processes",), when.always, 6, "Order by the next column"),
+    Command("order.cpu", ("P",), "order_by('cpu')", "", "order by cpu", "shown", ("processes",), when.always, 0, "Order processes by cpu", True),
+    Command("order.memory", ("M",), "order_by('mem')", "", "order by memory", "shown", ("processes",), when.always, 0, "Order processes by memory", True),
+    Command("order.time", ("T",), "order_by('time')", "", "order by cpu time", "shown", ("processes",), when.always, 0, "Order processes by cpu time", True),
+    Command("show.reverse", ("O",), "reverse", "reverse", "reverse the order", "shown", ("processes",), when.always, 0, "Reverse the order"),
+    Command("show.tree", ("t", "f5"), "tree", "tree", "tree, flat", "shown", ("processes",), when.always, 9, "Tree or flat list"),
+    Command("show.jobs", ("J",), "jobs_only", "jobs only", "jobs only, all processes", "shown", ("processes",), when.always, 7, "Jobs only, or all processes"),
+    Command("show.programs", ("g",), "programs", "group", "group by program", "shown", ("processes",), when.always, 9, "Group processes by program"),
+    Command("show.users", ("u",), "users", "users", "group by user", "shown", ("processes",), when.always, 9, "Group processes by user", True),
+    Command("show.machinery", ("I",), "machinery", "", "omview's own, kernel's", "shown", ("processes",), when.always, 0, "Show or hide omview's own processes and kernel threads", True),
+    Command("show.follow", ("f",), "follow", "follow", "follow it to its end", "shown", ("processes",), when.rows, 9, "Follow this process wherever it goes, to its end"),
+    Command("show.columns", ("c",), "columns", "columns", "choose columns", "shown", ("processes",), when.always, 9, "Choose the columns"),
+    Command("tag.one", ("space",), "tag", "tag", "tag: verbs act on all", "shown", TAGGED, when.rows, 9, "Tag what the cursor is on: verbs act on all that is tagged"),
+    Command("tag.all", ("asterisk",), "tag_all", "", "tag all shown, or none", "shown", TAGGED, when.rows, 0, "Tag all that are shown, or none"),
+    Command("tag.range", ("ctrl+@",), "tag_range", "", "tag up to here", "shown", TAGGED, when.rows, 0, "Tag all from the last one to here"),
+    Command("job.inside", ("e",), "inside", "more", "files, sockets, limits …", "job", ("processes",), when.inside, 10, "Files, sockets, limits, environment of this process"),
+    Command("show.side", ("E",), "side", "", "details pane, on and off", "shown", ("processes",), when.always, 0, "Details beside the list"),
+    Command("show.previous", ("left_square_bracket",), "node_before", "", "node before", "shown", ("processes", "node"), when.many, 0),
+    Command("show.next", ("right_square_bracket",), "node_after", "node", "node after", "shown", ("processes", "node"), when.many, 10),
+    Command("show.all", ("backslash",), "all_nodes", "", "all nodes", "shown", ("processes",), when.always, 0, "Processes of all nodes"),
+    Command("show.cards", ("c",), "layout('cards')", "cards", "cards", "shown", ("cluster",), when.cards, 5, "Show nodes as cards"),
+    Command("show.rows", ("w",), "layout('rows')", "rows", "wide rows", "shown", ("cluster",), when.as_rows, 6, "Show nodes as rows"),
+    Command("show.bars", ("v",), "layout('bars')", "bars", "upright bars", "shown", ("cluster",), when.always, 7, "Show nodes as upright bars"),
+    Command("show.map", ("V",), "layout('map')", "map", "a map of heat", "shown", ("cluster",), when.always, 8, "Show nodes as a map of heat"),
+    Command("bars.load", ("l",), "display('l')", "", "bars: load per core", "shown", ("cluster",), when.always, 0, "Bars show the load per core"),
+    Command("bars.log", ("L",), "display('L')", "", "bars: load, logarithmic", "shown", ("cluster",), when.always, 0, "Bars show the load on a logarithmic scale"),
+    Command("bars.speed", ("s",), "display('s')", "", "bars: speed of a core", "shown", ("cluster",), when.always, 0, "Bars show the speed of a core"),
+    Command("bars.memory", ("M",), "display('M')", "", "bars: memory, share", "shown", ("cluster",), when.always, 0, "Bars show the share of memory in use"),
+    Command("bars.raw", ("r",), "display('r')", "", "bars: memory in GiB", "shown", ("cluster",), when.always, 0, "Bars show the memory in use in GiB"),
+    Command("bars.useful", ("u",), "display('u')", "", "bars: time cores worked", "shown", ("cluster",), when.always, 0, "Bars show how long cores worked"),
+    Command("bars.wait", ("i",), "display('i')", "", "bars: time tasks waited", "shown", ("cluster",), when.always, 0, "Bars show how long tasks waited"),
+    Command("show.larger", ("plus", "equals_sign"), "size(1)", "", "larger cells of the map", "shown", ("cluster",), when.on_map, 0),
+    Command("show.smaller", ("minus",), "size(-1)", "", "smaller cells of the map", "shown", ("cluster",), when.on_map, 0),
+    Command("show.by_load", ("o",), "by_load", "by load", "by load, by number", "shown", ("cluster",), when.many, 9, "Order nodes by load, or by number"),
+    Command("show.lost", ("d",), "lost", "", "lost nodes, on and off", "shown", ("cluster",), when.always, 0, "Show lost nodes, or leave them out"),
+    Command("show.totals", ("t",), "totals", "", "totals, on and off", "shown", ("cluster",), when.always, 0, "Show totals of the cluster"),
+    Command("show.yardstick", ("Y",), "yardstick", "", "what 1.00 means", "shown", ("cluster",), when.always, 0, "What a speed and a load of 1.00 mean"),
+    Command("show.auto", ("a",), "layout('auto')", "", "what fits", "shown", ("cluster",), when.always, 0, "Show nodes as fits"),
+    Command("show.compare", ("c",), "compare", "compare", "values, or what changed", "shown", ("history",), when.always, 8, "Show what changed instead of values"),
+    Command("show.marker", ("M",), "marker", "marker", "compare with this moment", "shown", ("history",), when.always, 7, "Set a marker: compare with this moment"),
+    Command("show.play", ("f",), "play", "play", "play from here to now", "shown", ("history",), when.always, 9, "Play from here to now"),
     # everywhere
-    Command("time.back", ("comma",), "time(-1)", "back", "back in time: a minute", "everywhere", ALL, _always, 4, "Go back in time by a minute"),
-    Command("time.on", ("full_stop",), "time(1)", "forward", "forward in time", "everywhere", ALL, _always, 5),
-    Command("time.back_ten", ("less_than_sign",), "time(-10)", "", "back: ten steps", "everywhere", ALL, _always, 0, "Go back in time by ten minutes"),
-    Command("time.on_ten", ("greater_than_sign",), "time(10)", "", "forward: ten steps", "everywhere", ALL, _always, 0),
-    Command("time.now", ("0",), "now", "now", "back to now", "everywhere", ALL, _past, 3, "Go back to now"),
-    Command("go.cluster", ("1",), "go('cluster')", "", "Cluster", "everywhere", ALL, _not_on("cluster"), 0, "Go to Cluster"),
-    Command("go.node", ("2",), "go('node')", "", "Node", "everywhere", ALL, _not_on("node"), 0, "Go to Node"),
-    Command("go.processes", ("3",), "go('processes')", "processes", "Processes", "everywhere", ALL, _not_on("processes"), 11, "Go to Processes"),
-    Command("go.migrations", ("4",), "go('migrations')", "", "Migrations", "everywhere", ALL, _not_on("migrations"), 0, "Go to Migrations"),
-    Command("go.sessions", ("5",), "go('sessions')", "", "Sessions", "everywhere", ALL, _not_on("sessions"), 0, "Go to Sessions"),
-    Command("go.decisions", ("6",), "go('decisions')", "", "Decisions", "everywhere", ALL, _not_on("decisions"), 0, "Go to Decisions"),
-    Command("go.history", ("7",), "go('history')", "", "History", "everywhere", ALL, _not_on("history"), 0, "Go to History"),
-    Command("app.best", ("b",), "best_move", "", "best next move", "everywhere", ALL, _best, 0, "Look at the best next move"),
-    Command("app.run", ("R",), "run_new", "", "run something new", "everywhere", ALL, _live, 0, "Run something new …"),
-    Command("app.add", ("N",), "add_named", "", "add a machine over ssh", "everywhere", ALL, _live, 0, "Add a machine over ssh …"),
-    Command("app.alerts", ("exclamation_mark",), "alerts", "", "alert rules, try one", "everywhere", ALL, _live, 0, "Alert rules: what they hold for, or try one"),
-    Command("app.jump", ("ctrl+o", "f2"), "jump", "", "jump: a letter on all", "everywhere", ALL, _always, 0, "Jump: a letter on everything that can be clicked"),
-    Command("app.keys", ("f12",), "keys", "", "ids of the keys", "everywhere", ALL, _always, 0, "Keys: their ids, to give them others"),
-    Command("show.saved", ("v", "f8"), "saved", "", "saved views", "everywhere", ("node", "processes", "migrations", "sessions", "history"), _always, 0, "Saved views: show or save one"),
-    Command("show.saved_too", ("f8",), "saved", "", "saved views", "everywhere", ("cluster", "decisions"), _always, 0, "Saved views: show or save one"),
-    Command("app.pause", ("p",), "pause", "", "pause the screen", "everywhere", ALL, _always, 0, "Pause or continue the screen"),
-    Command("app.copy", ("ctrl+y",), "copy", "", "copy what is chosen", "everywhere", ALL, _always, 0, "Copy what the cursor is on: its command, name or line"),
-    Command("app.shot", ("ctrl+e",), "shot", "", "screenshot (SVG)", "everywhere", ALL, _always, 0, "Save a screenshot (SVG)"),
-    Command("app.theme", ("ctrl+t",), "next_theme", "", "next theme", "everywhere", ALL, _always, 0, "Next theme"),
-    Command("app.redraw", ("ctrl+l",), "redraw", "", "draw anew, ask the engine", "everywhere", ALL, _always, 0, "Draw anew"),
-    Command("app.escape", ("escape",), "leave", "clear", "close, clear the filter", "everywhere", ALL, _escape, 12),
-    Command("app.quit", ("q", "f10"), "quit", "quit", "quit", "everywhere", ALL, _always, 13, "Quit"),
+    Command("time.back", ("comma",), "time(-1)", "back", "back in time: a minute", "everywhere", ALL, when.always, 4, "Go back in time by a minute"),
+    Command("time.on", ("full_stop",), "time(1)", "forward", "forward in time", "everywhere", ALL, when.always, 5),
+    Command("time.back_ten", ("less_than_sign",), "time(-10)", "", "back: ten steps", "everywhere", ALL, when.always, 0, "Go back in time by ten minutes"),
+    Command("time.on_ten", ("greater_than_sign",), "time(10)", "", "forward: ten steps", "everywhere", ALL, when.always, 0),
+    Command("time.go", ("at",), "go_to_time", "go to", "go to a time: 03:00", "everywhere", ALL, when.always, 4, "Go to a time …", True),
+    Command("time.now", ("0",), "now", "now", "back to now", "everywhere", ALL, when.past, 3, "Go back to now"),
+    Command("go.cluster", ("1",), "go('cluster')", "", "Cluster", "everywhere", ALL, when.not_on("cluster"), 0, "Go to Cluster"),
+    Command("go.node", ("2",), "go('node')", "", "Node", "everywhere", ALL, when.not_on("node"), 0, "Go to Node"),
+    Command("go.processes", ("3",), "go('processes')", "processes", "Processes", "everywhere", ALL, when.not_on("processes"), 11, "Go to Processes"),
+    Command("go.migrations", ("4",), "go('migrations')", "", "Moves", "everywhere", ALL, when.not_on("migrations"), 0, "Go to Moves"),
+    Command("go.sessions", ("5",), "go('sessions')", "", "Sessions", "everywhere", ALL, when.not_on("sessions"), 0, "Go to Sessions"),
+    Command("go.decisions", ("6",), "go('decisions')", "", "Decisions", "everywhere", ALL, when.not_on("decisions"), 0, "Go to Decisions"),
+    Command("go.history", ("7",), "go('history')", "", "History", "everywhere", ALL, when.not_on("history"), 0, "Go to History"),
+    Command("app.best", ("b",), "best_move", "", "best next move", "everywhere", ALL, when.best, 0, "Look at the best next move"),
+    Command("app.run", ("R",), "run_new", "run", "run something new", "everywhere", ALL, when.live, 0, "Run something new …"),
+    Command("app.add", ("N",), "add_named", "add machine", "add a machine over ssh", "everywhere", ALL, when.live, 0, "Add a machine over ssh …"),
+    Command("app.alerts", ("exclamation_mark",), "alerts", "", "alert rules, try one", "everywhere", ALL, when.live, 0, "Alert rules: what they hold for, or try one"),
+    Command("app.jump", ("ctrl+o", "f2"), "jump", "", "jump: a letter on all", "everywhere", ALL, when.always, 0, "Jump: a letter on everything that can be clicked"),
+    Command("app.keys", ("f12",), "keys", "", "ids of the keys", "everywhere", ALL, when.always, 0, "Keys: their ids, to give them others"),
+    Command("show.saved", ("v", "f8"), "saved", "", "saved views", "everywhere", ("node", "processes", "migrations", "sessions", "history"), when.always, 0, "Saved views: show or save one"),
+    Command("show.saved_too", ("f8",), "saved", "", "saved views", "everywhere", ("cluster", "decisions"), when.always, 0, "Saved views: show or save one"),
+    Command("cursor.first", ("g",), "ends(0)", "", "first row", "shown", ("node", "migrations", "decisions", "history"), yields=True),
+    Command("cursor.last", ("G",), "ends(1)", "", "last row", "shown", yields=True),
+    Command("cursor.half_down", ("ctrl+d",), "half_page(1)", "", "half a page down", "shown", yields=True),
+    Command("cursor.half_up", ("ctrl+u",), "half_page(-1)", "", "half a page up", "shown", yields=True),
+    Command("app.suspend", ("ctrl+z",), "suspend", "", "suspend: fg goes on", "everywhere", ALL, when.always, 0, "Suspend the app", True),
+    Command("app.pause", ("p",), "pause", "", "pause the screen", "everywhere", ALL, when.always, 0, "Pause or continue the screen"),
+    Command("app.copy", ("ctrl+y",), "copy", "", "copy what is chosen", "everywhere", ALL, when.always, 0, "Copy what the cursor is on: its command, name or line"),
+    Command("app.shot", ("ctrl+e",), "shot", "", "screenshot (SVG)", "everywhere", ALL, when.always, 0, "Save a screenshot (SVG)"),
+    Command("app.theme", ("ctrl+t",), "next_theme", "", "next theme", "everywhere", ALL, when.always, 0, "Next theme"),
+    Command("app.redraw", ("ctrl+l",), "redraw", "", "draw anew, ask the engine", "everywhere", ALL, when.always, 0, "Draw anew"),
+    Command("app.escape", ("escape",), "leave", "clear", "close, clear, go back", "everywhere", ALL, when.escape, 12),
+    Command("app.quit", ("q", "f10"), "quit", "quit", "quit", "everywhere", ALL, when.always, 13, "Quit"),
     Command("app.help", ("question_mark", "f1"), "help", "help", "this help", "everywhere", ALL),
     Command("app.palette", ("ctrl+p", "colon"), "palette", "all commands", "all commands", "everywhere", ALL),
 )  # fmt: skip
@@ -339,6 +176,7 @@ MOVES: tuple[tuple[str, str], ...] = (
 """Keys that move the cursor: too plain for the footer."""
 
 NAMES = {
+    "dollar_sign": "$", "at": "@", "f7": "F7", NO_KEY: "(no key)",
     "slash": "/", "exclamation_mark": "!", "asterisk": "*", "ctrl+@": "^space", "question_mark": "?", "backslash": "\\", "left_square_bracket": "[", "right_square_bracket": "]",
     "colon": ":", "minus": "-", "plus": "+", "equals_sign": "=", "less_than_sign": "<", "greater_than_sign": ">", "comma": ",", "full_stop": ".", "escape": "esc", "f1": "F1", "f2": "F2", "f3": "F3", "f4": "F4", "f5": "F5", "f6": "F6", "f8": "F8", "f9": "F9", "f10": "F10", "f12": "F12",
 }  # fmt: skip
@@ -347,7 +185,8 @@ NAMES = {
 NEEDS_ENGINE = frozenset(
     command.id
     for command in COMMANDS
-    if command.group in ("job", "node", "session") and command.when not in (_always, _rows, _add, _there)
+    if command.group in ("job", "node", "session")
+    and command.when not in (when.always, when.rows, when.add, when.there)
 ) | {"app.best", "app.run", "session.migrate"}
 """What cannot be asked of a machine that is only looked at."""
 
@@ -383,7 +222,11 @@ def why_not(command: Command, now: Situation) -> str:
         return PAST
     if now.view_only and command.id in NEEDS_ENGINE:
         return f"there is no engine, it is only looked at. {key_for('node.add', 'cluster')} on Cluster adds it"
-    return _live(now) if on_tagged(command, now) else command.when(now)
+    return when.live(now) if on_tagged(command, now) else _with_key(command.when(now))
+
+
+def _with_key(reason: str) -> str:
+    return reason.replace(when.DECIDE_KEY, key_for("job.decide")) if when.DECIDE_KEY in reason else reason
 
 
 def key_name(key: str) -> str:
@@ -420,12 +263,24 @@ def by_action(screen: str, action: str) -> Command | None:
     return next(found, None)
 
 
+FIRST_ON_CLUSTER = frozenset(("app.run", "node.drain", "node.settings", "app.add", "show.filter"))
+"""What people come for stands before the keys for other drawings."""
+
+
+def _rank(command: Command, now: Situation) -> float:
+    if command.keys[0] == NO_KEY:
+        return 0
+    if now.screen == "cluster" and command.id in FIRST_ON_CLUSTER:
+        return 2.2 if command.id == "app.run" else 2.5
+    return command.rank
+
+
 def footer(now: Situation) -> list[Command]:
     """Return the commands for the footer: those that work now, most useful first."""
     able = [
         command
         for command in of_screen(now.screen)
-        if (command.rank or on_tagged(command, now)) and command.label and not why_not(command, now)
+        if (_rank(command, now) or on_tagged(command, now)) and command.label and not why_not(command, now)
     ]
     if now.typing:
         return [command for command in of_screen(now.screen) if command.id in {"job.details", "app.escape"}]
@@ -433,11 +288,11 @@ def footer(now: Situation) -> list[Command]:
         return [command for command in able if command.id in {"node.there", "app.escape"}]
     if not now.past and now.screen != "history":  # known from the help; the place is for what acts
         able = [command for command in able if not command.id.startswith("time.")]
-    if now.job is None and not now.tagged:  # `m` can be pressed there, for it explains; that is nothing to offer
+    if now.job is None and not (now.tagged or now.adoptable):  # `m` would only explain; that is nothing to offer
         able = [command for command in able if command.id != "job.migrate"]
     if now.zoomed:  # the list is not seen
         able = [command for command in able if command.group != "shown"]
-    return sorted(able, key=lambda command: (not on_tagged(command, now), command.rank or LAST))
+    return sorted(able, key=lambda command: (not on_tagged(command, now), _rank(command, now) or LAST))
 
 
 def label(command: Command, now: Situation) -> str:
@@ -455,5 +310,5 @@ def label(command: Command, now: Situation) -> str:
     if command.id == "node.there" and now.aim:
         return "ask about a move there"
     if command.id == "app.escape" and (now.typing or not now.filtered):
-        return "leave it there" if now.aim else "close"
+        return "leave it there" if now.aim else "close" if now.typing or now.zoomed or now.toasts else "back"
     return command.label

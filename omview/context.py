@@ -57,6 +57,10 @@ class AppContext(Protocol):
     memory: Memory  # layouts and saved views
     paint: Paint
     toasts: list[Toast]
+    host: str  # whose engine is reached by ssh; "" for this machine's
+    lent: bool  # another program has the terminal: nothing may be written
+    came_from: list[str]  # the screens to which `esc` leads back, the nearest last
+    just_run: tuple[JobId, str] | None  # id and name of the job that was started here last
     undo: Undo | None
     moving_by_hand: set[JobId]  # jobs whose moves were asked for in this app
 
@@ -71,7 +75,7 @@ class AppContext(Protocol):
         """The name of the screen that is shown."""
 
     def go(self, screen: str) -> None:
-        """Switch to another screen."""
+        """Switch to another screen; `esc` there leads back."""
 
     def push_screen(self, screen: Screen[Answer], callback: Callable[[Answer | None], None] | None = None) -> object:
         """Open a dialog; `callback` gets its answer."""

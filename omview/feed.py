@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from textual.message import Message
 
-from omcore.errors import OmError
-from omcore.types import ClusterView, HardwareView, ProcDelta, Series
+from omcore.errors import OmError, UsageError
+from omcore.types import KNOWS_NEWS, ClusterView, HardwareView, JobId, ProcDelta, Series
+from omview.model.output import Printed
 
 if TYPE_CHECKING:
     from omcore.client import Client
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 Connect = Callable[[], Awaitable["Client"]]
 T = TypeVar("T")
 POLL_S = 2.0
+MORE_S = 0.1  # between two pieces of output that is there already
 RETRIES_S = (1.0, 2.0, 3.0, 5.0)
 
 
@@ -56,7 +58,14 @@ class Feed:
         self.client = client
         self._connect = connect
         self._post = post
+        self.current = False  # the engine knows all our requests; one from before an update would hang up at some
         self._now = asyncio.Event()
+
+    def current_client(self) -> Client:
+        """Return the client for a request of `KNOWS_NEWS`; raises `UsageError` if the engine is too old for it."""
+        if not self.current:
+            raise UsageError("The engine is older than this app.", "Start it anew; its jobs go on: omview serve --stop")
+        return self.client
 
     def try_now(self) -> None:
         """Try to connect now instead of waiting for the next attempt."""
@@ -72,6 +81,7 @@ class Feed:
                 async with aclosing(cast(Any, self.client.snapshots())) as views:
                     async for view in views:
                         failures = 0
+                        self.current = any(node.me and node.info.knows >= KNOWS_NEWS for node in view.nodes)
                         self._post(SnapshotArrived(view))
             except OmError as error:
                 reason = error.text
@@ -122,6 +132,20 @@ class Feed:
     async def decisions(self, take: Callable[[Decisions], None], failed: Callable[[str], None]) -> None:
         """Pass the balancers' decisions to `take` every two seconds, until cancelled or the engine goes."""
         await self._poll(lambda: self.client.decisions(), take, failed)
+
+    async def output(
+        self, job: JobId, printed: Printed, last_bytes: int, pause_s: float, changed: Callable[[], None] = lambda: None
+    ) -> None:
+        """Fill `printed` with what a job prints, until it has ended.  Raises `OmError`."""
+        while True:
+            before = printed.heard, printed.offsets, printed.ended
+            piece = await self.current_client().output(job, printed.offsets, last_bytes)
+            printed.take(piece)
+            if before != (printed.heard, printed.offsets, printed.ended):
+                changed()
+            if printed.ended:
+                return
+            await asyncio.sleep(MORE_S if piece.more else pause_s)
 
     async def _poll(
         self, ask: Callable[[], Awaitable[T]], take: Callable[[T], None], failed: Callable[[str], None]

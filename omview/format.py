@@ -141,6 +141,11 @@ def day(moment: float) -> str:
     return time.strftime("%d %b", time.localtime(moment)).lstrip("0")
 
 
+def stamp(moment: float, now: float) -> str:
+    """A moment in a list, in eight cells: its time of day, or its day if that was over 20 hours ago."""
+    return clock(moment) if now - moment < 20 * 3600 else f"{day(moment):<8}"
+
+
 def count(number: int, one: str, many: str = "") -> str:
     """A number with its noun: `1 guest`, `3 guests`."""
     return f"{number} {one if number == 1 else many or one + 's'}"

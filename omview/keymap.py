@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from omcore.errors import UsageError
 from omcore.types import replace
-from omview.commands import ALL, MOVES, NAMES, Command, key_name
+from omview.commands import ALL, MOVES, NAMES, NO_KEY, Command, key_name
 
 Keys = Mapping[str, str | Mapping[str, str]]
 _WORDS = {name.lower(): key for key, name in NAMES.items()} | {"f1": "f1", "pgup": "pageup", "pgdn": "pagedown"}
@@ -32,19 +32,29 @@ def remapped(commands: Sequence[Command], wanted: Keys) -> tuple[Command, ...]:
             near = difflib.get_close_matches(id_, table, n=1)
             raise UsageError(f"keys: there is no command {id_}", f"did you mean {near[0]}?" if near else HINT)
         table[id_] = replace(table[id_], keys=tuple(_key(word, id_) for word in keys.split()) or _none(id_))
-    made = tuple(table.values())
+    own = [table[id_] for id_ in _flat(wanted)]
+    made = tuple(_yielded(command, own) for command in table.values())
     for screen in ALL:
         taken = {key: "moving the cursor" for key, _ in MOVES}
         for command in made:
             for key in command.keys if screen in command.screens else ():
-                if key in taken:
+                if key in taken and key != NO_KEY:
                     text = f"keys: {key_name(key)} would be both {taken[key]} and {command.id} on the screen {screen}"
                     raise UsageError(text, "give one of them another key")
                 taken[key] = command.id
     return made
 
 
+def _yielded(command: Command, own: Sequence[Command]) -> Command:
+    """Return a command that yields without the keys that the user gave to others on its screens."""
+    if not command.yields or command in own:
+        return command
+    taken = {key for other in own if set(other.screens) & set(command.screens) for key in other.keys}
+    return replace(command, keys=tuple(key for key in command.keys if key not in taken) or (NO_KEY,))
+
+
 MOSMON: Mapping[str, tuple[str, ...]] = {
+    "cursor.last": ("ctrl+end",),
     "bars.memory": ("M", "m"),
     "show.yardstick": ("Y", "y"),
     "app.help": ("question_mark", "f1", "h", "H"),

@@ -32,6 +32,7 @@ class Travel:
         """`start` runs a request in the background, in place of the one before."""
         self._clock, self._feed, self._start, self._redraw = clock, feed, start, redraw
         self.at: float | None = None
+        self.jumped = False  # to a typed moment, for which History has yet to choose its span
         self.past: PastView | None = None
         self.error = ""
         self._asked = 0.0  # the end of what was asked for last
@@ -43,6 +44,11 @@ class Travel:
         if self.at is None:
             self.past, self._asked = None, 0.0
         self._redraw()
+
+    def jump(self, at: float) -> None:
+        """Go to a moment that may be far away."""
+        self.jumped = True
+        self.set(at)
 
     def step(self, minutes: int) -> None:
         """Go this many minutes forward, or back if negative."""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from omcore.types import ClusterView, DrainRow, DrainView, JobView, Leaving, NodeState, NodeView, SessionView
 from omview import format as fmt
 from omview.dialogs.base import Confirm, buttons
-from omview.model.cluster import job_sign, node_name
+from omview.model.cluster import job_sign, live_jobs, node_name
 from omview.widgets.bars import level, nice_top, plain_bar
 from omview.widgets.sheet import Ink, Sheet
 
@@ -185,3 +185,31 @@ def summary(name: str, plan: DrainView | None) -> str:
         text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes go on meanwhile."
         text = text.replace(" nodes go on", " nodes goes on") if plan.away == 1 else text
     return text
+
+
+class UndrainDialog(Confirm):
+    """Answers True: the node takes part again, and the jobs that its drain sent away come back."""
+
+    BAR = "move"
+    WIDTH, HEIGHT = 76, 11
+
+    def __init__(self, node: NodeView) -> None:
+        super().__init__()
+        self.node = node
+        self.back = "The jobs that its drain sent away come back."
+
+    def arrived(self, drained: DrainView) -> None:
+        """Name the jobs that are still where the drain put them."""
+        where = {job.id: job.node for job in live_jobs(self.om.view)} if self.om.view else {}
+        rows = [row for row in drained.rows if row.state is Leaving.LEFT and where.get(row.job, 0) == row.dest]
+        if rows:
+            self.back = f"{fmt.count(len(rows), 'job comes', 'jobs come')} back: {fmt.some([row.name for row in rows])}"
+            frozen = max(row.freeze_s for row in rows)
+            self.back += f", frozen about {fmt.about(frozen)}." if frozen else "."
+            self.redraw()
+
+    def draw(self, sheet: Sheet) -> None:
+        sheet.put(3, 1, f"Undrain {self.node.name}?", "text b")
+        for y, line in enumerate(fmt.wrap(f"{self.back} New jobs and guests may come again.", sheet.width - 7, 4), 3):
+            sheet.put(3, y, line, "text")
+        buttons(sheet, sheet.height - 3, "No, keep it drained", "Yes, undrain", on_no=self.on_no)

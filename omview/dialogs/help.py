@@ -15,7 +15,7 @@ _TITLES = {
     "cluster": "Cluster",
     "node": "Node",
     "processes": "Processes",
-    "migrations": "Migrations",
+    "migrations": "Moves",
     "sessions": "Sessions",
     "decisions": "Decisions",
     "history": "History",
@@ -62,7 +62,7 @@ class HelpDialog(ScrolledDialog):
 
     def wanted(self) -> tuple[int, int]:
         width = 118 if self.size.width >= 122 else self.size.width
-        return width, min(self.size.height, 33 if width == 118 else self.size.height)
+        return width, min(self.size.height, 42 if width == 118 else self.size.height)
 
     def draw(self, sheet: Sheet) -> None:
         sheet.ink(

@@ -22,6 +22,7 @@ from omcore.types import (
 from omview import format as fmt
 from omview.commands import key_for
 from omview.context import AppContext, Undo
+from omview.model import typed
 from omview.model.cluster import as_job, forbidden, job_label, move_share, node_name, running_moves
 from omview.widgets.moves import how_far
 from omview.widgets.sheet import Ink
@@ -232,8 +233,8 @@ def stop_or_continue(om: AppContext, job: JobView) -> None:
     om.ask(_signal_job(om, job, int(number), f"{job_label(job)} {text}"), "signal")
 
 
-def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None) -> None:
-    """Choose a signal for a job, or for a process that is no job."""
+def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warning: str = "") -> None:
+    """Choose a signal for a job, or for a process that is no job; `warning` says what else would end."""
     from omview.dialogs.signals import SignalDialog
 
     if om.view is None or (job is None and proc is None):
@@ -242,13 +243,32 @@ def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None) -> No
     def chosen(number: int | None) -> None:
         if number is None:
             return
-        name = signal.Signals(number).name
+        name = typed.signal_name(number)
         if job is not None:
             om.ask(_signal_job(om, job, number, f"Sent {name} to {job_label(job)}."), "signal")
         elif proc is not None:
             om.ask(_signal_process(om, proc, number, f"Sent {name} to {proc.name} {proc.key.pid}."), "signal")
 
-    om.push_screen(SignalDialog(job, proc, om.view), chosen)
+    om.push_screen(SignalDialog(job, proc, om.view, warning), chosen)
+
+
+def ask_renice(om: AppContext, proc: ProcView) -> None:
+    """Ask for the new niceness of a process."""
+    from omview.dialogs.prompt import Prompt
+
+    name = f"{proc.name} {proc.key.pid}"
+
+    async def renice(nice: int) -> None:
+        await om.feed.current_client().renice(proc.key, nice)
+        om.sentence(f"renice {proc.key}", f"{name} has the niceness {nice} now; it was {proc.nice}.")
+
+    def answered(nice: int | None) -> None:
+        if nice is not None:
+            om.ask(renice(nice), "renice")
+
+    about = "From -20, before all others, to 19, after all others. Only root can lower it again."
+    question = f"Renice {name} on {_name(om, proc.key.node)}, now {proc.nice}"
+    om.push_screen(Prompt(question, about, "set it", typed.niceness), answered)
 
 
 async def _signal_job(om: AppContext, job: JobView, number: int, text: str) -> None:

@@ -112,7 +112,7 @@ async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, 
 
 
 def ask_drain(om: AppContext, tagged: Sequence[NodeView]) -> None:
-    """Show the plan and ask; for a drained node let jobs come again."""
+    """Show the plan and ask; for a drained node ask whether jobs may come again."""
     node = node_at(om)
     if tagged:
         _ask_nodes(om, "drain", tagged)
@@ -142,7 +142,17 @@ async def _plan(om: AppContext, node: NodeView) -> None:
 
 
 async def _undrain(om: AppContext, node: NodeView) -> None:
-    await _follow(om, node, "undrain")
+    from omview.dialogs.drain import UndrainDialog
+
+    def answered(yes: bool | None) -> None:
+        if yes:
+            om.ask(_follow(om, node, "undrain"), "drain")
+
+    dialog = UndrainDialog(node)
+    om.push_screen(dialog, answered)
+    with suppress(OmError):  # then the jobs are not named
+        async for last in om.feed.client.drain_node(str(node.number), "look"):
+            dialog.arrived(last)
 
 
 async def _follow(om: AppContext, node: NodeView, what: str) -> None:

@@ -11,16 +11,18 @@ from textual.binding import Binding, BindingType
 from omcore.types import NodeSettings, NodeView, replace
 from omview import format as fmt
 from omview.dialogs.base import Question, buttons, next_choice
+from omview.model.node_words import settings_sentence
 from omview.widgets.sheet import Hit, Sheet
 
 FLAGS = {
-    "balance": "jobs leave by themselves when it is loaded",
-    "stay": "nothing leaves it by itself",
-    "lstay": "its own jobs do not leave by themselves",
-    "block": "no guests come, not by hand either",
-    "quiet": "no part in balancing",
-    "together": "its jobs leave whole, not process by process",
+    "balance": ("jobs leave only by hand", "jobs leave by themselves when it is loaded"),
+    "stay": ("balancing may take jobs away", "nothing leaves it by itself"),
+    "lstay": ("its own jobs may leave like guests", "its own jobs do not leave by themselves"),
+    "block": ("guests may come", "no guests come, not by hand either"),
+    "quiet": ("it takes part in balancing", "no part in balancing"),
+    "together": ("single processes of its jobs may leave", "its jobs leave whole, not process by process"),
 }
+"""What each switch means while it is off, and while it is on."""
 SPEEDS = (0.0, 0.1, 0.2, 0.5, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 8.0)
 GUESTS = (-1, 0, 1, 2, 3, 4, 6, 8, 12, 16, 32, 64, 128)
 NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "together")
@@ -84,9 +86,9 @@ class SettingsDialog(Question[tuple[str, ...]]):
         title = f"What {names} {'does' if len(self.nodes) == 1 else 'do'}."
         sheet.put(3, 1, fmt.cut(title, sheet.width - 7), "text b")
         settings = self.node.info.settings
-        if len(self.nodes) == 1 and (settings.drain or settings.isolated):
-            word = "It is drained: nothing comes or starts." if settings.drain else "It is isolated: on its own."
-            sheet.put(3, 2, word, "busy")
+        if not self.mixed - self.evened:
+            spec = "busy" if settings.drain or settings.isolated else "text"
+            sheet.put(3, 2, fmt.cut(settings_sentence(self.chosen), sheet.width - 5), spec)
         before = {line.name: line.value for line in lines(settings, self.nodes)}
         for index, line in enumerate(lines(self.chosen, self.nodes)):
             y = 4 + index
@@ -108,7 +110,9 @@ class SettingsDialog(Question[tuple[str, ...]]):
 
 def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
     """Return all settings in the order of `NAMES`."""
-    found = [Line(name, "on" if getattr(settings, name) else "off", meaning) for name, meaning in FLAGS.items()]
+    found = [
+        Line(name, "on", on) if getattr(settings, name) else Line(name, "off", off) for name, (off, on) in FLAGS.items()
+    ]
     most = "auto" if settings.guests_most < 0 else str(settings.guests_most)
     found.append(Line("max-guests", most, "guests at the same time; auto: as its config says"))
     speed = f"{settings.speed:g}" if settings.speed else "auto"

@@ -9,12 +9,12 @@ from textual.binding import Binding, BindingType
 from omview import format as fmt
 from omview.commands import Situation, key_name
 from omview.dialogs.text_input import ChosenDialog, draw_keys
-from omview.model.palette import Offer, offers, search
+from omview.model.palette import Offer, further, offers, search
 from omview.widgets.sheet import Hit, Sheet
 
 
-class Palette(ChosenDialog[str]):
-    """Answers with the action to run, or None."""
+class Palette(ChosenDialog[Offer]):
+    """Answers with what to do, or None."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape,ctrl+p", "close", show=False),
@@ -24,12 +24,13 @@ class Palette(ChosenDialog[str]):
 
     def __init__(self, situation: Situation) -> None:
         super().__init__()
-        self.all = offers(situation)
+        self.here = offers(situation)
+        self.all = self.here + further(situation)
 
     @property
     def hits(self) -> list[Offer]:
         """What matches."""
-        return search(self.all, self.text)
+        return search(self.all if self.text else self.here, self.text)
 
     def count(self) -> int:
         return len(self.hits)
@@ -42,7 +43,7 @@ class Palette(ChosenDialog[str]):
         """Do the chosen one, if it can be done."""
         hits = self.hits
         if hits and hits[self.at].able:
-            self.dismiss(hits[self.at].command.action)
+            self.dismiss(hits[self.at])
 
     def clicked(self, hit: Hit) -> None:
         if hit[0] == "offer" and isinstance(hit[1], int):
@@ -57,18 +58,19 @@ class Palette(ChosenDialog[str]):
             sheet.put(x + 2, 1, "type what you want to do", "faint")
         sheet.right(sheet.width - 3, 1, [(f"{len(hits)} of {len(self.all)}", "muted")])
         sheet.put(3, 2, "─" * (sheet.width - 6), "line")
-        for row, index in enumerate(self.seen((sheet.height - 6) // 2)):
-            y, offer = 3 + row * 2, hits[index]
+        for row, index in enumerate(self.seen(sheet.height - 6)):
+            y, offer = 3 + row, hits[index]
             if index == self.at:
-                sheet.fill(1, y, sheet.width - 2, 2, "sel")
-            sheet.hit(1, y, sheet.width - 2, 2, "offer", index)
-            sheet.put(
+                sheet.fill(1, y, sheet.width - 2, 1, "sel")
+            sheet.hit(1, y, sheet.width - 2, 1, "offer", index)
+            x = sheet.put(
                 3,
                 y,
                 fmt.cut(offer.title, sheet.width - 16),
                 ("text b" if index == self.at else "text") if offer.able else "faint",
             )
-            sheet.put(5, y + 1, fmt.cut(offer.note, sheet.width - 10), "muted" if offer.able else "faint")
+            if offer.screen or not offer.able:
+                sheet.put(x + 2, y, fmt.cut(offer.note, sheet.width - x - 12), "faint")
             sheet.right(sheet.width - 3, y, [(key_name(offer.command.keys[0]), "accent b" if offer.able else "faint")])
         if not hits:
             sheet.put(3, 4, "No command has these words.", "muted")

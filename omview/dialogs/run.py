@@ -2,38 +2,50 @@
 
 from __future__ import annotations
 
-import shlex
+import asyncio
+import os
 from contextlib import suppress
 from typing import ClassVar
 
 from textual.binding import Binding, BindingType
 
 from omcore.errors import OmError, UsageError
-from omcore.types import NodeState, NodeView, RunSpec, replace
+from omcore.language.ports import parse_ports
+from omcore.types import JobId, JobPort, NodeState, NodeView, RunSpec, replace
 from omview import format as fmt
+from omview import net_consent
 from omview.commands import key_for
+from omview.context import AppContext
+from omview.dialogs.base import Confirm, buttons
+from omview.dialogs.prompt import Prompt
 from omview.dialogs.text_input import ChosenDialog, draw_keys
+from omview.model import typed
+from omview.model.output import Printed, ending
 from omview.widgets.sheet import Hit, Sheet
 
-OPERATORS = frozenset(("|", "||", "&&", "&", ";", ">", ">>", "<", "2>", "2>&1", "&>"))
+AT_ONCE_S = 2.0  # a job that ends so soon is told of, with its last line
+NETS = {
+    "": "as the settings say",
+    "home": "home: its connections move with it",
+    "host": "host: that of the node where it runs",
+    "none": "none: only its own loopback",
+}
 EXAMPLE = "make -j8 all"
 Place = tuple[str, str, str, str]
 """One line: what the engine is told, the name, how it is there, why it is none."""
 
 
-def words_of(text: str) -> tuple[str, ...]:
-    """The command as a shell would split it; raises `UsageError` where a quote is left open."""
-    try:
-        return tuple(shlex.split(text))
-    except ValueError as error:
-        if "escape" in str(error):
-            raise UsageError("There is nothing behind the last \\.", "write \\\\ for one \\") from None
-        raise UsageError("A quote is not closed.", "write \\\" or \\' for one that is none") from None
+class HomeNetDialog(Confirm):
+    """The question before the first job with home's network."""
 
+    BAR = "busy"
+    WIDTH, HEIGHT = 76, 10
 
-def for_a_shell(words: tuple[str, ...]) -> str:
-    """The first word that only a shell would understand; "" where there is none."""
-    return next((word for word in words if word in OPERATORS or word.startswith(("~/", "$")) or "*" in word), "")
+    def draw(self, sheet: Sheet) -> None:
+        for y, line in enumerate(fmt.wrap(net_consent.RISK, sheet.width - 7, 3), 1):
+            sheet.put(3, y, line, "text")
+        sheet.put(3, 4, net_consent.QUESTION, "text b")
+        buttons(sheet, sheet.height - 3, "No", "Yes, start it", on_no=self.on_no)
 
 
 class RunDialog(ChosenDialog[None]):
@@ -41,12 +53,18 @@ class RunDialog(ChosenDialog[None]):
 
     WIDTH, HEIGHT = 90, 22
     LONGEST = 4000
-    BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "start", show=False)]
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("enter", "start", show=False),
+        Binding("ctrl+k", "network", show=False),
+        Binding("ctrl+o", "ports", show=False),
+    ]
 
     def __init__(self, nodes: tuple[NodeView, ...], here: int) -> None:
         """`nodes`: as they are now, so that no line moves below the cursor; `here`: the node that is asked."""
         super().__init__()
         self.best, self.error, self.asked = "", "", False
+        self.net = ""
+        self.ports: tuple[JobPort, ...] = ()
         own = [node for node in nodes if node.number == here]
         others = [node for node in nodes if node.number != here]
         others.sort(key=lambda node: (bool(_why_not(node)), node.sample.load / (node.sample.speed or 1.0)))
@@ -78,23 +96,50 @@ class RunDialog(ChosenDialog[None]):
             self.at = hit[1]
             self.redraw()
 
-    def action_start(self) -> None:
+    def action_network(self) -> None:
+        """Choose the next kind of network."""
+        kinds = list(NETS)
+        self.net, self.ports = kinds[(kinds.index(self.net) + 1) % len(kinds)], ()
+        self.redraw()
+
+    def action_ports(self) -> None:
+        """Ask which ports of the home lead to the job; they need home's network."""
+
+        def answered(ports: tuple[JobPort, ...] | None) -> None:
+            if ports is not None:
+                self.net, self.ports = "home" if ports else self.net, ports
+                self.redraw()
+
+        question, about = f"Ports of {self.home} that lead to the job", "For example: 8080 9000:80 127.0.0.1:5000"
+        self.om.push_screen(Prompt(question, about, "take them", lambda text: parse_ports(text.split())), answered)
+
+    def _agreed(self, yes: bool | None) -> None:
+        if yes and self.om.view is not None:
+            net_consent.remember(self.om.view)
+            self.action_start(agreed=True)
+
+    def action_start(self, agreed: bool = False) -> None:
         """Start it; a command that cannot be is said here."""
         if self.asked:
             return
         try:
-            words = words_of(self.text)
+            words, name = typed.command(self.text, _shell())
         except UsageError as error:
             self.error = f"{error.text} {error.hint}."
         else:
-            if words:
+            if words and self.net == "home" and not agreed and self.om.view and net_consent.is_needed(self.om.view):
+                self.om.push_screen(HomeNetDialog(), self._agreed)
+            elif words:
                 self.asked, self.error = True, ""
-                self.om.ask(self._start(words, self.places[self.at][0]), "run")
+                self.om.ask(self._start(words, name, self.places[self.at][0]), "run")
         self.redraw()
 
-    async def _start(self, words: tuple[str, ...], on: str) -> None:
+    async def _start(self, words: tuple[str, ...], name: str, on: str) -> None:
         try:
-            begun = await self.om.feed.client.start(_spec(words, on))
+            spec = _spec(words, name, on)
+            if self.net:
+                spec = replace(spec, net=self.net, net_chosen=True, ports=tuple(port.word for port in self.ports))
+            begun = await self.om.feed.client.start(spec)
         except OmError as error:
             self.asked, self.error = False, fmt.with_hint(error.text, error.hint)
             if not self.is_current:  # closed meanwhile
@@ -106,7 +151,9 @@ class RunDialog(ChosenDialog[None]):
         name, seen = begun.name or words[0], ""
         if self.om.current_mode != "processes":  # there the cursor must not leave what it is on
             self.om.chosen_job, seen = begun.job, f" {key_for('go.processes')} shows it."
-        self.om.sentence(f"run {begun.job}", f"{name} is started.{seen} To its terminal: omview attach {name}")
+        self.om.just_run = begun.job, name
+        self.om.sentence(f"run {begun.job}", f"{name} is started.{seen} {_to_output(self.om)}")
+        await _tell_early_end(self.om, begun.job, name)
 
     def draw(self, sheet: Sheet) -> None:
         width = sheet.width - 6
@@ -121,6 +168,9 @@ class RunDialog(ChosenDialog[None]):
         text, spec = self._said()
         for row, line in enumerate(fmt.wrap(text, width, 2), 5):
             sheet.put(3, row, line, spec)
+        net = f"home, ports {' '.join(port.word for port in self.ports)}" if self.ports else NETS[self.net]
+        sheet.ink(3, 7, [("network  ", "muted"), (fmt.cut(net, width - 9), "text b" if self.net else "faint")])
+        sheet.hit(3, 7, width, 1, "key", "ctrl+k")
         sheet.title(3, 8, width, "Where")
         for row, index in enumerate(self.seen(sheet.height - 12), 9):
             _, name, figures, why_not = self.places[index]
@@ -132,17 +182,38 @@ class RunDialog(ChosenDialog[None]):
             if index == 0:
                 figures = f"now {self.best}" if self.best else "where it would run fastest"
             sheet.put(28, row, fmt.cut(why_not or figures, sheet.width - 31), "busy" if why_not else "muted")
-        draw_keys(sheet, (("enter", "start"), ("↑ ↓", "where"), ("esc", "clear, close")))
+        draw_keys(
+            sheet,
+            (("enter", "start"), ("↑ ↓", "where"), ("ctrl+k", "network"), ("ctrl+o", "ports"), ("esc", "clear, close")),
+        )
 
     def _said(self) -> tuple[str, str]:
         if self.error:
             return self.error, "busy"
         if self.asked:
             return "Starting it …", "muted"
-        with suppress(UsageError):  # said when it is to start: a quote is open while one types
-            if word := for_a_shell(words_of(self.text)):
-                return f"No shell reads this: {fmt.cut(word, 20)} is handed over as it is. With one: sh -c '…'", "busy"
-        return "It goes on without this window and may move. Its output is kept: omview logs.", "muted"
+        if typed.needs_shell(self.text):
+            return f"{_shell()} reads this line. All that it starts is one job.", "muted"
+        return "It goes on without this window and may move. Its output is kept.", "muted"
+
+
+def _shell() -> str:
+    return os.environ.get("SHELL") or "/bin/sh"
+
+
+def _to_output(om: AppContext) -> str:
+    first = f"{key_for('go.processes')}, then " if om.current_mode == "cluster" else ""
+    return f"Its output: {first}{key_for('job.output')}"
+
+
+async def _tell_early_end(om: AppContext, job: JobId, name: str) -> None:
+    printed = Printed()
+    with suppress(TimeoutError, OmError):  # it runs on, or its output cannot be had
+        async with asyncio.timeout(AT_ONCE_S):
+            await om.feed.output(job, printed, 4096, 0.2)
+        last = fmt.cut(printed.last_line().rstrip("."), 130)
+        text = f"{name} ended at once{ending(printed.status)}" + (f": {last}. {_to_output(om)}" if last else ".")
+        om.sentence(f"run {job}", text, spec="bad" if printed.status else "accent")
 
 
 def _figures(node: NodeView) -> str:
@@ -158,8 +229,8 @@ def _why_not(node: NodeView) -> str:
     return "" if node.can_guest else node.why_not or "it takes no guests"
 
 
-def _spec(words: tuple[str, ...], on: str) -> RunSpec:
+def _spec(words: tuple[str, ...], name: str, on: str) -> RunSpec:
     """What `omview run --detach --on` would ask for here; its terminal is a new one, not as this app has set ours."""
     from omview.terminal.caller import make_spec
 
-    return replace(make_spec(words, name="", on=on, detach=True, tty=True), term=b"")
+    return replace(make_spec(words, name=name, on=on, detach=True, tty=True), term=b"")

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import signal
+from typing import ClassVar
 
 from textual import events
+from textual.binding import Binding, BindingType
 
 from omcore.types import ClusterView, JobView, ProcView
 from omview import format as fmt
 from omview.dialogs.base import Question, buttons
+from omview.dialogs.prompt import Prompt
 from omview.model.cluster import job_label, node_name
+from omview.model.typed import signal_name, signal_number
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 SIGNALS = (
@@ -29,19 +33,31 @@ class SignalDialog(Question[int]):
     """Answers with a signal number, or None."""
 
     BAR = "bad"
-    WIDTH, HEIGHT = 76, 18
+    WIDTH, HEIGHT = 76, 19
+    BINDINGS: ClassVar[list[BindingType]] = [Binding("slash", "other", show=False)]
 
-    def __init__(self, job: JobView | None, proc: ProcView | None, view: ClusterView) -> None:
+    def __init__(self, job: JobView | None, proc: ProcView | None, view: ClusterView, warning: str = "") -> None:
         super().__init__()
-        self.job, self.proc, self.view = job, proc, view
+        self.job, self.proc, self.view, self.warning = job, proc, view, warning
+        self.signals: list[tuple[int, str]] = list(SIGNALS)
         self.at = 0
 
     def answer(self) -> int:
-        return int(SIGNALS[self.at][0])
+        return int(self.signals[self.at][0])
+
+    def action_other(self) -> None:
+        """Ask for any signal by its name, and choose it."""
+        about = "Its name or number, such as WINCH, abrt, RTMIN+3 or 28."
+        self.om.push_screen(Prompt("Another signal", about, "choose it", signal_number), self._add)
+
+    def _add(self, number: int | None) -> None:
+        if number is not None:
+            self.signals, self.at = [*SIGNALS, (number, (signal.strsignal(number) or "").lower())], len(SIGNALS)
+            self.redraw()
 
     def action_choose(self, step: int) -> None:
         """The signal above or below."""
-        self.at = max(0, min(len(SIGNALS) - 1, self.at + step))
+        self.at = max(0, min(len(self.signals) - 1, self.at + step))
         self.redraw()
 
     def on_key(self, event: events.Key) -> None:
@@ -72,16 +88,18 @@ class SignalDialog(Question[int]):
             (f" ({user})", "muted"),
         ]
         sheet.ink(3, 1, ink)
+        sheet.put(3, 2, fmt.cut(self.warning, sheet.width - 5), "bad b")
+        sheet.ink(3, sheet.height - 2, [("/", "accent b"), (" another signal", "muted")])
         room = sheet.height - 6
-        first = max(0, min(self.at - room + 1, len(SIGNALS) - room))
-        for index, (number, text) in list(enumerate(SIGNALS))[first : first + room]:
+        first = max(0, min(self.at - room + 1, len(self.signals) - room))
+        for index, (number, text) in list(enumerate(self.signals))[first : first + room]:
             y = 3 + index - first
             if index == self.at:
                 sheet.fill(2, y, sheet.width - 4, 1, "sel")
             sheet.hit(2, y, sheet.width - 4, 1, "signal", index)
-            sheet.right(4, y, [(str(index + 1), "accent b")])
+            sheet.right(4, y, [(str(index + 1) if index < len(SIGNALS) else "/", "accent b")])
             ends = number in {signal.SIGKILL, signal.SIGQUIT, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
-            sheet.put(6, y, number.name.removeprefix("SIG"), "text b")
+            sheet.put(6, y, signal_name(number).removeprefix("SIG"), "text b")
             sheet.right(16, y, [(str(int(number)), "faint")])
             sheet.put(
                 18,
@@ -89,4 +107,6 @@ class SignalDialog(Question[int]):
                 fmt.cut(text, sheet.width - 21),
                 "bad" if number == signal.SIGKILL else "text" if ends else "muted",
             )
-        buttons(sheet, sheet.height - 3, "No, send nothing", f"Yes, send {SIGNALS[self.at][0].name}", on_no=self.on_no)
+        buttons(
+            sheet, sheet.height - 3, "No, send nothing", f"Yes, send {signal_name(self.answer())}", on_no=self.on_no
+        )

@@ -10,6 +10,7 @@ import msgspec
 from omcore.language.fields import Seen
 from omcore.types import Forecast, JobState, JobView, MovePlan, ProcKey, replace
 from omview.model.cluster import job_label
+from omview.model.machinery import holds
 
 Verb = Literal["move", "home", "lock", "unlock", "stop", "go on", "kill"]
 ASKING = "asking …"
@@ -34,9 +35,10 @@ def items(verb: Verb, chosen: Sequence[Seen]) -> list[Item]:
     """Return a line for each job, whichever of its processes were chosen; impossible ones first, with their reason."""
     found: dict[object, Item] = {}
     for seen in chosen:
-        found.setdefault(
-            seen.job.id if seen.job else seen.proc.key, _item(verb, seen.job, seen.proc.key, seen.proc.name)
-        )
+        item = _item(verb, seen.job, seen.proc.key, seen.proc.name)
+        if verb == "kill" and (warning := holds(seen.proc)):
+            item = replace(item, note=warning)
+        found.setdefault(seen.job.id if seen.job else seen.proc.key, item)
     return in_order(found.values())
 
 
@@ -56,8 +58,8 @@ def _item(verb: Verb, job: JobView | None, key: ProcKey, name: str) -> Item:
 
 
 def in_order(some: Iterable[Item]) -> list[Item]:
-    """Sort the lines so that impossible ones come first."""
-    return sorted(some, key=lambda item: item.able)
+    """Sort the lines so that impossible ones come first, then those with a warning."""
+    return sorted(some, key=lambda item: (item.able, not item.note))
 
 
 def planned(item: Item, verb: Verb, plan: MovePlan | str) -> Item:

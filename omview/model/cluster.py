@@ -332,6 +332,12 @@ def running_moves(view: ClusterView) -> list[MoveView]:
     return [move for move in view.moves if move.step not in ENDS]
 
 
+def doings(view: ClusterView) -> object:
+    """Return what people wait for after a key.  Ages and figures are left out: they are drawn once a second."""
+    jobs = [(job.id, job.node, job.state, job.locked, job.movable, job.wishes, job.doubt is None) for job in view.jobs]
+    return jobs, [(move.id, move.step, move.bytes_done) for move in view.moves]
+
+
 def ended_moves(view: ClusterView) -> list[MoveView]:
     """Moves that have ended, newest first."""
     return [move for move in view.moves if move.step in ENDS]

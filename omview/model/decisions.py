@@ -260,7 +260,8 @@ def answer(entry: Entry, view: ClusterView) -> str:
     """Return the explanation in a sentence or two."""
     one = entry.decision
     if one is None:
-        return entry.why
+        teller = entry.event.node if entry.event else 0
+        return f"{node_name(view, teller)} says: {entry.why}" if teller else entry.why
     source = node_name(view, one.node)
     words = {
         Rule.USHER: "was short of memory",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
@@ -62,6 +62,17 @@ def around(past: PastView, at: float, count: int) -> list[PastEvent]:
     """The events nearest to a moment, in their order."""
     near = sorted(past.events, key=lambda event: abs(event.at - at))[:count]
     return sorted(near, key=lambda event: event.at)
+
+
+def span_for(age_s: float) -> int:
+    """Return the index of the shortest span that reaches so far back."""
+    return next((index for index, (_, span_s) in enumerate(SPANS) if age_s < span_s), len(SPANS) - 1)
+
+
+def mean(values: Iterable[float | None]) -> float | None:
+    """Return the mean of the known values."""
+    known = [value for value in values if value is not None]
+    return sum(known) / len(known) if known else None
 
 
 def moves_per_column(past: PastView, columns: int) -> list[float | None]:

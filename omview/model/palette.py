@@ -4,8 +4,38 @@ from __future__ import annotations
 
 import msgspec
 
-from omview.commands import HIDDEN, Command, Situation, of_screen, on_tagged, why_not
+from omcore.types import replace
+from omview import when
+from omview.commands import ALL, HIDDEN, Command, Situation, by_id, of_screen, on_tagged, why_not
 from omview.model.cluster import job_label
+from omview.model.processes import EVERY_ORDER
+
+OTHER_WORDS = {
+    "order": "sort rank top",
+    "output": "logs stdout stderr tail print",
+    "attach": "terminal console foreground",
+    "drain": "reboot shutdown maintenance evacuate empty",
+    "block": "cordon uncordon",
+    "shell": "ssh login exec bash terminal",
+    "kill": "signal terminate delete end",
+    "renice": "priority",
+    "move": "migrate send",
+    "moves": "migrations log",
+    "decisions": "log events",
+    "history": "past yesterday night",
+    "sessions": "who logins users",
+    "filter": "search grep",
+    "find": "search",
+    "run": "start launch submit",
+    "memory": "ram rss",
+    "user": "users owner who",
+    "lock": "pin",
+    "stop": "pause resume continue",
+    "sockets,": "lsof describe inspect ports",
+    "theme": "colours colors dark light",
+    "quit": "exit",
+}
+"""What else people call a word of a command's title."""
 
 
 class Offer(msgspec.Struct, frozen=True):
@@ -15,6 +45,8 @@ class Offer(msgspec.Struct, frozen=True):
     title: str
     note: str  # what it does, or why it cannot be done now
     able: bool
+    screen: str = ""  # where it works, if that is another screen
+    needs_row: bool = False  # something must be chosen there first
 
 
 def offers(now: Situation) -> list[Offer]:
@@ -34,9 +66,37 @@ def offers(now: Situation) -> list[Offer]:
     return found
 
 
+def further(now: Situation) -> list[Offer]:
+    """Return what only typing finds: the commands of other screens, those that need a row, and orders without a key."""
+    known = {offer.command.name for offer in offers(now)}
+    found = []
+    for screen in ("processes", *ALL):
+        for command in of_screen(screen):
+            needs_row = command.group in ("job", "session") or (command.group == "shown" and command.when is when.rows)
+            reason = "" if needs_row else why_not(command, replace(now, screen=screen, tagged=0, rows=1))
+            if not command.name or command.name in known or reason == HIDDEN or command.group == "everywhere":
+                continue
+            known.add(command.name)
+            title = command.name.format(job="a job", node=now.node_name or "this node", home="its node", undo="")
+            note = f"not now: {reason}" if reason else f"on {by_id(f'go.{screen}').help}"
+            found.append(Offer(command, title, note, not reason, screen, needs_row))
+    for order in EVERY_ORDER[3:]:
+        command = replace(by_id("show.order"), action=f"order_by({order!r})", keys=("",))
+        found.append(Offer(command, f"Order processes by {order}", "on Processes", True, "processes"))
+    return found
+
+
 def search(found: list[Offer], text: str) -> list[Offer]:
-    """Return the offers that contain every typed word: those that begin with the text first, impossible ones last."""
-    words = text.lower().split()
-    hits = [offer for offer in found if all(word in f"{offer.title} {offer.note}".lower() for word in words)]
-    start = text.lower().strip()
-    return sorted(hits, key=lambda offer: (not offer.able, not offer.title.lower().startswith(start)))
+    """Return the offers that have every typed word, or another word for it.
+
+    First come those of this screen, of them those that begin with the text; impossible ones come last.
+    """
+    words, start = text.lower().split(), text.lower().strip()
+    ranked = []
+    for offer in found:
+        own = f"{offer.title} {offer.note}".lower()
+        others = " ".join(OTHER_WORDS.get(word, "") for word in offer.title.lower().split())
+        if all(word in own or f" {word}" in f" {others}" for word in words):
+            literal = all(word in own for word in words)
+            ranked.append(((not offer.able, bool(offer.screen), not literal, not own.startswith(start)), offer))
+    return [offer for _, offer in sorted(ranked, key=lambda pair: pair[0])]

@@ -1,6 +1,6 @@
 """The cluster at a past moment, from the engine's history.  Pure.
 
-The history has a row a minute for each node: load, CPU and memory in percent, number of jobs.  It also has the events.
+The history has a row a minute for each node: load, CPU, GPU and memory in percent, number of jobs; and the events.
 Everything else is unknown for the past, and never filled in from now.
 """
 
@@ -9,6 +9,8 @@ from __future__ import annotations
 from omcore.types import (
     ClusterView,
     EventView,
+    Gauges,
+    GpuView,
     LoadSample,
     MoveView,
     NodeInfo,
@@ -59,6 +61,8 @@ def _node(node: NodeView, series: PastSeries | None, column: int) -> NodeView:
     load = logic.at(series.loads, column) if series is not None else None
     info = NodeInfo(node.id, node.number, node.name, (), "", 0, (), "", "")
     info = replace(info, settings=NodeSettings())
+    gpu = logic.at(series.gpu_percent, column) if series is not None else None
+    node = replace(node, gauges=None if gpu is None else Gauges((GpuView("all GPUs", gpu),)))
     if series is None or load is None:
         return replace(node, state=NodeState.LOST, age_s=None, sample=LoadSample(), info=info, locked_jobs=0)
     cpu, mem, jobs, guests = (
@@ -78,7 +82,7 @@ def _node(node: NodeView, series: PastSeries | None, column: int) -> NodeView:
 
 
 def _event(number: int, event: PastEvent, at: float) -> EventView:
-    return EventView(number, at - event.at, event.kind, event.subject, event.text)
+    return EventView(number, at - event.at, event.kind, event.subject, event.text, event.node)
 
 
 class PastBook(Book):

@@ -1,5 +1,8 @@
 """The rows of the process screen: filtered, sorted, with tags and a cursor that stays on its process.  Pure.
 
+Only keys, the wheel and `follow` scroll.  When a new order would take the chosen process out of the window, its row is
+pinned to the window's edge: the busiest stay on the screen, and the next key still acts on what the user chose.
+
 Each second costs as much as has changed.  All processes are looked at only when the list is sorted again.
 """
 
@@ -10,7 +13,9 @@ from collections.abc import Iterable
 from omcore.language.fields import PROCESSES, Seen
 from omcore.types import ClusterView, JobId, JobState, JobView, ProcKey, ProcView, replace
 from omview.model import processes as procs
+from omview.model.adoptable import Adoptable
 from omview.model.cluster import live_jobs, since
+from omview.model.machinery import is_hidden
 from omview.model.parts import parents
 from omview.model.processes import EXAMPLES, Filter, ProcBook
 from omview.model.tags import Tags
@@ -29,6 +34,12 @@ class ProcList:
         self.book = ProcBook()
         self.only: int | None = None  # a node number; None: all nodes
         self.order, self.reversed, self.as_tree, self.by_program, self.jobs_only = "cpu", False, False, False, False
+        self.by_user = False  # the rows of `by_program` are users
+        self.machinery = False  # omview's own processes and the kernel's are listed
+        self.adoptable = Adoptable()
+        self.pinned: tuple[ProcKey, str] | None = None  # the row that is out of order, and an arrow to its place
+        self.seeking = False  # the window shall go to the cursor, once
+        self.has_gpus = False
         self.filter = Filter(PROCESSES, EXAMPLES)
         self.stale = True  # what is shown was changed by hand: it is ordered at once
         self.total = self.hits = 0  # processes before filtering; those found, where the filter only finds
@@ -86,7 +97,7 @@ class ProcList:
         before, few = self.index(), len(self._seen) < 2 * MANY
         if self.stale or (self._due and not rest):
             self._arrange(procs.sort(self._grouped(), self.order, self.reversed))
-            self._ordered_at, self.stale, self._due = now, False, False
+            self._ordered_at, self.stale, self._due, self.pinned = now, False, False, None
         elif changed and few and (self._programs or (self.as_tree and (came or left))):
             self._arrange(procs.keep_order(self._grouped(), self._keys))
         elif (came or left) and not self._programs:
@@ -98,11 +109,27 @@ class ProcList:
             self.key, self._held, self.line, before = None, None, 0, 0
         self._find_cursor(before, view, now)
 
+    @property
+    def hides_machinery(self) -> bool:
+        """True unless it is asked for.  A filter looks through everything."""
+        return not self.machinery and self.filter.test is None
+
+    @property
+    def left_out(self) -> int:
+        """How many processes have no row."""
+        return self.total - len(self._seen)
+
+    def to_top(self, *, cursor: bool) -> None:
+        """Order anew and show the first rows; with `cursor` that goes to the first one, unless it follows a process."""
+        self.top, self._at, self.stale = 0, 0, True
+        if cursor and self.followed is None:
+            self.key, self._held, self._gone_at = None, None, 0.0
+
     def _take_in(self, view: ClusterView) -> tuple[bool, list[ProcKey], bool]:
         """Apply changes; return if there were any, which rows came, and if any left."""
         touched, followed = self.book.touched(), self.followed.proc.key if self.followed else None
         names = tuple((node.number, node.name) for node in view.nodes)
-        how = (self.filter.hides, self.jobs_only, self.only, followed, names)
+        how = (self.filter.hides, self.jobs_only, self.only, followed, names, self.hides_machinery)
         if touched == set() and view is self._view and how == self._how:
             return False, [], False
         known, jobs = self.book.procs, {job.id: job for job in view.jobs}
@@ -124,17 +151,20 @@ class ProcList:
             left = bool(gone)
         self._view, self._how, self._jobs, self._extras = view, how, jobs, extras
         self.total = len(known) + len(extras)
+        self.has_gpus = any(node.gauges and node.gauges.gpus for node in view.nodes if self.only in (None, node.number))
         self.tagged.renew(self._seen, known)
         return True, came, left
 
     def _see(self, some: Iterable[ProcView], view: ClusterView) -> dict[ProcKey, Seen]:
+        if self.hides_machinery:
+            some = (proc for proc in some if not is_hidden(proc))
         found = procs.see(some, view, self.filter.hides, self.jobs_only)
         if self.followed is not None and (proc := self.book.procs.get(self.followed.proc.key)) is not None:
             found += procs.see([proc], view, None)  # no filter hides it
         return {seen.proc.key: seen for seen in found}
 
     def _grouped(self) -> list[Seen]:
-        self._programs = procs.grouped(self._seen.values()) if self.by_program else {}
+        self._programs = procs.grouped(self._seen.values(), self.by_user) if self.by_program else {}
         return [whole for whole, _ in self._programs.values()] if self.by_program else list(self._seen.values())
 
     def _arrange(self, ordered: list[Seen]) -> None:
@@ -164,7 +194,7 @@ class ProcList:
         """Move the cursor by this many rows; the list scrolls along as far as it can."""
         if self._keys:
             self._at = max(0, min(len(self._keys) - 1, self.index() + lines))
-            self.key = self._keys[self._at]
+            self.key, self.touched = self._keys[self._at], True
             self.line = max(0, min(self.room - 1, self._at - self.top))
             self.top, self.moved_at = self._at - self.line, now
 
@@ -185,8 +215,18 @@ class ProcList:
         """Set how many rows are visible; the cursor is one of them."""
         self.room, index = room, self.index()
         self.top = max(0, min(self.top, len(self._keys) - room))
-        self.top = max(min(self.top, index), index - room + 1)
-        self.line = index - self.top
+        edge = max(self.top, min(index, self.top + room - 1))
+        there = bool(self._keys) and self._keys[index] == self.key
+        if edge != index and there:
+            if self.seeking or self.followed is not None:
+                self.top += index - edge
+            elif not self.touched:
+                self.key = self._keys[self.top + min(self.line, room - 1)]
+            else:
+                self._keys.insert(edge, self._keys.pop(index))
+                self.pinned = self._keys[edge], "↓" if index > edge else "↑"
+        self.seeking = self.seeking and not there
+        self.line = max(0, min(room - 1, self.index() - self.top))
 
     def _find_cursor(self, before: int, view: ClusterView, now: float) -> None:
         if not self._keys or self._keys[self.index()] != self.key:
@@ -194,7 +234,7 @@ class ProcList:
             self.key = heir or (self._keys[max(0, min(before, len(self._keys) - 1))] if self._keys else self.key)
         if self._keys and self._keys[self.index()] == self.key:
             self._held, self._gone_at = self._row(self.key), 0.0
-            self.top = self.index() - self.line
+
         elif self._gone_at == 0.0:
             self._held = None
 

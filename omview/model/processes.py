@@ -19,6 +19,7 @@ from omview.model.parts import is_deputy
 from omview.model.recent_usage import Trails
 
 ORDERS = ("cpu", "mem", "time", "pid", "user", "node", "threads", "command")
+EVERY_ORDER = (*ORDERS, "disk", "net", "gpu")  # `o` goes through the first ones
 EXAMPLES = ("ffmpeg", "!kernel", "cpu>50", "mem>2G", "user=ana", "node=gpu[1-4]", "movable")
 
 Test = Callable[[Seen], bool]
@@ -155,11 +156,16 @@ def next_hit(rows: Sequence[Item], test: Callable[[Item], bool], start: int, ste
 
 
 _KEYS: dict[str, Callable[[Seen], float | str]] = {
-    "cpu": lambda seen: -round(seen.proc.cpu_percent),
+    "cpu": lambda seen: (
+        -round(seen.proc.cpu_percent) - seen.proc.root / 2
+    ),  # an idle job stands above all else that idles
     "mem": lambda seen: -seen.proc.rss_bytes,
     "time": lambda seen: -seen.proc.cpu_time_s,
     "pid": lambda seen: seen.proc.key.pid,
     "threads": lambda seen: -seen.proc.threads,
+    "disk": lambda seen: -(seen.proc.disk_bps or 0),
+    "net": lambda seen: -(seen.proc.net_bps or 0),
+    "gpu": lambda seen: -(seen.proc.gpu_percent << 44) - seen.proc.gpu_bytes,
     "user": lambda seen: seen.proc.user,
     "node": lambda seen: seen.node,
     "command": lambda seen: seen.proc.command.lower(),
@@ -182,11 +188,11 @@ GROUP = -1
 """The PID of a row that stands for all processes of one program."""
 
 
-def grouped(seen: Iterable[Seen]) -> dict[ProcKey, tuple[Seen, tuple[Seen, ...]]]:
-    """Return one row for each program with the sums of its processes, and these processes."""
+def grouped(seen: Iterable[Seen], by_user: bool = False) -> dict[ProcKey, tuple[Seen, tuple[Seen, ...]]]:
+    """Return one row for each program, or user, with the sums of its processes, and these processes."""
     programs: dict[str, list[Seen]] = {}
     for each in seen:
-        programs.setdefault(each.proc.name, []).append(each)
+        programs.setdefault(each.proc.user if by_user else each.proc.name, []).append(each)
     found = {}
     for name, some in programs.items():
         key = ProcKey(0, GROUP, zlib.crc32(name.encode(errors="replace")))
@@ -201,10 +207,18 @@ def grouped(seen: Iterable[Seen]) -> dict[ProcKey, tuple[Seen, tuple[Seen, ...]]
             cpu_time_s=sum(each.proc.cpu_time_s for each in some),
             threads=sum(each.proc.threads for each in some),
             name=name,
-            command=name,
+            command=_busiest_names(some) if by_user else name,
+            disk_bps=sum(each.proc.disk_bps or 0 for each in some),
+            net_bps=sum(each.proc.net_bps or 0 for each in some),
+            gpu_percent=sum(each.proc.gpu_percent for each in some),
+            gpu_bytes=sum(each.proc.gpu_bytes for each in some),
         )
         found[key] = (Seen(whole, None, nodes.pop() if len(nodes) == 1 else f"{len(nodes)} nodes"), tuple(some))
     return found
+
+
+def _busiest_names(some: Iterable[Seen]) -> str:
+    return fmt.some(list(dict.fromkeys(each.proc.name for each in sort(some, "cpu", False))))
 
 
 def tree(seen: list[Seen], of_parts: Mapping[JobId, tuple[int, int]] | None = None) -> list[tuple[Seen, str]]:
@@ -270,6 +284,10 @@ class Row(msgspec.Struct, frozen=True):
     threads: str = ""
     nice: str = ""
     tty: str = ""
+    disk: str = ""
+    net: str = ""
+    gpu: str = ""
+    label: str = ""  # before the command: the job's own name, or the container
 
 
 def see(procs: Iterable[ProcView], view: ClusterView, test: Test | None, jobs_only: bool = False) -> list[Seen]:
@@ -322,4 +340,21 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
         threads="" if elsewhere else str(proc.threads),
         nice="" if elsewhere else str(proc.nice),
         tty=proc.tty,
+        disk="" if elsewhere else figures or traffic(proc.disk_bps),
+        net="" if elsewhere else figures or traffic(proc.net_bps),
+        gpu=f"{proc.gpu_percent}% {fmt.mem(proc.gpu_bytes):>4}" if proc.gpu_percent or proc.gpu_bytes else fmt.ZERO,
+        label=_label(seen, program),
     )
+
+
+def traffic(bytes_per_second: int | None) -> str:
+    """Return a rate of a process in MB/s."""
+    if bytes_per_second is not None and bytes_per_second < 100_000:
+        return "<0.1" if bytes_per_second else fmt.ZERO
+    return fmt.rate(bytes_per_second)
+
+
+def _label(seen: Seen, program: str) -> str:
+    if seen.job is not None and seen.proc.root and job_label(seen.job) != program.rpartition("/")[2]:
+        return f"{fmt.cut_middle(job_label(seen.job), 16)}: "
+    return f"[{fmt.cut(seen.proc.container, 20)}] " if seen.proc.container else ""

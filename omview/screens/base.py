@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from textual.binding import Binding, BindingType
 
-from omcore.types import NodeView
+from omcore.types import JobView, NodeView
 from omview import commands
 from omview.commands import MOVES
 from omview.dialogs import job_actions, node_actions
@@ -44,11 +44,32 @@ class OmScreen(PointingScreen):
         """Show the present again."""
         self.om.travel.set(None)
 
+    def action_go_to_time(self) -> None:
+        """Ask for a time, and show what happened then."""
+        from omview.dialogs.prompt import Prompt
+        from omview.model import typed
+
+        def go(at: float | None) -> None:
+            if at is not None:
+                self.om.travel.jump(at)
+                self.om.go("history")
+
+        self.om.push_screen(
+            Prompt("Go to a time", typed.TIMES, "go", lambda text: typed.moment(text, self.om.clock())), go
+        )
+
     # ---- actions everywhere
 
     def action_go(self, screen: str) -> None:
-        """Switch to another screen."""
+        """Switch to another screen, and begin a new way there."""
         self.om.go(screen)
+        self.om.came_from = []
+
+    def action_suspend(self) -> None:
+        """Go to the shell that started the app."""
+        from omview.screens import handover
+
+        handover.suspend(self)
 
     def action_pause(self) -> None:
         """Hold the picture, or go on."""
@@ -84,8 +105,13 @@ class OmScreen(PointingScreen):
             body.refresh()
 
     def action_leave(self) -> None:
-        """Close what is open; on all screens that is the newest note."""
-        self.om.drop_toast()
+        """Close the newest note, else go back to the screen that has led here."""
+        if self.om.toasts or not self.om.came_from:
+            self.om.drop_toast()
+        else:
+            *earlier, last = self.om.came_from
+            self.om.go(last)
+            self.om.came_from = earlier
 
     def action_quit(self) -> None:
         """Quit; ask first while a job moves."""
@@ -131,6 +157,13 @@ class OmScreen(PointingScreen):
     def nodes_tagged(self) -> list[NodeView]:
         """Return the tagged nodes, on which commands act together; if there are none they act on the chosen one."""
         return []
+
+    def action_shell(self) -> None:
+        """Open a shell on the node."""
+        from omview.screens import handover
+
+        if self._may_there("shell") and (node := node_actions.node_at(self.om)) is not None:
+            handover.shell(self, node)
 
     def action_stay(self) -> None:
         """Forbid that jobs leave the node by themselves, or allow it again; at once, as it can be undone."""
@@ -198,6 +231,27 @@ class OmScreen(PointingScreen):
             job_actions.ask_migrate(self.om, job, child=proc if proc is not None and not proc.root else None)
         elif proc is not None:
             job_actions.ask_adopt(self.om, proc)
+
+    def action_output(self) -> None:
+        """Show what the job prints; while a note tells of one that was just started, that one."""
+        from omview.screens.output import OutputDialog
+
+        job, run = self.job_at_cursor(), self.just_run()
+        wanted = run or (job and (job.id, job_label(job)))
+        if self.may("output") and wanted:
+            self.om.toasts = [toast for toast in self.om.toasts if toast.key != f"run {wanted[0]}"]
+            self.om.push_screen(OutputDialog(*wanted), self._attach_to)
+
+    def action_attach(self) -> None:
+        """Give the terminal to the job until the user detaches."""
+        if self.may("attach"):
+            self._attach_to(self.job_at_cursor())
+
+    def _attach_to(self, job: JobView | None) -> None:
+        from omview.screens import handover
+
+        if job is not None:
+            handover.attach(self, job)
 
     def action_adopt(self) -> None:
         """Make a process a job that stays on its node; asks first."""
@@ -267,4 +321,8 @@ class OmScreen(PointingScreen):
     def action_kill(self) -> None:
         """Choose a signal for the job."""
         if self.may("kill"):
-            job_actions.ask_signal(self.om, self.job_at_cursor(), self.proc_at_cursor())
+            job_actions.ask_signal(self.om, self.job_at_cursor(), self.proc_at_cursor(), self.kill_warning())
+
+    def kill_warning(self) -> str:
+        """Return what else would end with the process under the cursor."""
+        return ""

@@ -131,7 +131,7 @@ class ClusterScreen(FilteredScreen):
                 2 if wide else 1, top + 1, [("! ", "busy b"), (fmt.cut(look.view.warnings[0], sheet.width - 6), "busy")]
             )
             y += 1
-        if look.view.best_move is not None and sheet.height >= 20:
+        if len(look.view.nodes) > 1 and sheet.height >= 20:  # the row stays, so that the nodes below do not jump
             best_strip(sheet, y - 1, look, look.view.best_move)
             y += 1
         nodes = self._ordered(look)
@@ -199,7 +199,7 @@ class ClusterScreen(FilteredScreen):
             value for node in nodes for value in look.book.columns(node.number, "load", width - 32, look.now).values
         ]
         scale = nice_top(loads, LOAD_TOP)
-        most = max(len(jobs_on(look.view, node.number)) for node in nodes)
+        most = max(4, *(len(jobs_on(look.view, node.number)) for node in nodes))
         for index, node in enumerate(nodes):
             row, column = divmod(index, columns)
             card(sheet, 2 + column * (width + 2), top + row * (height + 1), width, height, node, look, scale, most)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
 from omcore.types import JobView
 from omview import format as fmt
@@ -16,21 +15,18 @@ from omview.model.filters import ENTRIES
 from omview.model.processes import Filter
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
-from omview.screens.polling import AskingScreen
+from omview.screens.polling import LogScreen
 from omview.widgets import decisions as drawing
 from omview.widgets.draw_context import Look
 from omview.widgets.explanation import draw_answer
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
-if TYPE_CHECKING:
-    from omcore.protocol.requests import Decisions
-
 LIST_WIDTH = 70
 EXAMPLES = ("ffmpeg", "kind=refused", "node=atlas", "to=gpu[1-4]", "user=ana", "!decided")
 
 
-class DecisionScreen(FilteredScreen, AskingScreen):
+class DecisionScreen(FilteredScreen, LogScreen):
     """The list, newest first, and the explanation of the chosen entry."""
 
     NAME = "decisions"
@@ -38,43 +34,26 @@ class DecisionScreen(FilteredScreen, AskingScreen):
 
     def __init__(self) -> None:
         super().__init__()
-        self.told: Decisions | None = None
-        self.error = ""
         self.shown: Views = "all"
         self.key = ""
         self.top = 0
         self._at = 0
         self._line: int | None = None
-        self._arrived = 0.0
         self._entries: tuple[Entry, ...] = ()
         self._total = 0  # of this view, before the filter
         self._filter = Filter(ENTRIES, EXAMPLES)
 
     # ---- data
 
-    async def follow(self) -> None:
-        await self.om.feed.decisions(self._take, self._failed)
-
-    def _take(self, told: Decisions) -> None:
-        first = self.told is None
-        self.told, self.error, self._arrived = told, "", self.om.clock()
-        if first:
-            self.key, self._at = "", 0
-            self.redraw()  # later ones wait for the next second
-
-    def _failed(self, reason: str) -> None:
-        self.error = reason
+    def first_told(self) -> None:
+        self.key, self._at = "", 0
         self.redraw()
 
     def _collect(self, look: Look) -> None:
         if self.om.asked_why is not None:
             self.shown = "all"
             self._filter.type("")
-        decided = self.told.decisions if self.told is not None else ()
-        events = [(event, look.moments.of_event(event, look.now)) for event in look.view.events]
-        self._entries = logic.chosen(logic.entries(decided, events, look.view, self._arrived or look.now), self.shown)
-        if look.past:
-            self._entries = tuple(entry for entry in self._entries if entry.at <= look.now)
+        self._entries = logic.chosen(self.entries(look), self.shown)
         self._total = len(self._entries)
         if (hides := self._filter.hides) is not None:
             self._entries = tuple(filter(hides, self._entries))
@@ -162,7 +141,7 @@ class DecisionScreen(FilteredScreen, AskingScreen):
         for number, entry in enumerate(self._entries[self.top : self.top + room]):
             chosen = self.top + number == self._at
             self._line = y + number if chosen else self._line
-            drawing.entry_line(sheet, y + number, width, entry, chosen=chosen)
+            drawing.entry_line(sheet, y + number, width, entry, self.om.clock(), chosen=chosen)
         scroll_bar(sheet, width, y, room, self.top, len(self._entries))
 
     # ---- keys

@@ -68,6 +68,7 @@ class HistoryScreen(FilteredScreen):
         self.past: PastView | None = None
         self.error = ""
         self.span = 1
+        self._fitted = False  # a young history begins with the span that it fills
         self.marker: float | None = None  # the moment that the cursor is compared with; None: now
         self.changes = False  # show what changed instead of the values there
         self._playing: Timer | None = None
@@ -97,6 +98,9 @@ class HistoryScreen(FilteredScreen):
 
     def _ask(self) -> None:
         """Ask the engine for the visible span, unless it was just asked."""
+        travel = self.om.travel
+        if travel.jumped and travel.at is not None:
+            self.span, travel.jumped = logic.span_for(self.om.clock() - travel.at), False
         wanted = (self.span, self._columns())
         if wanted == self._asked and self.om.clock() - self._asked_at < ASK_S:
             return
@@ -109,6 +113,9 @@ class HistoryScreen(FilteredScreen):
         try:
             self.past = await self.om.feed.client.past(SPANS[self.span][1], self._columns())
             self.error = ""
+            if not self._fitted and self.past.oldest is not None and self.om.travel.at is None:
+                self.span = min(self.span, logic.span_for(self.om.clock() - self.past.oldest))
+            self._fitted = True
         except OmError as error:
             self.error = error.text
         self.redraw()
@@ -169,6 +176,8 @@ class HistoryScreen(FilteredScreen):
         beside = sheet.width >= BESIDE
         low = 4 if sheet.height < 30 else 5 if sheet.height < 48 and beside else 8  # what ran, and what happened
         cluster = 10 if sheet.height >= 40 else 6 if sheet.height >= 30 else 3
+        if cluster >= 6 and any(one.gpu_percent for one in past.nodes):
+            cluster += cluster // 5
         end = bottom - low - cluster - 2
         sheet.title(2, y, sheet.width - 4, "Load per core", self._times(past, cursor))
         top = y + 1
@@ -266,6 +275,9 @@ class HistoryScreen(FilteredScreen):
             ("guests", past.guests, 4.0, "guest", fmt.percent, total.away),
             ("moves", moves, 3.0, "move", fmt.percent, total.moving),
         ]
+        if gpus := [one.gpu_percent for one in self._known(past, look) if one.gpu_percent]:
+            used = logic.mean(node.gauges.gpu_percent for node in self.listed() if node.gauges)
+            rows.insert(1, ("gpu", list(map(logic.mean, zip(*gpus, strict=True))), 100.0, "calm", _share, used))
         if height >= 6:
             y += 1
             sheet.title(2, y, sheet.width - 4, "Cluster")
@@ -299,8 +311,9 @@ class HistoryScreen(FilteredScreen):
                 sheet.put(x, y, sign, "move")
 
     def _around(self, sheet: Sheet, left: int, y: int, bottom: int, past: PastView, at: float) -> None:
-        sheet.title(left, y, sheet.width - left - 2, "Around this moment")
         events = logic.around(past, at, bottom - y - 1)
+        far = bool(events) and all(abs(event.at - at) > past.step_s for event in events)
+        sheet.title(left, y, sheet.width - left - 2, "Around this moment", [("nothing; the nearest:", "muted")] * far)
         if not events:
             sheet.put(left, y + 1, "Nothing happened in this time.", "faint")
         name = 24 if sheet.width - left >= 100 else 14
@@ -390,6 +403,10 @@ class HistoryScreen(FilteredScreen):
         """Move the cursor by ten columns."""
         self.action_right(10 * pages)
 
+    def action_half_page(self, halves: int) -> None:
+        """Move the cursor by five columns."""
+        self.action_right(5 * halves)
+
     def action_ends(self, last: int) -> None:
         """Go to the beginning, or to now."""
         self.action_right(self._columns() if last else -self._columns())
@@ -403,5 +420,5 @@ class HistoryScreen(FilteredScreen):
         self._set_span(self.span - 1)
 
     def _set_span(self, span: int) -> None:
-        self.span = max(0, min(len(SPANS) - 1, span))
+        self.span, self._fitted = max(0, min(len(SPANS) - 1, span)), True
         self.redraw()

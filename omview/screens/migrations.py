@@ -1,4 +1,4 @@
-"""Screen 4: a map of nodes with their jobs, the running moves step by step, and the past moves."""
+"""Screen 4: a map of nodes with their jobs, the running moves step by step, and what was moved or left, and why."""
 
 from __future__ import annotations
 
@@ -7,24 +7,26 @@ from omview import format as fmt
 from omview.commands import Situation, key_for
 from omview.context import Undo
 from omview.dialogs.job_actions import ask_migrate
-from omview.model import move_map
+from omview.model import move_log, move_map
 from omview.model.cluster import ended_moves, live_jobs, node_name, refusal, running_moves
 from omview.model.filters import MOVES, Moved, named
 from omview.model.move_map import Tile
 from omview.model.processes import Filter
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
+from omview.screens.polling import LogScreen
 from omview.widgets.bars import nice_top
 from omview.widgets.draw_context import Look
+from omview.widgets.explanation import draw_answer
 from omview.widgets.move_map import Pointed, draw_map, tile_jobs
-from omview.widgets.moves import doubts_section, history_head, history_line, in_words, two_lines
+from omview.widgets.moves import between_line, doubts_section, history_head, history_line, in_words, two_lines
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 EXAMPLES = ("ffmpeg", "user=ana", "from=atlas", "to=gpu[1-4]", "frozen>1s", "result=refused", "by=balancer")
 
 
-class MigrationScreen(FilteredScreen):
+class MigrationScreen(FilteredScreen, LogScreen):
     """A map if there is room, and below it running and past moves.
 
     `tab` switches between map and lists.  `m` picks up the chosen job; then the arrows choose the node, and `enter`
@@ -323,19 +325,31 @@ class MigrationScreen(FilteredScreen):
         if not ended and ended_moves(look.view):
             sheet.put(2, y + 1, self.no_match(), "faint")
             return
-        if not ended:
-            sheet.put(2, y + 1, f"Nothing was moved yet. On a job, {key_for('job.migrate')} asks where to.", "faint")
-            return
         worst = nice_top(freezes, 1.0)
-        history_head(sheet, y + 1, worst)
-        rows = sheet.height - 1 - (y + 2)
-        self.top = max(0, min(self.top, len(ended) - rows))
-        if index >= 0:
-            self.top = min(max(self.top, index - rows + 1), index)
-        for number, move in enumerate(ended[self.top : self.top + rows]):
-            line = y + 2 + number
-            chosen = self.top + number == index
-            if chosen and not self.mapped:
-                self._line = line
-            history_line(sheet, line, look, move, worst, chosen=chosen, focused=not self.mapped)
-        scroll_bar(sheet, sheet.width - 1, y + 2, rows, self.top, len(ended))
+        if ended:
+            history_head(sheet, y + 1, worst)
+        else:
+            sheet.put(2, y + 1, f"Nothing was moved yet. On a job, {key_for('job.migrate')} asks where to.", "faint")
+        self._log(sheet, y + 2, ended, ended[index] if 0 <= index < len(ended) else None, worst, look)
+
+    def _log(self, sheet: Sheet, y: int, ended: list[MoveView], at: MoveView | None, worst: float, look: Look) -> None:
+        """Draw the ended moves with what happened between them, and below why the move `at` the cursor was made."""
+        entries, rows = self.entries(look), sheet.height - 1 - y
+        timed = [(move, look.moments.of_move(move, look.now)) for move in ended]
+        lines = move_log.lines(timed, () if self._filter.hides else entries)
+        if at is not None:
+            if rows >= 10:
+                low = min(16, max(4, rows // 3, rows - len(lines)))
+                rows -= low
+                entry = move_log.explaining(at, look.moments.of_move(at, look.now), entries, look.view)
+                draw_answer(sheet, 2, y + rows + 1, sheet.width - 4, low - 1, entry, look)
+            index = lines.index(at)
+            self.top = min(max(0 if at is ended[0] else self.top, index - rows + 1), index)
+        self.top = max(0, min(self.top, len(lines) - rows))
+        for row, line in enumerate(lines[self.top : self.top + max(0, rows)], y):
+            if isinstance(line, MoveView):
+                self._line = row if line is at and not self.mapped else self._line
+                history_line(sheet, row, look, line, worst, chosen=line is at, focused=not self.mapped)
+            else:
+                between_line(sheet, row, line, look)
+        scroll_bar(sheet, sheet.width - 1, y, rows, self.top, len(lines))

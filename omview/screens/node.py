@@ -1,4 +1,4 @@
-"""Screen 2: one node with its load, hardware, jobs, guests, sessions and latest events."""
+"""Screen 2: one node with its load and who makes it, hardware, disks, GPUs, sessions and latest events."""
 
 from __future__ import annotations
 
@@ -6,31 +6,26 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
-from omcore.types import VIEW_ONLY, HardwareView, JobView, NodeSettings, NodeState, NodeView, replace
+from omcore.types import VIEW_ONLY, HardwareView, JobView, NodeState, NodeView, replace
 from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import (
     WINDOW_S,
     Metric,
-    job_label,
-    job_sign,
     jobs_away,
     jobs_on,
-    movable,
-    node_name,
     node_sign,
 )
-from omview.model.sessions import paths
+from omview.model.node_words import settings_sentence
 from omview.saved_layouts import State
 from omview.screens.base import bindings
+from omview.screens.node_sections import draw_sections
 from omview.screens.polling import AskingScreen
 from omview.widgets import hardware as hard
-from omview.widgets.cards import cpu_ink, figures
 from omview.widgets.draw_context import Look
 from omview.widgets.node_charts import charts, load_chart
-from omview.widgets.node_facts import job_counts, machine
+from omview.widgets.node_facts import machine
 from omview.widgets.node_rows import lost_words
-from omview.widgets.sessions import draw_short
 from omview.widgets.sheet import Hit, Sheet
 
 if TYPE_CHECKING:
@@ -39,14 +34,6 @@ if TYPE_CHECKING:
 _SIDE = 52
 SPANS_S = (120.0, 300.0, WINDOW_S, 900.0)
 TRENDS_LEAST = 18  # rows: with fewer the lists need them
-SETTINGS_LEAST = 28  # rows below the figures: with less room only what is set is told
-_SETTINGS = (
-    ("balance", ("jobs leave only by hand", "jobs leave by themselves")),
-    ("stay", ("jobs may leave", "nothing leaves by itself")),
-    ("block", ("guests may come", "no guests come")),
-    ("quiet", ("takes part in balancing", "no part in balancing")),
-    ("drain", ("not draining", "all jobs leave, none start here")),
-)
 
 
 class NodeScreen(AskingScreen):
@@ -142,16 +129,17 @@ class NodeScreen(AskingScreen):
         y = 2 if sheet.height >= 30 else 1
         self._nodes_line(sheet, y, look, node)
         y += 2
-        bottom = sheet.height - 1
-        wide = sheet.width >= 120
-        left = sheet.width - _SIDE - 4 if wide else sheet.width - 2
+        bottom = sheet.height - 2
+        self._settings_line(sheet, bottom, node, look)
+        wide, side = sheet.width >= 120, _SIDE if sheet.width < 180 else sheet.width * 3 // 8
+        left = sheet.width - side - 4 if wide else sheet.width - 2
         self._line = None
         if wide:
-            charts(sheet, 2, y, left - 2, bottom - 1, node, look, self._hardware(look))
-            self._lists(sheet, sheet.width - _SIDE - 1, y, _SIDE, bottom, look)
+            charts(sheet, 2, y, left - 2, bottom, node, look, self._hardware(look))
+            self._lists(sheet, sheet.width - side - 1, y, side, bottom, node, look)
         else:
-            lines = 0 if look.past or bottom - y < TRENDS_LEAST else 3
-            height = max(5, (bottom - y) // 2 - lines + 1)
+            lines = 0 if look.past or bottom + 1 - y < TRENDS_LEAST else 3
+            height = max(5, (bottom - y) * 2 // 5 - lines)
             load_chart(sheet, 1, y, left, height, node, look)
             y += height
             known = self._hardware(look) or HardwareView()
@@ -159,7 +147,7 @@ class NodeScreen(AskingScreen):
                 hard.draw_line(sheet, 1, y, left, HardwareView(known.cores) if lines else known)
                 y += 1
             y += hard.trends(sheet, 1, y, left, lines, hard.every(node, known), node, look) if lines else 0
-            self._lists(sheet, 1, y + 1, sheet.width - 2, bottom, look)
+            self._lists(sheet, 1, y + (sheet.height >= 30), sheet.width - 2, bottom, node, look)
         self._panes = [area.hit[1] for area in sheet.areas if area.hit[0] == "chart"]  # type: ignore[misc]  # metrics
         if self.pane not in self._panes:
             self.pane = "load"
@@ -196,120 +184,35 @@ class NodeScreen(AskingScreen):
                 return
             right = sheet.right(right, y, fact) - 3
 
-    def _lists(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) -> None:
-        chosen = self.job_at_cursor()
-        here = [job for job in jobs_on(look.view, look.node) if job.home == look.node]
-        guests = [job for job in jobs_on(look.view, look.node) if job.home != look.node]
-        away = jobs_away(look.view, look.node)
-        node = look.node_view(look.node)
-        if node is not None and node.state is NodeState.LOST and not look.past:
+    def _lists(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, node: NodeView, look: Look) -> None:
+        if node.state is NodeState.LOST and not look.past:
             for text in fmt.wrap(lost_words(node, look), width, 4):
                 sheet.put(x, y, text, "bad")
                 y += 1
             y += 1
-        if bottom - y >= 16:
-            y = self._figures(sheet, x, y, width, bottom, look)
-        for title, jobs, empty in (
-            ("Jobs here", here, "No jobs of this node."),
-            ("Guests", guests, "No job of another node runs here."),
-            ("Away", away, ""),
-        ):
-            if y + 2 > bottom or (not jobs and (not empty or bottom - y < 8)):
-                continue
-            if look.past and node is not None:  # how many there were is kept, not which
-                count = job_counts(node, look)[title == "Guests"]
-                sheet.title(x, y, width, title, [(str(count) if count else "none", "muted")])
-                y += 2
-                continue
-            sheet.title(x, y, width, title, [(str(len(jobs)) if jobs else "none", "muted")])
-            y += 1
-            if not jobs:
-                sheet.put(x, y, empty, "faint")
-                y += 1
-            for job in jobs[: bottom - y]:
-                self._job(sheet, x, y, width, job, look, chosen is not None and job.id == chosen.id)
-                y += 1
-            y += 1
-        y = self._sessions(sheet, x, y, width, bottom, look)
-        name = node_name(look.view, look.node)
-        lately = [event for event in look.view.events if name in event.subject or name in event.text]
-        if lately and y + 2 < bottom:
-            sheet.title(x, y, width, "Lately")
-            for event in lately[: bottom - y - 1]:
-                y += 1
-                at = sheet.put(x, y, fmt.clock(look.moments.of_event(event, look.now)), "faint") + 2
-                sheet.put(at, y, fmt.cut(f"{event.kind} {event.subject}", x + width - at), "muted")
+        seen, job = None if self._hidden(look) else self.seen, self.job_at_cursor()
+        charted = {area.hit[1] for area in sheet.areas if area.hit[0] == "chart"}
+        every = [] if self._hidden(look) else hard.every(node, self.hardware or HardwareView())
+        draw_sections(
+            sheet, x, y, width, bottom, node, look, seen, job, [one for one in every if one.metric not in charted]
+        )
+        self._line = next((area.y for area in sheet.areas if job and area.hit == ("job", job.id)), None)
+        if self._line is not None:
+            sheet.fill(x - 1, self._line, width + 2, 1, "selrow")
+            sheet.put(x - 1, self._line, "▌", "accent")
 
-    def _sessions(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) -> int:
-        """Draw who is logged in; return the row below."""
-        if self.seen is None or self._hidden(look) or y + 2 > bottom:
-            return y
-        every = paths(self.seen, look.view)
-        every = tuple(path for path in every if path.session.key.node == look.node)
-        count = "?" if self.seen.silent else str(len(every) or "none")
-        sheet.title(x, y, width, "Sessions", [(count, "muted")])
-        rows = every[: bottom - y - 1]
-        draw_short(sheet, x, y + 1, width, rows)
-        return y + len(rows) + 2
-
-    def _figures(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) -> int:
-        node = look.node_view(look.node)
-        assert node is not None
-        sheet.title(x, y, width, look.when.capitalize())
-        known = self._hardware(look)
-        for name, value, unit in figures(node, look) + (hard.figures(known) if known else []):
-            y += 1
-            sheet.put(x, y, name, "muted")
-            sheet.right(x + 14, y, [value])
-            sheet.put(x + 15, y, unit, "faint")
-        settings = node.info.settings
+    def _settings_line(self, sheet: Sheet, y: int, node: NodeView, look: Look) -> None:
+        """Draw what holds for the node in one sentence, and the key that changes it."""
+        settings, x = node.info.settings, 2 if sheet.width >= 120 else 1
         if look.past:
-            y += 1
-            sheet.put(x, y, "its settings then are not kept", "faint")
-        if not node.can_guest and not settings.guests_why_not:
-            y += 1
-            text = node.why_not if node.view_only else f"takes no guests: {node.why_not}"
-            sheet.put(x, y, fmt.cut(text, width), "busy")
-        told = not look.past and not node.view_only and bottom - y >= SETTINGS_LEAST
-        if told:
-            y = self._settings(sheet, x, y + 2, width, settings)
-        words = [word for word in settings.words if not told or word not in dict(_SETTINGS)]
-        if words:
-            y += 1
-            sheet.put(x, y, fmt.cut("set: " + ", ".join(words), width), "busy")
-        return y + 2
-
-    def _settings(self, sheet: Sheet, x: int, y: int, width: int, settings: NodeSettings) -> int:
-        """Draw the settings of the node, each with its key; return the last row."""
-        sheet.title(x, y, width, "This node", [(key_for("node.settings"), "accent b"), (" change", "muted")])
-        for name, meanings in _SETTINGS:
-            y += 1
-            on = bool(getattr(settings, name))
-            if name not in ("balance", "quiet"):
-                command = by_id(f"node.{name}")
-                sheet.put(x, y, key_for(command.id), "accent b")
-                sheet.hit(x, y, width, 1, "key", command.keys[0])
-            sheet.put(x + 2, y, name, "muted")
-            sheet.right(x + 14, y, [("on", "busy b") if on else ("off", "text")])
-            sheet.put(x + 15, y, meanings[on], "text" if on else "faint")
-        return y
-
-    def _job(self, sheet: Sheet, x: int, y: int, width: int, job: JobView, look: Look, chosen: bool) -> None:
-        if chosen:
-            sheet.fill(x - 1, y, width + 2, 1, "selrow")
-            sheet.put(x - 1, y, "▌", "accent")
-            self._line = y
-        sign, spec = job_sign(job, look.node)
-        sheet.put(x, y, sign, spec)
-        word, token = movable(job)
-        if job.home == look.node != job.node:
-            word, token = f"→ {fmt.cut_middle(node_name(look.view, job.node), 8)}", "guest"
-        end = x + width
-        sheet.put(end - 10, y, word, token)
-        sheet.right(end - 12, y, cpu_ink(job.cpu_percent))
-        sheet.put(end - 27, y, fmt.cut_middle(job.user, 8), "muted")
-        sheet.put(x + 2, y, fmt.cut_middle(" ".join(job.command) or job_label(job), width - 31), "text")
-        sheet.hit(x, y, width, 1, "job", job.id)
+            sheet.put(x, y, "Its settings then are not kept.", "faint")
+        elif not node.can_guest and not settings.guests_why_not:
+            text = node.why_not if node.view_only else f"It takes no guests: {node.why_not}"
+            sheet.put(x, y, fmt.cut(text, sheet.width - 3), "busy")
+        else:
+            x = sheet.put(x, y, settings_sentence(settings), "busy" if settings.words else "muted")
+            x = sheet.ink(x + 2, y, [(key_for("node.settings", self.NAME), "accent b"), (" change", "muted")])
+            sheet.hit(0, y, x, 1, "key", by_id("node.settings", self.NAME).keys[0])
 
     # ---- keys and mouse
 

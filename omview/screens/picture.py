@@ -8,7 +8,7 @@ from textual import events
 from textual.app import ComposeResult
 from textual.screen import Screen
 
-from omcore.types import JobView, NodeSettings, NodeState, ProcView
+from omcore.types import JobId, JobView, NodeSettings, NodeState, ProcView
 from omview import commands
 from omview import format as fmt
 from omview.commands import HIDDEN, Command, Situation
@@ -119,7 +119,14 @@ class PictureScreen(Screen[None]):
             best=view is not None and view.best_move is not None,
             view_only=view is not None and any(node.view_only for node in view.nodes),
             past=self.om.travel.at is not None,
+            back=bool(self.om.came_from),
+            just_run=self.just_run() is not None,
         )
+
+    def just_run(self) -> tuple[JobId, str] | None:
+        """Return id and name of the job that was started here, as long as a note tells of it."""
+        run = self.om.just_run
+        return run if run and any(toast.key == f"run {run[0]}" for toast in self.om.toasts) else None
 
     # ---- drawing
 
@@ -154,7 +161,7 @@ class PictureScreen(Screen[None]):
 
     def _body(self) -> Canvas | None:
         """Return the canvas; None before it is mounted, and when the app ends."""
-        return next(iter(self.query("#body").results(Canvas)), None)
+        return next((child for child in self.children if isinstance(child, Canvas)), None)
 
     def _draw_at(self, sheet: Sheet, look: Look) -> None:
         """Draw the chosen moment, or say why that is impossible."""

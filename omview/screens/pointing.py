@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import TYPE_CHECKING
 
 from textual import events, on
 from textual.timer import Timer
@@ -15,6 +16,9 @@ from omview.screens.picture import PictureScreen
 from omview.widgets.canvas import Canvas
 from omview.widgets.draw_context import Carrying, Hint
 from omview.widgets.sheet import Hit
+
+if TYPE_CHECKING:
+    from omview.model.palette import Offer
 
 HINT_S = 0.5  # the mouse rests somewhere
 
@@ -115,9 +119,18 @@ class PointingScreen(PictureScreen):
 
         self.app.push_screen(Palette(self.situation()), self._run_offer)
 
-    def _run_offer(self, action: str | None) -> None:
-        if action:
-            self.run_worker(self.run_action(action), exit_on_error=True)
+    def _run_offer(self, offer: Offer | None) -> None:
+        if offer is None:
+            return
+        if offer.screen:
+            self.om.node = self.node_of_row() or self.om.node
+            self.om.go(offer.screen)
+        if offer.needs_row:
+            self.om.sentence("palette", f"Choose a row, then press {commands.key_name(offer.command.keys[0])}.")
+        elif offer.screen:
+            self.app.screen.call_after_refresh(self.app.screen.run_action, offer.command.action)
+        else:
+            self.run_worker(self.run_action(offer.command.action), exit_on_error=True)
 
     def on_paste(self, event: events.Paste) -> None:
         """Ignore pasted text, which would act like keys."""
@@ -135,6 +148,10 @@ class PointingScreen(PictureScreen):
     def action_page(self, pages: int) -> None:
         """Move the cursor by a page."""
         self.action_down(pages * max(1, self.size.height - 8))
+
+    def action_half_page(self, halves: int) -> None:
+        """Move the cursor by half a page."""
+        self.action_down(halves * max(1, (self.size.height - 8) // 2))
 
     def action_ends(self, last: int) -> None:
         """Go to the first or last row."""

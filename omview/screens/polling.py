@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from textual.screen import ModalScreen
 from textual.worker import Worker
 
+from omview.model.decisions import Entry, entries
 from omview.screens.base import OmScreen
+from omview.widgets.draw_context import Look
+
+if TYPE_CHECKING:
+    from omcore.protocol.requests import Decisions
 
 
 class AskingScreen(OmScreen):
@@ -37,3 +44,36 @@ class AskingScreen(OmScreen):
     def engine_back(self) -> None:
         if self.is_current:
             self.ask()
+
+
+class LogScreen(AskingScreen):
+    """Knows the decisions of all balancers and the events of all nodes, as one log."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.told: Decisions | None = None
+        self.error = ""
+        self._arrived = 0.0
+
+    async def follow(self) -> None:
+        await self.om.feed.decisions(self._take, self._failed)
+
+    def _take(self, told: Decisions) -> None:
+        first = self.told is None
+        self.told, self.error, self._arrived = told, "", self.om.clock()
+        if first:
+            self.first_told()  # later ones wait for the next second
+
+    def first_told(self) -> None:
+        """Show the first answer."""
+        self.redraw()
+
+    def _failed(self, reason: str) -> None:
+        self.error = reason
+        self.redraw()
+
+    def entries(self, look: Look) -> tuple[Entry, ...]:
+        """Return the log up to the moment that is shown, newest first."""
+        events = [(event, look.moments.of_event(event, look.now)) for event in look.view.events]
+        every = entries(self.told.decisions if self.told else (), events, look.view, self._arrived or look.now)
+        return tuple(entry for entry in every if not look.past or entry.at <= look.now)

@@ -12,16 +12,19 @@ from omcore.types import JobState, JobView, ProcDelta, ProcKey, ProcView, replac
 from omview import format as fmt
 from omview.commands import Situation, key_for
 from omview.dialogs.columns import ColumnsDialog
+from omview.dialogs.job_actions import ask_renice
 from omview.dialogs.many_jobs import ask_many
 from omview.model import processes as procs
 from omview.model.bulk import Verb
 from omview.model.cluster import node_name
+from omview.model.machinery import holds
 from omview.model.process_list import ProcList
 from omview.model.processes import Filter
 from omview.saved_layouts import State
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.forecasts import Forecasts
+from omview.screens.row_questions import RowQuestions
 from omview.widgets import details, process_table, program
 from omview.widgets import processes as drawing
 from omview.widgets.draw_context import Look
@@ -45,6 +48,7 @@ class ProcessScreen(FilteredScreen):
         self.beside, self.full = True, False  # details: next to the list, on the whole screen
         self._stream: Worker[None] | None = None
         self._forecasts = Forecasts(self)
+        self._questions = RowQuestions(self, self.list)
         self._table_y = 2
 
     def state(self) -> State:
@@ -55,6 +59,8 @@ class ProcessScreen(FilteredScreen):
             "tree": self.list.as_tree,
             "jobs": self.list.jobs_only,
             "programs": self.list.by_program,
+            "users": self.list.by_user,
+            "machinery": self.list.machinery,
             "hidden": sorted(self.hidden),
             "node": self.list.only or 0,
             "details": self.beside,
@@ -63,12 +69,14 @@ class ProcessScreen(FilteredScreen):
     def restore(self, state: State) -> None:
         super().restore(state)
         order, node, shown = state.get("order"), state.get("node"), self.list
-        shown.order = str(order) if order in procs.ORDERS else "cpu"
+        shown.order = str(order) if order in procs.EVERY_ORDER else "cpu"
         shown.reversed, shown.as_tree = state.get("reversed") is True, state.get("tree") is True
         shown.jobs_only, self.beside = state.get("jobs") is True, state.get("details") is not False
         shown.by_program = state.get("programs") is True
         hidden = state.get("hidden")
-        self.hidden = set(hidden if isinstance(hidden, list) else process_table.HIDDEN)
+        shown.by_user, shown.machinery = state.get("users") is True, state.get("machinery") is True
+        unchosen = "users" not in state and hidden == ["nice", "state", "threads", "tty"]  # an older release's default
+        self.hidden = set(hidden if isinstance(hidden, list) and not unchosen else process_table.HIDDEN)
         shown.stale = True
         numbers = {each.number for each in self.om.view.nodes} if self.om.view else set()
         only = node if isinstance(node, int) and node and (node in numbers or not numbers) else None
@@ -85,7 +93,7 @@ class ProcessScreen(FilteredScreen):
         if (to_show := self.om.processes_to_show) is not None:
             self.om.processes_to_show, node = None, to_show.node
             self.list.as_tree, self.list.jobs_only, self.full = True, False, False
-            self.list.key, self.list.touched = to_show.key, True
+            self.list.key, self.list.touched, self.list.seeking = to_show.key, True, True
             self.set_filter(to_show.filter)
         if node:
             self._show_node(node)
@@ -97,6 +105,7 @@ class ProcessScreen(FilteredScreen):
     def on_screen_suspend(self) -> None:
         """Stop asking when another screen is shown, but not below a dialog."""
         if not isinstance(self.app.screen, ModalScreen) and self._stream is not None:
+            self._questions.tail(None, 0.0)
             self._stream.cancel()
             self._stream = None
 
@@ -123,7 +132,7 @@ class ProcessScreen(FilteredScreen):
             root = next((proc.key for proc in known if proc.job == self.om.chosen_job and proc.root), None)
             if root is not None:
                 self.list.key, self.om.chosen_job, self.list.moved_at = root, "", self.om.clock()
-                self.list.stale = True
+                self.list.stale = self.list.touched = True
 
     def _show_node(self, number: int | None) -> None:
         self.list.show_node(number)
@@ -171,7 +180,13 @@ class ProcessScreen(FilteredScreen):
     def situation(self) -> Situation:
         filtered = bool(self.text or self.list.tagged) or self.list.jobs_only
         many, whole = len(self.list.subjects()), bool(self.list.members(self.list.key))
-        return replace(super().situation(), filtered=filtered, zoomed=self.full, tagged=many, program=whole)
+        now, view = super().situation(), self.om.view
+        able = bool(view and now.proc and not now.job and self.list.adoptable.of(now.proc, view).able)
+        return replace(now, filtered=filtered, zoomed=self.full, tagged=many, program=whole, adoptable=able)
+
+    def kill_warning(self) -> str:
+        proc = self.proc_at_cursor()
+        return holds(proc, self.list.book.procs.values(), self.om.view) if proc is not None else ""
 
     # ---- drawing
 
@@ -184,24 +199,31 @@ class ProcessScreen(FilteredScreen):
             y = 3
         self._filter_bar(sheet, y)
         self._table_y = top = y + (2 if y == 3 else 1)
-        seen, bottom, members = self.list.current(), sheet.height - 1, self.list.members(self.list.key)
-        trails = self.list.book.trails
-        plan = self._forecasts.of(seen, look, self.list.moved_at, full=self.full)
-        if self.full and seen is not None:
-            details.side(sheet, 2, top, sheet.width - 4, bottom - top, seen, look, plan, trails)
-            return
-        pane = sheet.width >= 140 and self.beside and seen is not None
-        low = sheet.height >= 20 and self.beside and seen is not None and not pane
+        bottom, some = sheet.height - 1, self.list.current() is not None
+        full = self.full and some
+        pane = sheet.width >= 140 and self.beside and some
+        low = sheet.height >= 20 and self.beside and some and not pane
         width = sheet.width - SIDE_WIDTH - 1 if pane else sheet.width
-        drawing.table(sheet, top, width, bottom - (5 if low else 0), self.list, look, self.hidden, pane=pane)
-        if seen is not None and pane and members:
+        hidden = self.hidden | drawing.pointless(self.list, look)
+        if not full:
+            drawing.table(sheet, top, width, bottom - (5 if low else 0), self.list, look, hidden)
+        self._questions.check_rows(look, column=not full and "move" not in hidden)
+        seen, members = self.list.current(), self.list.members(self.list.key)
+        tail = self._questions.tail(seen.job if seen and (pane or full) else None, look.now)
+        if seen is None:
+            return
+        plan = self._forecasts.of(seen, look, self.list.moved_at, full=self.full)
+        about = details.About(seen, plan, self.list.adoptable.of(seen.proc, look.view), self.list.book.trails, tail)
+        if full:
+            details.side(sheet, 2, top, sheet.width - 4, bottom - top, about, look)
+        elif pane and members:
             program.side(sheet, width + 1, top, SIDE_WIDTH, bottom - top, seen.proc, members)
-        elif seen is not None and pane:
-            details.side(sheet, width + 1, top, SIDE_WIDTH, bottom - top, seen, look, plan, trails)
-        elif seen is not None and low and members:
+        elif pane:
+            details.side(sheet, width + 1, top, SIDE_WIDTH, bottom - top, about, look)
+        elif low and members:
             program.below(sheet, sheet.height - 5, seen.proc, members)
-        elif seen is not None and low:
-            details.below(sheet, sheet.height - 5, seen, look, plan)
+        elif low:
+            details.below(sheet, sheet.height - 5, about, look)
 
     def _filter_bar(self, sheet: Sheet, y: int) -> None:
         note: Ink = []
@@ -236,21 +258,23 @@ class ProcessScreen(FilteredScreen):
             seen = self.list.current()
             self.list.by_program = False
             if seen is not None:
-                self.set_filter(f'name="{seen.proc.name}"')
+                self.set_filter(f'{"user" if self.list.by_user else "name"}="{seen.proc.name}"')
             return
         self.full = not self.full
         self.redraw()
 
     def action_leave(self) -> None:
-        """Close the line for typing, then the details, then notes, the filter, and the view of jobs only."""
+        """Close the line for typing, then the details, then notes, the filter, the view of jobs only; then go back."""
         if self.full and self.focused is None:
             self.full = False
         elif self.focused is not None or self.om.toasts or self.text:
             super().action_leave()
         elif self.list.tagged:
             self.list.tagged.clear()
-        else:
+        elif self.list.jobs_only:
             self.list.jobs_only, self.list.stale = False, True
+        else:
+            super().action_leave()
         self.redraw()
 
     def clicked(self, hit: Hit, count: int) -> None:
@@ -271,6 +295,11 @@ class ProcessScreen(FilteredScreen):
             from omview.dialogs.process_details import InsideDialog
 
             self.app.push_screen(InsideDialog(proc))
+
+    def action_renice(self) -> None:
+        """Ask for the new niceness of the process."""
+        if (proc := self.proc_at_cursor()) is not None and self.may("renice"):
+            ask_renice(self.om, proc)
 
     def uncut(self, hit: Hit) -> str:
         proc = self.list.book.procs.get(hit[1]) if isinstance(hit[1], ProcKey) else None
@@ -302,30 +331,49 @@ class ProcessScreen(FilteredScreen):
 
     def action_order(self) -> None:
         """Sort by the next column."""
-        self._set_order(procs.ORDERS[(procs.ORDERS.index(self.list.order) + 1) % len(procs.ORDERS)])
+        at = procs.ORDERS.index(self.list.order) if self.list.order in procs.ORDERS else -1
+        self._set_order(procs.ORDERS[(at + 1) % len(procs.ORDERS)])
+
+    def action_order_by(self, order: str) -> None:
+        """Sort by this column, and go to the first row."""
+        self.list.order, self.list.reversed = order, False
+        self._show_anew(cursor=True)
 
     def _set_order(self, order: str) -> None:
         self.list.reversed = not self.list.reversed if order == self.list.order else False
         self.list.order = order
         self._show_anew()
 
-    def _show_anew(self) -> None:
-        self.list.stale = True
+    def _show_anew(self, *, cursor: bool = False) -> None:
+        self.list.to_top(cursor=cursor)
         self.redraw()
 
     def action_reverse(self) -> None:
         """Reverse the order."""
-        self.list.reversed = not self.list.reversed
-        self._show_anew()
+        self._set_order(self.list.order)
 
     def action_tree(self) -> None:
         """Show a tree, or a flat list."""
         self.list.as_tree, self.list.by_program = not self.list.as_tree, False
+        self.list.seeking = self.list.as_tree
         self._show_anew()
 
     def action_programs(self) -> None:
-        """Show one row for each program, or for each process."""
-        self.list.by_program, self.full = not self.list.by_program, False
+        """Show one row for each program, or for each process.  So `g` twice goes to the first row, as in vi."""
+        self._group(by_user=False)
+
+    def action_users(self) -> None:
+        """Show one row for each user, or for each process."""
+        self._group(by_user=True)
+
+    def _group(self, *, by_user: bool) -> None:
+        shown, self.full = self.list, False
+        shown.by_program, shown.by_user = not (shown.by_program and shown.by_user == by_user), by_user
+        self._show_anew(cursor=True)
+
+    def action_machinery(self) -> None:
+        """Show or hide omview's own processes and the kernel's."""
+        self.list.machinery = not self.list.machinery
         self._show_anew()
 
     def action_jobs_only(self) -> None:
@@ -361,7 +409,11 @@ class ProcessScreen(FilteredScreen):
         return self.list.filter
 
     def filter_changed(self, *, typed: bool) -> None:
-        self.list.stale = True
+        if self.filter.finding:  # hidden rows come in, and are searched too
+            self.list.stale = True
+            self.redraw()
+        else:
+            self.list.to_top(cursor=False)
         super().filter_changed(typed=typed)
 
     def row(self) -> int:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from omcore.types import JobView, PastProgram
 from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, live_jobs, node_name
-from omview.widgets.cards import cpu_ink
 from omview.widgets.draw_context import Look
+from omview.widgets.programs import cpu_ink
 from omview.widgets.sheet import Sheet
 
 if TYPE_CHECKING:

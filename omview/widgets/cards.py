@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from omcore.types import VIEW_ONLY, JobView, NodeState, NodeView
+from omcore.types import NodeState, NodeView
 from omview import format as fmt
-from omview.model.cluster import job_label, job_sign, jobs_on, movable, node_sign
+from omview.model.cluster import node_sign
+from omview.model.node_words import state_words
 from omview.widgets.bars import LOAD_TOP, area, fit_top, level, share_bar
 from omview.widgets.draw_context import Look
+from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import job_counts, machine, memory
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.programs import program_line, programs_on
+from omview.widgets.sheet import Sheet
 
 LEAST = (60, 13)
 _FIGURES = 22  # columns for the figures beside the chart
@@ -25,7 +28,7 @@ def card(
     if chosen:
         for row in range(height):
             sheet.put(x, y + row, "▌", "accent")
-    here = jobs_on(look.view, node.number)
+    here = programs_on(look.view, [node])
     spare = height - 3  # rows under the title and its blank line, jobs line included
     jobs = max(0, min(max(3, spare // 4), most, spare - 12 + 1)) if spare > 12 else 0
     tail = 3 + jobs if spare >= 11 else 1
@@ -40,9 +43,9 @@ def card(
         _shares(sheet, x + 2, line, width - 4, node, look)
         line += 2
     _jobs_line(sheet, x + 2, min(line, y + height - 1), width - 4, node, look)
-    for job in here[: max(0, y + height - line - 1)]:
+    for one in here[: max(0, y + height - line - 1)]:
         line += 1
-        job_line(sheet, x + 2, line, width - 4, job)
+        program_line(sheet, x + 2, line, width - 4, one, look.view, node.number)
 
 
 def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look, chosen: bool) -> None:
@@ -66,9 +69,7 @@ def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look,
 
 def set_words(node: NodeView) -> tuple[str, ...]:
     """Return the node's unusual settings in words, and whether it takes guests."""
-    settings = node.info.settings
-    able = node.can_guest or bool(settings.guests_why_not)
-    return settings.words if able else (VIEW_ONLY if node.view_only else "no guests", *settings.words)
+    return *state_words(node), *(word for word in node.info.settings.words if " " in word or word == "together")
 
 
 def _chart(
@@ -115,11 +116,15 @@ def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]
         ("load", (mark + fmt.load(sample.load), f"{level(sample.load)} b{fade}"), arrow),
         ("cpu", (mark + fmt.percent(sample.cpu_percent), "text" + fade), "%"),
     ]
+    if node.gauges and node.gauges.gpus:
+        rows.append(("gpu", (mark + fmt.percent(node.gauges.gpu_percent), "text" + fade), "%"))
     if look.past:
         return [*rows, *((name, ("?", "muted"), "not kept") for name in ("wait", "net ↓", "net ↑"))]
     if sample.wait_percent is not None:
         spec = "busy b" if sample.wait_percent >= 20 else "text"
         rows.append(("wait", (mark + fmt.percent(sample.wait_percent), spec + fade), "% of time"))
+    if node.gauges and (disk := node.gauges.fullest):
+        rows.append(("disk", (fmt.mem(disk.free_bytes), "busy b" if is_tight(disk) else "text"), "free"))
     rows.append(("net ↓", (mark + fmt.rate(sample.net_in_bps), "text" + fade), "MB/s"))
     rows.append(("net ↑", (mark + fmt.rate(sample.net_out_bps), "text" + fade), "MB/s"))
     return rows
@@ -155,32 +160,3 @@ def _jobs_line(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: L
         signs = sign * min(count, 6)
         if count and at + len(signs) + len(text) <= x + width:
             at = sheet.ink(at, y, [(signs, spec), (text, "muted")]) + 2
-
-
-def cpu_ink(percent: float | None) -> Ink:
-    """Return the CPU of a job with `%`; nothing and unknown have no sign."""
-    text = fmt.cpu(percent)
-    return [(text, "text"), ("%", "faint")] if text[-1].isdigit() else [(text, "faint"), (" ", "faint")]
-
-
-def job_line(sheet: Sheet, x: int, y: int, width: int, job: JobView) -> None:
-    """Draw a job in a line: sign, command, user, CPU, memory, and a word only if something is the matter."""
-    sign, spec = job_sign(job)
-    sheet.put(x, y, sign, spec)
-    word, token = movable(job)
-    end = x + width
-    if width >= 52:
-        if word not in {"yes", "?"}:
-            sheet.put(end - 7, y, word, token)
-        sheet.right(end - 9, y, [(fmt.mem(job.rss_bytes), "text")])
-        sheet.right(end - 16, y, cpu_ink(job.cpu_percent))
-        sheet.put(end - 32, y, fmt.cut_middle(job.user, 8), "muted")
-        room = width - 36
-    else:
-        if word not in {"yes", "?"}:
-            sheet.put(end - 6, y, word, token)
-        sheet.right(end - 7, y, cpu_ink(job.cpu_percent))
-        room = width - 15
-    command = " ".join(job.command) if width >= 52 and job.command else job_label(job)
-    sheet.put(x + 2, y, fmt.cut_middle(command, room), "text")
-    sheet.hit(x, y, width, 1, "job", job.id)

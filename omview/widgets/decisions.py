@@ -20,14 +20,14 @@ def counts_line(sheet: Sheet, y: int, total: Counts, shown: str) -> None:
         sheet.right(sheet.width - 2, y, right)
 
 
-def entry_line(sheet: Sheet, y: int, width: int, entry: Entry, *, chosen: bool) -> None:
+def entry_line(sheet: Sheet, y: int, width: int, entry: Entry, now: float, *, chosen: bool) -> None:
     """Draw one line of the list in `width` cells."""
     if chosen:
         sheet.fill(0, y, width, 1, "sel")
         sheet.put(0, y, "▌", "accent")
     sheet.hit(0, y, width, 1, "entry", entry.key)
     loud = "text" if entry.loud else "faint"
-    x = sheet.put(2, y, fmt.clock(entry.at), "faint") + 1
+    x = sheet.put(2, y, fmt.stamp(entry.at, now), "faint") + 1
     x = sheet.put(x, y, entry.sign, entry.spec) + 1
     sheet.put(x, y, fmt.cut(entry.what, 10), "text" if entry.loud else "muted")
     x += 11

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
+import msgspec
+
 from omcore.language.fields import Seen
 from omcore.types import Check, Forecast, Movable, MovePlan
 from omview import format as fmt
 from omview.commands import by_id, key_for
+from omview.model.adoptable import Verdict
 from omview.model.cluster import job_label, job_sign, movable, move_share, node_name, running_moves
 from omview.model.parts import Families
+from omview.model.processes import traffic
 from omview.model.recent_usage import SPAN_S, Trails
 from omview.widgets.bars import area, gain_bar, level, nice_top, share_bar
 from omview.widgets.draw_context import Look
@@ -28,23 +32,33 @@ STATES = {
 }
 
 
-def _only_looked_at() -> str:
-    add = key_for("node.add", "cluster")
-    return f"Its machine has no engine and is only looked at. {add} on Cluster adds it, then it can."
+class About(msgspec.Struct, frozen=True):
+    """All that is known of the row under the cursor."""
+
+    seen: Seen
+    plan: MovePlan | str | None  # or why there is none
+    verdict: Verdict  # counts for a process that is no job
+    trails: Trails
+    output: Sequence[str]
+
+    @property
+    def answer(self) -> tuple[str, str]:
+        """The word of the column `move?`, and its token."""
+        return movable(self.seen.job) if self.seen.job else (self.verdict.word, self.verdict.token)
+
+    @property
+    def no_job(self) -> str:
+        """What `m` would do with a process that is no job."""
+        key = key_for("job.migrate")
+        return (
+            self.verdict.why
+            or f"It is not a job yet: {key} adopts it{' and moves it' if self.verdict.able else ', if it can'}."
+        )
 
 
-def side(
-    sheet: Sheet,
-    x: int,
-    y: int,
-    width: int,
-    height: int,
-    seen: Seen,
-    look: Look,
-    plan: MovePlan | str | None,
-    trails: Trails,
-) -> None:
+def side(sheet: Sheet, x: int, y: int, width: int, height: int, about: About, look: Look) -> None:
     """Draw the pane at the right or the whole screen: as many sections as fit, without cutting lines."""
+    seen, plan, trails = about.seen, about.plan, about.trails
     sheet.clear(x, y, width, height, "surface")
     bottom = y + height
     sheet.fill(x, y, width, 1, "panel")
@@ -71,12 +85,15 @@ def side(
         sheet.ink(left + 10, line, value)
         line += 1
     line = _trail(sheet, left, line, inner, height, trails.columns(seen.proc, inner - 10, look.now)) + 1
-    looked_at = any(node.view_only for node in look.view.nodes)
-    line = _answer(sheet, left, line, inner, bottom, seen, _only_looked_at() if looked_at else plan)
+    line = _answer(sheet, left, line, inner, bottom, about)
     if seen.job is None or seen.job.doubt is None:
         line = _targets(sheet, left, line, inner, bottom, look, plan)
     if seen.job is not None:
-        _moves(sheet, left, line, inner, bottom, seen, look)
+        line = _moves(sheet, left, line, inner, bottom, seen, look)
+    if about.output and line + 1 < bottom:
+        sheet.title(left, line, inner, "Output", [(key_for("job.output"), "accent b"), (" all", "muted")])
+        for row, text in enumerate(about.output[line + 1 - bottom :], line + 1):
+            sheet.put(left, row, fmt.cut(text, inner), "muted")
 
 
 def _trail(sheet: Sheet, x: int, y: int, width: int, height: int, values: Sequence[float | None]) -> int:
@@ -118,6 +135,15 @@ def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
         ),
         ("user", [(proc.user, "text"), ("   terminal ", "faint"), (proc.tty or "none", "text")]),
     ]
+    if proc.disk_bps or proc.net_bps:
+        disk, net = (traffic(proc.disk_bps), "text"), (traffic(proc.net_bps), "text")
+        facts.append(("disk", [disk, (" MB/s   network ", "faint"), net, (" MB/s", "faint")]))
+    if proc.gpu_percent or proc.gpu_bytes:
+        facts.append(
+            ("gpu", [(str(proc.gpu_percent), "text b"), (" %   ", "faint"), (fmt.size(proc.gpu_bytes), "text")])
+        )
+    if proc.container:
+        facts.append(("container", [(fmt.cut(proc.container, 40), "text")]))
     if job is not None:
         home = [(node_name(look.view, job.home), "text")]
         if job.home != job.node:
@@ -142,13 +168,13 @@ def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
     return facts
 
 
-def _answer(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, plan: MovePlan | str | None) -> int:
-    word, token = movable(seen.job)
+def _answer(sheet: Sheet, x: int, y: int, width: int, bottom: int, about: About) -> int:
+    word, token = about.answer
     if y + 1 >= bottom:
         return y
     sheet.title(x, y, width, "Can it move?", [(word, token)])
     y += 1
-    for mark, spec, text, ground in _reasons(seen, plan):
+    for mark, spec, text, ground in _reasons(about):
         for index, part in enumerate(fmt.wrap(text, width - 2, 3)):
             if y >= bottom:
                 return y
@@ -159,21 +185,17 @@ def _answer(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, p
     return y + 1
 
 
-def _reasons(seen: Seen, plan: MovePlan | str | None) -> Iterator[tuple[str, str, str, str]]:
+def _reasons(about: About) -> Iterator[tuple[str, str, str, str]]:
     """Return the lines of "Can it move?": mark and words with their tokens; a remedy follows its reason."""
-    job = seen.job
+    job, plan = about.seen.job, about.plan
     if job is not None and job.doubt is not None:
         yield "!", "busy b", f"{job.doubt.text}. {key_for('job.decide')} decides.", "text"
         for choice in job.doubt.choices:
             yield "·", "faint", f"{choice.word}: {choice.meaning}.", "text"
         return
     if job is None:
-        kernel = seen.proc.command.startswith("[")
-        text = (
-            f"It is not a job: {key_for('job.migrate')} adopts it, where the engine is root's. Or: omview run COMMAND"
-        )
-        text = plan if plan == _only_looked_at() else text
-        yield "·", "faint", "It is part of the kernel." if kernel else text, "muted"
+        if not (isinstance(plan, MovePlan) and about.verdict.why):  # the plan's checks say it, too
+            yield "·", "faint", about.no_job, "muted"
     elif job.locked:
         yield "■", "busy", f"It is locked. {key_for('job.lock')} unlocks it.", "text"
     if isinstance(plan, str):
@@ -245,11 +267,11 @@ def _obstacles(sheet: Sheet, x: int, y: int, width: int, bottom: int, targets: S
     return y + 2
 
 
-def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, look: Look) -> None:
+def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, look: Look) -> int:
     assert seen.job is not None
     moves = moves_of(look, seen.job)
     if not moves or y + 2 >= bottom:
-        return
+        return y
     sheet.title(x, y, width, "Moves so far", [(str(len(moves)), "muted")])
     for move in moves[: bottom - y - 2]:
         y += 1
@@ -262,15 +284,17 @@ def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, lo
     if y + 1 < bottom and not look.past:
         sheet.ink(x + 10, y + 1, [(key_for("job.why"), "accent b"), (" why?", "muted")])
         sheet.hit(x + 10, y + 1, 6, 1, "key", by_id("job.why").keys[0])
+    return y + 3
 
 
-def below(sheet: Sheet, y: int, seen: Seen, look: Look, plan: MovePlan | str | None) -> None:
+def below(sheet: Sheet, y: int, about: About, look: Look) -> None:
     """Draw four lines at the bottom: name, home and moves, best target or running move, command."""
-    width = sheet.width
+    width, seen = sheet.width, about.seen
     job, proc = seen.job, seen.proc
-    word, token = movable(job)
+    word, token = about.answer
     answers = {
         "yes": "can move",
+        "loss": "can move, with a loss",
         "fix": "needs a fix",
         "locked": "locked",
         "moving": "moving",
@@ -279,13 +303,13 @@ def below(sheet: Sheet, y: int, seen: Seen, look: Look, plan: MovePlan | str | N
         "?": "not known",
     }
     name = job_label(job) if job else proc.name
-    answer = "not a job" if job is None else answers[word]
+    answer = "not a job" if job is None and word == "?" else answers[word]
     sheet.title(
         2,
         y,
         width - 3,
         f"{fmt.cut_middle(name, 24)} {proc.key.pid or ''}".rstrip(),
-        [(answer, token if job else "muted")],
+        [(answer, token)],
     )
     parts: list[Ink] = []
     if job is not None:
@@ -300,7 +324,7 @@ def below(sheet: Sheet, y: int, seen: Seen, look: Look, plan: MovePlan | str | N
     if proc.tty:
         parts.append([(proc.tty, "text")])
     _parts(sheet, 2, y + 1, parts)
-    _second(sheet, y + 2, seen, look, plan)
+    _second(sheet, y + 2, about, look)
     sheet.put(2, y + 3, fmt.cut_middle(proc.command, width - 4), "muted")
 
 
@@ -311,13 +335,10 @@ def _parts(sheet: Sheet, x: int, y: int, parts: list[Ink]) -> None:
         x = sheet.ink(x, y, part) + 3
 
 
-def _second(sheet: Sheet, y: int, seen: Seen, look: Look, plan: MovePlan | str | None) -> None:
-    job, width = seen.job, sheet.width
+def _second(sheet: Sheet, y: int, about: About, look: Look) -> None:
+    job, plan, width = about.seen.job, about.plan, sheet.width
     if job is None:
-        adopt = f"{key_for('job.migrate')} adopts it, on its own node, where the engine is root's"
-        text = f"Not a job: {adopt}. Or: omview run COMMAND"
-        text = _only_looked_at() if any(node.view_only for node in look.view.nodes) else text
-        sheet.put(2, y, fmt.cut(text, width - 4), "muted")
+        sheet.put(2, y, fmt.cut(about.no_job, width - 4), "muted")
         return
     if job.doubt is not None:
         sheet.put(2, y, fmt.cut(f"{job.doubt.text}. {key_for('job.decide')} decides.", width - 4), "busy")

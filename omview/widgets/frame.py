@@ -16,7 +16,7 @@ TABS = (
     ("cluster", "Cluster", "Cluster"),
     ("node", "Node", "Node"),
     ("processes", "Processes", "Procs"),
-    ("migrations", "Migrations", "Moves"),
+    ("migrations", "Moves", "Moves"),
     ("sessions", "Sessions", "SSH"),
     ("decisions", "Decisions", "Why"),
     ("history", "History", "Hist"),

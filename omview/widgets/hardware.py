@@ -95,7 +95,8 @@ def more(node: NodeView, view: HardwareView) -> list[Figure]:
         value: Ink = [(fmt.percent(wait), "busy b" if wait >= WAITING else "text"), (" %", "faint")]
         found.append(Figure("wait", "wait", value, 100.0))
     if view.swap_total_bytes and view.swap_used_bytes is not None:
-        value = [(fmt.gib(view.swap_used_bytes), "text"), (" GiB", "faint")]
+        total = fmt.gib(view.swap_total_bytes).removesuffix(".0")
+        value = [(fmt.gib(view.swap_used_bytes), "text"), (f"/{total} GiB", "faint")]
         found.append(Figure("swap", "swap", value, float(view.swap_total_bytes)))
     if view.temperature_c is not None:
         found.append(Figure("temp", "temp", [_warmth(view.temperature_c), (" °C", "faint")], 100.0))
@@ -144,19 +145,6 @@ def trends(
         sheet.right(at + size - 3, line, one.value)
         sheet.hit(at, line, size - 3, 1, "chart", one.metric)
     return min(rows, -(-len(figures) // beside))
-
-
-def figures(view: HardwareView) -> list[tuple[str, tuple[str, str], str]]:
-    """Return name, (value, spec) and unit of what is known beside the cores."""
-    rows = []
-    if view.disk_read_bps is not None:
-        rows.append(("disk r", (fmt.rate(view.disk_read_bps), "text"), "MB/s"))
-        rows.append(("disk w", (fmt.rate(view.disk_written_bps), "text"), "MB/s"))
-    if view.temperature_c is not None:
-        rows.append(("temp", _warmth(view.temperature_c), "°C"))
-    if view.swap_total_bytes:
-        rows.append(("swap", (fmt.gib(view.swap_used_bytes), "text"), f"of {fmt.gib(view.swap_total_bytes)} GiB"))
-    return rows
 
 
 def draw_line(sheet: Sheet, x: int, y: int, width: int, view: HardwareView) -> None:

@@ -21,10 +21,10 @@ from omview.model.cluster import (
 )
 from omview.model.move_map import Tile, Trail
 from omview.widgets.bars import level, load_bar, nice_top, plain_bar
-from omview.widgets.cards import cpu_ink
 from omview.widgets.draw_context import Look
 from omview.widgets.moves import running_words
 from omview.widgets.node_facts import job_counts, news
+from omview.widgets.programs import cpu_ink
 from omview.widgets.sheet import Ink, Sheet
 
 _LINES = {"runs": "faint", "aim": "accent", "best": "busy", "past": "faint"}

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from omcore.types import EventView, JobView, MoveView, Step
 from omview import format as fmt
-from omview.commands import key_for
+from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
+from omview.model.decisions import Entry
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import Look
 from omview.widgets.sheet import Ink, Sheet
@@ -151,13 +152,16 @@ def event_line(sheet: Sheet, x: int, y: int, width: int, look: Look, event: Even
     """Draw an event: time, kind, name, and the rest in words."""
     specs = {"moved": "text", "lost": "bad", "error": "bad", "taken back": "busy", "refused": "busy"}
     narrow = width < 90
-    at = sheet.put(x, y, fmt.clock(look.moments.of_event(event, look.now)), "faint") + 2
+    at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
     sheet.put(at, y, fmt.cut(event.kind, 10), specs.get(event.kind, "muted"))
     at += 12
     subject = 16 if narrow else 28
     sheet.put(at, y, fmt.cut_middle(event.subject, subject), "text")
     at += subject + 2
-    sheet.put(at, y, fmt.cut(event.text, x + width - at), "muted")
+    end = x + width
+    if event.node:
+        end = sheet.right(end, y, [(f"says {fmt.cut_middle(node_name(look.view, event.node), 12)}", "faint")]) - 2
+    sheet.put(at, y, fmt.cut(event.text, end - at), "muted")
 
 
 def now_section(sheet: Sheet, y: int, height: int, look: Look) -> None:
@@ -230,7 +234,7 @@ def history_line(
     if chosen:
         sheet.fill(0, y, width, 1, "selrow" if focused else "bg")
         sheet.put(0, y, "▌", "accent" if focused else "faint")
-    sheet.put(plan["time"], y, fmt.clock(look.moments.of_move(move, look.now)), "faint")
+    sheet.put(plan["time"], y, fmt.stamp(look.moments.of_move(move, look.now), look.now), "faint")
     following = plan.get("user", plan["from → to"])
     at = sheet.put(plan["job"], y, fmt.cut_middle(move.name, following - plan["job"] - 1), "text b")
     pid = pid_of(look, move)
@@ -253,6 +257,19 @@ def history_line(
     sheet.put(plan["result"], y, word, spec)
     if "note" in plan:
         sheet.put(plan["note"], y, fmt.cut(move.error, width - 1 - plan["note"]), "muted")
+
+
+def between_line(sheet: Sheet, y: int, entry: Entry | int, look: Look) -> None:
+    """Draw what happened between two moves, or how many such lines only screen 6 has."""
+    plan = _history_plan(sheet.width)
+    sheet.hit(0, y, sheet.width, 1, "key", by_id("go.decisions").keys[0])
+    if isinstance(entry, int):
+        sheet.ink(plan["job"], y, [(f"… {entry} more on ", "faint"), (key_for("go.decisions"), "accent b")])
+        return
+    x, what = plan["from → to"], f"left alone {entry.where}" if entry.decision else entry.what
+    sheet.put(plan["time"], y, fmt.stamp(entry.at, look.now), "faint")
+    sheet.put(plan["job"], y, fmt.cut_middle(entry.subject, x - plan["job"] - 1), "muted")
+    sheet.put(x, y, fmt.cut(f"{what}: {entry.why}", sheet.width - x - 2), entry.spec if entry.loud else "faint")
 
 
 def route_short(look: Look, move: MoveView, width: int) -> Ink:

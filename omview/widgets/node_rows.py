@@ -6,14 +6,18 @@ from collections.abc import Callable
 
 import msgspec
 
-from omcore.types import JobView, NodeState, NodeView
+from omcore.types import NodeState, NodeView
 from omview import format as fmt
-from omview.model.cluster import job_label, job_sign, jobs_on, movable, node_sign
+from omview.commands import key_for
+from omview.model.cluster import jobs_on, node_sign
 from omview.model.node_bars import Display
+from omview.model.node_words import state_words
 from omview.widgets.bars import area, fit_top, level, load_bar, plain_bar, share_bar, trend
-from omview.widgets.cards import cpu_ink, figures, job_line, labels
+from omview.widgets.cards import figures, labels
 from omview.widgets.draw_context import Look
+from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import age_spec, job_counts, machine, news
+from omview.widgets.programs import program_line, programs_on
 from omview.widgets.sheet import Sheet
 
 
@@ -33,7 +37,21 @@ class _Plan(msgspec.Struct, frozen=True):
     bar_width: int
 
 
+def _gpu(node: NodeView) -> str:
+    return "?" if node.gauges is None else fmt.percent(node.gauges.gpu_percent) if node.gauges.gpus else ""
+
+
+def _disk(node: NodeView) -> str:
+    if node.gauges is None or (disk := node.gauges.fullest) is None:
+        return "?"
+    return f"{'! ' * is_tight(disk)}{fmt.mem(disk.free_bytes)} of {fmt.mem(disk.total_bytes):>4}"
+
+
+OLD_S = 5.0  # younger figures are the rule, and their age is not said
 _EXTRAS: tuple[tuple[str, int, Callable[[NodeView], str]], ...] = (
+    ("gpu %", 5, _gpu),
+    ("disk free", 13, _disk),
+    ("users", 5, lambda node: str(node.gauges.users or fmt.ZERO) if node.gauges else "?"),
     ("wait %", 6, lambda node: fmt.percent(node.sample.wait_percent) if node.sample.wait_percent is not None else ""),
     ("cores", 5, lambda node: fmt.cores(node.sample.cores)),
     ("up", 9, lambda node: fmt.age(node.sample.uptime_s)),
@@ -43,15 +61,19 @@ _EXTRAS: tuple[tuple[str, int, Callable[[NodeView], str]], ...] = (
 )
 
 
-def _plan(width: int, names: int, waits: bool) -> _Plan:
-    name_width = min(max(8, names), 10 if width < 100 else 20)
+def _plan(width: int, nodes: list[NodeView]) -> _Plan:
+    name_width = min(max([8, *(fmt.cells(node.name) for node in nodes)]), 10 if width < 100 else 20)
     mem_bar = 4 if width >= 80 else 0
     trend_width = 8 if width >= 72 else 0
+    if width >= 100:  # room for a state, also while there is none: columns must not jump
+        name_width += 8 if width < 160 else 20
+    elif trend_width and any(map(state_words, nodes)):
+        name_width, trend_width = name_width + 8, 0
     fixed = 6 + name_width + 2 + 9 + (trend_width + 3 if trend_width else 0) + 7 + 5 + mem_bar + 1 + 12 + 8
     spare = width - fixed - 13 + (6 if trend_width and width < 100 else 3 if not trend_width else 0)
     extra = []
-    for head, size, value in _EXTRAS if waits else _EXTRAS[1:]:
-        if spare >= size + 2 + 6 and width >= 100:
+    for head, size, value in _EXTRAS:
+        if spare >= size + 2 and width >= 100 and any(value(node) not in ("", "?") for node in nodes):
             spare -= size + 2
             extra.append((head, size, value))
     bar_width = 13 + max(-5, min(spare, 47))
@@ -77,8 +99,7 @@ def rows(
     sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: Look, scale: float, first: int, display: Display
 ) -> None:
     """Draw the head and as many nodes as fit, from index `first`; `display` chooses the figure of the bars."""
-    waits = any(node.sample.wait_percent is not None for node in nodes)  # else nobody here can tell it
-    plan = _plan(sheet.width, max((fmt.cells(node.name) for node in nodes), default=4), waits)
+    plan = _plan(sheet.width, nodes)
     _heads(sheet, y, plan, display)
     for index, node in enumerate(nodes[first : first + height - 1]):
         _row(sheet, y + 1 + index, node, look, plan, scale, display)
@@ -95,7 +116,6 @@ def _heads(sheet: Sheet, y: int, plan: _Plan, display: Display) -> None:
     sheet.put(plan.jobs, y, "jobs", "faint")
     for head, end, _ in plan.extra:
         sheet.right(end, y, [(head, "faint")])
-    sheet.right(sheet.width - 1, y, [("age", "faint")])
 
 
 def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: float, display: Display) -> None:
@@ -109,10 +129,16 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: f
     if node.number in look.tagged:
         sheet.put(5, y, "+", "move b")
     end = sheet.put(plan.name, y, fmt.cut_middle(node.name, plan.bar - plan.name - 1), "text b")
-    letters = set_letters(node)
-    if letters and end + 1 + len(letters) < plan.bar:
-        sheet.put(plan.bar - 1 - len(letters), y, letters, "busy")
-    age = "" if look.past else fmt.age(look.age(node))
+    states, room = state_words(node), plan.bar - end - 2
+    words = ", ".join(states)
+    sheet.put(
+        end + 1,
+        y,
+        words if len(words) <= room or not states else fmt.cut(states[0] + "…" * (len(states) > 1), room),
+        "busy",
+    )
+    fresh = node.state is NodeState.UP and (look.age(node) or 0.0) < OLD_S
+    age = "" if look.past or fresh else fmt.age(look.age(node))
     sheet.right(sheet.width - 1, y, [(age, age_spec(node))])
     if node.age_s is None or node.state is NodeState.LOST:
         word = news(node, look)[0] if node.age_s is None else f"lost, not heard for {fmt.age(look.age(node))}"
@@ -145,7 +171,8 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: f
     sheet.right(plan.mem + plan.mem_bar + 4, y, [(fmt.percent(share * 100), "text" + italic), ("%", "faint")])
     _counts(sheet, plan.jobs, y, node, look)
     for _, end, value in plan.extra:
-        sheet.right(end, y, [("?" if look.past else value(node), "muted" + italic)])
+        text = "?" if look.past and value is not _gpu else value(node)
+        sheet.right(end, y, [(text, ("busy" if text.startswith("!") else "muted") + italic)])
 
 
 def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: Look) -> None:
@@ -158,23 +185,10 @@ def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: Look) -> None:
             x = sheet.ink(x, y, [(sign, spec), (str(count), "text")]) + 1
 
 
-def set_letters(node: NodeView) -> str:
-    """Return the node's settings, a letter each: d isolated or drained, s l b q, n for no guests at all."""
-    settings = node.info.settings
-    flags = (
-        (settings.drain or settings.isolated, "d"),
-        (settings.stay, "s"),
-        (settings.lstay, "l"),
-        (settings.block or settings.guests_most == 0, "b"),
-        (settings.quiet, "q"),
-    )
-    return "".join(letter for on, letter in flags if on)
-
-
 def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: Look, top: float) -> None:
-    """Draw the chosen node below the rows: a chart at the left, figures and its busiest jobs at the right."""
+    """Draw the chosen node below the rows: a chart, its figures, and the busiest programs of all nodes."""
     width = sheet.width
-    split = width * 6 // 10 if width < 120 else width - 62
+    split = width // 2 if width < 120 else width - max(62, width * 2 // 5)
     sheet.title(2, y, split - 2, f"{node.number} {node.name}")
     side = split + 2
     at = side
@@ -194,33 +208,28 @@ def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: Look, top: f
             sheet.put(side, line, text, "bad")
             line += 1
         line += 1
-    here = jobs_on(look.view, node.number)
-    shown = figures(node, look)[1:] if node.state is not NodeState.LOST else []
-    for name, value, unit in shown[: max(1, height - 2 - min(4, len(here)))]:
-        sheet.put(side, line, name, "muted")
-        sheet.right(side + 11, line, [value])
-        sheet.put(side + 12, line, unit, "faint")
-        line += 1
-    line += bool(shown)
-    if not here:
-        sheet.put(side, line, "Which jobs ran is not kept." if look.past else "No jobs here.", "faint")
-    for job in here[: max(0, y + height - line)]:
-        if width - side >= 54:
-            job_line(sheet, side, line, width - side - 2, job)
-        else:
-            _short_job(sheet, side, line, width, job)
-        sheet.hit(side, line, width - side, 1, "job", job.id)
-        line += 1
+    shown = figures(node, look)[1 if width >= 100 else 2 :] if node.state is not NodeState.LOST else []
+    beside = max(1, (width - side) // 24)
+    shown = shown[: beside * max(1, (height - 6) // 3)]
+    for index, (name, value, unit) in enumerate(shown):
+        x, row = side + index % beside * 24, line + index // beside
+        sheet.put(x, row, name, "muted")
+        sheet.right(x + 11, row, [value])
+        sheet.put(x + 12, row, unit, "faint")
+    _busiest(sheet, side, line + -(-len(shown) // beside) + bool(shown), width - side - 2, y + height, look)
 
 
-def _short_job(sheet: Sheet, x: int, y: int, end: int, job: JobView) -> None:
-    """Draw a job: sign, name, CPU, and a word only if something is the matter."""
-    word, token = movable(job)
-    sheet.put(x, y, *job_sign(job))
-    sheet.put(x + 2, y, fmt.cut_middle(job_label(job), end - x - 17), "text")
-    sheet.right(end - 8, y, cpu_ink(job.cpu_percent))
-    if word not in {"yes", "?"}:
-        sheet.put(end - 7, y, word, token)
+def _busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) -> None:
+    if y + 1 >= bottom:
+        return
+    here = look.node if len(look.view.nodes) == 1 else None
+    more = [(key_for("go.processes"), "accent b"), (" all", "muted")]
+    sheet.title(x, y, width, "Busiest programs" if here else "Busiest on all nodes", more)
+    found = programs_on(look.view, [node for node in look.view.nodes if node.state is not NodeState.LOST])
+    if not found:
+        sheet.put(x, y + 1, "Which jobs ran is not kept." if look.past else "No jobs yet.", "faint")
+    for row, one in enumerate(found[: bottom - y - 1], y + 1):
+        program_line(sheet, x, row, width, one, look.view, here)
 
 
 def lost_words(node: NodeView, look: Look) -> str:

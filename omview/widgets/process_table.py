@@ -16,17 +16,20 @@ _COLUMNS = (
     ("user", "user", 8, False, "user"),
     ("node", "node", 8, False, "node"),
     ("home", "home", 8, False, ""),
-    ("cpu", "cpu %", 7, True, "cpu"),
-    ("mem", "mem", 5, True, "mem"),
-    ("time", "cpu time", 9, True, "time"),
     ("state", "s", 1, False, ""),
+    ("cpu", "cpu %", 6, True, "cpu"),
+    ("mem", "mem", 5, True, "mem"),
+    ("time", "cpu time", 8, True, "time"),
+    ("gpu", "gpu", 9, True, "gpu"),
+    ("disk", "disk MB/s", 9, True, "disk"),
+    ("net", "net", 4, True, "net"),
     ("threads", "thr", 4, True, "threads"),
     ("nice", "ni", 3, True, ""),
     ("tty", "tty", 8, False, ""),
     ("moves", "moves", 5, True, ""),
     ("move", "move?", 6, False, ""),
 )
-_DROPPED_FIRST = ("tty", "nice", "threads", "state", "time", "moves", "home")
+_DROPPED_FIRST = ("net", "disk", "time", "gpu", "state", "tty", "nice", "threads", "moves", "home")
 CHOICES = (
     ("user", "user", "whose it is"),
     ("node", "node", "where it runs"),
@@ -40,13 +43,15 @@ CHOICES = (
     ("tty", "tty", "its terminal"),
     ("moves", "moves", "how often its job moved"),
     ("move", "move?", "whether it can move"),
+    ("disk", "disk MB/s", "read and written"),
+    ("net", "net", "MB/s over TCP, both ways"),
+    ("gpu", "gpu", "use of a GPU, memory there"),
 )
 """Columns that can be chosen: name, head, meaning."""
-HIDDEN = frozenset(("state", "threads", "nice", "tty"))
+HIDDEN = frozenset(("home", "moves", "threads", "nice", "tty"))
 """Not shown until somebody wants them."""
 COMMAND_LEAST = 24
-REASON_FROM, REASON = 200, 40
-"""From this width on the column `move?` is so wide that the reason stands in it."""
+REASON_LEAST = 20  # cells behind a command that are worth the beginning of why it cannot move
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -60,30 +65,25 @@ class Place(msgspec.Struct, frozen=True):
     order: str
 
 
-def places(width: int, *, details: bool, all_nodes: bool, names: int, hidden: Collection[str] = HIDDEN) -> list[Place]:
-    """Return the columns for a table of this width; the command, last, has the remaining room."""
-    chosen = [column[0] for column in _COLUMNS if column[0] not in hidden]
-    if details:
-        chosen = [name for name in chosen if name not in {"home", "time"}]
-    gone = {"node": not all_nodes, "user": width < 70, "mem": width < 64}
-    chosen = [name for name in chosen if not gone.get(name)]
+def places(width: int, *, names: int, hidden: Collection[str] = HIDDEN, order: str = "") -> list[Place]:
+    """Return the columns for a table of this width.  The one that orders it stays; the command has what is left."""
+    gone = {"user": width < 70, "mem": width < 64}
+    chosen = [name for name, *_ in _COLUMNS if (name not in hidden and not gone.get(name)) or name == order != "cpu"]
 
     def wide(name: str, size: int) -> int:
-        if name == "move" and width >= REASON_FROM:
-            return REASON
-        return min(max(size, names), 14 if width >= 120 else size) if name in {"node", "home"} else size
+        return min(max(6, names), 14 if width >= 120 else size) if name in {"node", "home"} else size
 
     def needed() -> int:
         return 4 + sum(wide(name, size) + 2 for name, _, size, _, _ in _COLUMNS if name in chosen)
 
     for name in _DROPPED_FIRST:
-        if name in chosen and width - needed() < COMMAND_LEAST + (20 if name == "time" else 8):
+        if name in chosen and name != order and width - needed() < COMMAND_LEAST + (0 if name == "state" else 10):
             chosen.remove(name)
     made, x = [], 4
-    for name, head, given, right, order in _COLUMNS:
+    for name, head, given, right, orders in _COLUMNS:
         if name in chosen:
             size = wide(name, given)
-            made.append(Place(name, head, x, size, right, order))
+            made.append(Place(name, head, x, size, right, orders))
             x += size + 2
     made.append(Place("command", "command", x, max(0, width - x - 1), False, "command"))
     return made
@@ -115,7 +115,7 @@ def draw_row(
     focus: bool = True,
     tag: str = "",
 ) -> None:
-    """Draw one process.  `tag` is `+` if it is tagged, `!` if an alert marks it."""
+    """Draw one process.  `tag` is `+` if it is tagged, `!` if an alert marks it, an arrow if it is pinned."""
     sheet.hit(x0, y, width, 1, "proc", row.key)
     if chosen:
         if focus:
@@ -132,15 +132,16 @@ def draw_row(
         "cpu": row.cpu,
         "mem": row.mem,
         "time": (row.time, "muted"),
-        "state": (row.state, "muted"),
+        "state": (row.state, "busy" if row.state in ("D", "Z", "T") else "muted"),
+        "disk": _figure(row.disk),
+        "net": _figure(row.net),
+        "gpu": _figure(row.gpu),
         "threads": (row.threads, "muted"),
         "nice": (row.nice, "muted"),
         "tty": (row.tty, "muted"),
-        "moves": (row.moves, "faint" if row.moves == fmt.ZERO else "text"),
+        "moves": _figure(row.moves),
         "move": row.move,
     }
-    if row.why_not and any(column.name == "move" and column.width >= REASON for column in columns):
-        words["move"] = (f"{row.move[0]}: {row.why_not}", row.move[1])
     for column in columns[:-1]:
         text, spec = words[column.name]
         if column.right:
@@ -148,10 +149,18 @@ def draw_row(
         else:
             sheet.put(x0 + column.x, y, fmt.cut_middle(text, column.width), spec)
     command = columns[-1]
-    x = sheet.put(x0 + command.x, y, row.branch, "line")
-    program, rest = command_words(row.program[0], row.arguments, command.width - len(row.branch))
-    x = sheet.put(x, y, program, row.program[1])
-    sheet.put(x, y, rest, "muted")
+    x = sheet.put(x0 + command.x, y, row.branch, "line" if row.pid else "muted")
+    end = x0 + command.x + command.width
+    x = sheet.put(x, y, fmt.cut(row.label, (end - x) // 2), "text b" if row.job else "guest")
+    program, rest = command_words(row.program[0], row.arguments, end - x)
+    x = sheet.put(x, y, program, "muted" if row.job and row.label else row.program[1])
+    x = sheet.put(x, y, rest, "muted") + 2
+    if row.why_not and end - x >= REASON_LEAST:
+        sheet.put(x, y, fmt.cut(f"{row.move[0]}: {row.why_not}", end - x - 1), "busy" if row.job else "faint")
+
+
+def _figure(text: str) -> tuple[str, str]:
+    return text, "faint" if text in (fmt.ZERO, fmt.UNKNOWN) else "text"
 
 
 def command_words(program: str, arguments: str, room: int) -> tuple[str, str]:

@@ -34,7 +34,10 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
         name = fmt.cut_middle(shown.followed.proc.name, 16)
         x = sheet.ink(x, y, [("following ", "muted"), (name, "text b")]) + 3
     if shown.as_tree or shown.by_program:
-        x = sheet.put(x, y, "by program" if shown.by_program else "tree", "text b") + 3
+        x = (
+            sheet.put(x, y, "tree" if not shown.by_program else "by user" if shown.by_user else "by program", "text b")
+            + 3
+        )
     if shown.jobs_only:
         x = sheet.put(x, y, "jobs only", "text b") + 3
     x = sheet.ink(x, y, [("order ", "muted"), (shown.order + (", reversed" if shown.reversed else ""), "text b")])
@@ -51,17 +54,35 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
     ]
     if moving:
         ink += [("   ", "text"), (str(moving), "move b"), (" moving", "muted")]
-    if x + sum(len(text) for text, _ in ink) + 3 < sheet.width:
-        sheet.right(sheet.width - 2, y, ink)
+    hidden: Ink = []
+    if shown.hides_machinery and shown.left_out and not shown.jobs_only:
+        hidden = [(f"   {shown.left_out} hidden ", "muted"), (key_for("show.machinery"), "accent b")]
+    for words in ([*ink, *hidden], hidden):
+        if x + sum(len(text) for text, _ in words) + 3 < sheet.width:
+            sheet.right(sheet.width - 2, y, words)
+            break
 
 
-def table(
-    sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: Look, hidden: Collection[str], *, pane: bool
-) -> None:
-    """Draw the heads at row `y`, and rows down to `bottom`; `pane` if details stand at the right."""
+def pointless(shown: ProcList, look: Look) -> set[str]:
+    """Return the columns that would say the same in every row."""
+    alone, engineless = len(look.view.nodes) < 2, any(node.view_only for node in look.view.nodes)
+    same = {
+        "node": alone or shown.only is not None,
+        "move": alone and not live_jobs(look.view),
+        "pid": shown.by_program,
+        "gpu": not shown.has_gpus,
+        "disk": engineless,
+        "net": engineless,
+    }
+    return {name for name, holds in same.items() if holds}
+
+
+def table(sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: Look, hidden: Collection[str]) -> None:
+    """Draw the heads at row `y`, and rows down to `bottom`."""
     names = {node.number: node.name for node in look.view.nodes}
     longest = max((fmt.cells(name) for name in names.values()), default=4)
-    columns = process_table.places(width, details=pane, all_nodes=shown.only is None, names=longest, hidden=hidden)
+    longest = max(longest, len("12 nodes") * shown.by_program)
+    columns = process_table.places(width, names=longest, hidden=hidden, order=shown.order)
     process_table.heads(sheet, 0, y, columns, shown.order, shown.reversed)
     room = max(1, bottom - y - 1)
     shown.fit(room)
@@ -73,9 +94,15 @@ def table(
         able, jobs = can_move(shown.members(seen.proc.key))
         if jobs:
             row = replace(row, move=(f"{able}/{jobs}", "accent" if able else "busy"))
+        elif seen.job is None and seen.proc.key.pid > 0 and "move" not in hidden:
+            verdict = shown.adoptable.of(seen.proc, look.view)
+            why = verdict.why.removeprefix(f"{seen.proc.name} {seen.proc.key.pid} ") if verdict.own else ""
+            row = replace(row, move=(verdict.word, verdict.token), why_not=why)
         if finds is not None and finds(seen):
             sheet.fill(0, line, width - 1, 1, "panel")
         tag = "+" if shown.is_tagged(seen.proc.key) else "!" if _marked(seen, marks) else ""
+        if not tag and shown.pinned is not None and shown.pinned[0] == seen.proc.key:
+            tag = shown.pinned[1]
         chosen = seen.proc.key == shown.key
         process_table.draw_row(sheet, 0, line, width - 1, columns, row, chosen=chosen, tag=tag)
     process_table.scroll_bar(sheet, width - 1, y + 1, room, shown.top, len(shown))

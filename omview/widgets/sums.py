@@ -75,9 +75,12 @@ def sums_line(sheet: Sheet, y: int, look: Look, *, totals: bool) -> None:
         at += 4 if wide else 2
 
 
-def best_strip(sheet: Sheet, y: int, look: Look, move: ProposedMove) -> None:
-    """Draw the one move that helps most, with the key that shows it."""
+def best_strip(sheet: Sheet, y: int, look: Look, move: ProposedMove | None) -> None:
+    """Draw the one move that helps most, with the key that shows it, or that there is none."""
     x = 2 if sheet.width >= 100 else 1
+    if move is None:
+        sheet.put(x, y, "" if look.past else "Nothing would gain by a move.", "faint")
+        return
     sheet.fill(x, y, sheet.width - 2 * x, 1, "panel")
     source, dest = (fmt.cut_middle(node_name(look.view, number), 12) for number in (move.source, move.dest))
     head: Ink = [("Best next move  ", "move b"), (fmt.cut_middle(move.name, 20), "text b")]

@@ -109,11 +109,11 @@ def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster,
     app.keys("y")
     app.wait(r"Moved walker +node2 → node1")
     cluster.until("walker", node="node1", moves=2)
-    app.wait(r"▌ +●.*node1 +node1 .*python3 tick")  # the list is a second behind
+    app.wait(r"▌ +●.*node1 .*python3 tick")  # the list is a second behind
     app.keys("l")
     app.wait("walker is locked")
     cluster.until("walker", locked=True)
-    app.wait(r"▌ +■.*locked +python3 tick")  # l takes back what the screen says
+    app.wait(r"▌ +■.*locked +walker: python3 tick")  # l takes back what the screen says
     app.keys("l")
     cluster.until("walker", locked=False)
     app.keys("?")
@@ -132,7 +132,7 @@ def test_every_screen_tells_of_a_job_and_its_cluster(cluster: Cluster, app: Tmux
     job = cluster.ticker("seen")
     app.wait(r"(?s)node1.*node2.*node3.*started +seen")
     for digit, words in (
-        ("2", r"(?s)Load per core.*● python3 tick"),
+        ("2", r"(?s)Load per core.*● seen"),
         ("3", r"● .*python3 tick"),
         ("4", r"(?s)node1.*node2.*● seen"),
         ("5", r"Nobody is logged in"),

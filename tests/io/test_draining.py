@@ -106,7 +106,10 @@ async def test_a_machine_that_goes_down_is_open_again_after_the_reboot_and_gets_
     await birch.reboot()
     await ash.until(lambda view: view.nodes[1].can_guest)
     said = [event.text for event in (await birch.names("ash", "birch")).events if event.kind == "set"]
-    assert said[:2] == ["1 job left before the machine went down; omview undrain birch brings it back", "shutdown: done"]
+    assert said[:2] == [
+        "1 job left before the machine went down; omview undrain birch brings it back",
+        "shutdown: done",
+    ]
     assert owner(birch, job) == "ash"
     assert states((await drained(ash, "birch", "undrain"))[-1]) == {job: Leaving.LEFT}
     assert owner(birch, job) == "birch"

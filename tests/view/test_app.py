@@ -295,7 +295,7 @@ async def test_the_filter_works_while_it_is_typed_and_esc_clears_it() -> None:
         assert isinstance(app.screen, ProcessScreen)
         assert app.screen.text == "cpu>300"
         await pilot.press("escape")
-        await shows(app, pilot, "402 of 402 shown")
+        await shows(app, pilot, "286 of 402 shown")
 
 
 async def test_the_cursor_goes_with_its_job_to_the_other_node() -> None:
@@ -404,7 +404,7 @@ async def test_tab_finds_instead_of_hiding_and_f3_goes_on() -> None:
             met.add(found.key)
         assert len(met) > 1
         await pilot.press("escape")
-        await shows(app, pilot, "402 of 402 shown")
+        await shows(app, pilot, "286 of 402 shown")
         await pilot.press("f3", *"gnuplot", "enter")  # nothing to look for: it asks
         await until(pilot, lambda: "gnuplot" in getattr(screen.proc_at_cursor(), "command", ""))
 
@@ -1005,7 +1005,7 @@ async def test_the_node_that_is_looked_at_tells_its_cores_disks_and_sessions() -
     client = demo.DemoClient(STILL)
     async with running(client, "2", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "busy, last 10 min")
-        for words in ("Disk written", "of 8.0 GiB", "temp", "198.51.100.7  pts/5"):
+        for words in ("Disk written", "0.2/8 GiB", "temp", "198.51.100.7  pts/5"):
             assert words in text(app)
         assert "Rscript" not in text(app)
         await pilot.press("right_square_bracket", "right_square_bracket")
@@ -1273,7 +1273,7 @@ async def test_a_second_key_after_a_jump_does_not_end_the_app() -> None:
             jump.post_message(events.Key("full_stop", "."))
         await until(pilot, lambda: app.screen is not jump)
         await pilot.press("2")
-        await shows(app, pilot, "Jobs here")
+        await shows(app, pilot, "Programs here")
 
 
 async def test_a_key_typed_behind_quit_finds_no_screen_and_is_dropped() -> None:

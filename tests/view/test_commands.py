@@ -121,7 +121,7 @@ def test_the_palette_names_things_and_says_why_not() -> None:
     assert titles["Move mysqld 1410 to …"].note == "not now: it is locked"
     assert not titles["Move mysqld 1410 to …"].able
     assert all("{" not in title for title in titles)
-    assert not any("Move" in offer.title for offer in palette.offers(at(job=None)))
+    assert not any("Move " in offer.title for offer in palette.offers(at(job=None)))
 
 
 def test_the_palette_finds_words_in_any_order() -> None:

@@ -55,7 +55,7 @@ def test_a_mistake_is_one_sentence(wanted: Keys, says: str) -> None:
 def test_only_what_changed_is_told_to_the_toolkit() -> None:
     assert changes(COMMANDS, remapped(COMMANDS, {})) == {}
     told = changes(COMMANDS, remapped(COMMANDS, {"show.tree": "T"}))
-    assert told == {"processes.show.tree": "T"}
+    assert told == {"processes.show.tree": "T", "processes.order.time": "unbound"}
 
 
 def test_mosmons_keys_hold_on_its_screen_only_and_none_means_two_things() -> None:

@@ -121,10 +121,13 @@ async def test_yes_drains_and_says_when_it_is_safe_to_reboot() -> None:
         assert ("drain", "1", "drain", 0.0) in client.calls
 
 
-async def test_on_a_drained_node_the_same_key_takes_it_back() -> None:
+async def test_on_a_drained_node_the_same_key_asks_and_takes_it_back() -> None:
     client = demo.DemoClient(with_settings(NodeSettings(drain=True)))
     client.drained = {"undrain": (replace(LEFT, what="undrain"),)}
     async with running(client, "D") as (app, pilot):
+        await shows(app, pilot, "Undrain atlas?")
+        assert not [call for call in client.calls if "undrain" in call]
+        await pilot.press("y")
         await shows(app, pilot, "takes part again")
         assert ("drain", "1", "undrain", 0.0) in client.calls
 
@@ -132,10 +135,10 @@ async def test_on_a_drained_node_the_same_key_takes_it_back() -> None:
 @pytest.mark.parametrize(
     ("keys", "size", "expected"),
     [
-        ((), (160, 50), "atlas  stay  block"),
-        (("w",), (160, 50), "sb"),
-        (("2",), (160, 50), "on nothing leaves by itself"),
-        (("2",), (120, 30), "set: stay, block"),
+        ((), (160, 50), "atlas  no guests  jobs stay"),
+        (("w",), (160, 50), "atlas no guests, jobs stay"),
+        (("2",), (160, 50), "jobs leave only by hand"),
+        (("2",), (120, 30), "No guests come"),
     ],
 )
 async def test_what_is_set_shows_on_every_screen(keys: tuple[str, ...], size: tuple[int, int], expected: str) -> None:

@@ -184,9 +184,9 @@ def test_a_very_wide_table_says_why_not() -> None:
     row = next(each for each in procs.see(demo.processes(), shown, None) if each.job and each.job.id == job.id)
     made = procs.row(row, "", {}, None)
     assert made.why_not == job.why_not
-    for width, told in ((220, True), (160, False)):
+    for width, told in ((220, True), (120, False)):
         sheet = Sheet(width, 1)
-        columns = process_table.places(width, details=False, all_nodes=True, names=5)
+        columns = process_table.places(width, names=5)
         process_table.draw_row(sheet, 0, 0, width, columns, made, chosen=False)
         assert (f"{made.move[0]}: {job.why_not[:16]}" in "".join(sheet.chars[0])) is told
 

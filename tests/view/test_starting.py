@@ -1,32 +1,62 @@
-"""`R`: a command is typed, a place chosen, and the engine's answer is said; no shell reads along."""
+"""`R`: a command is typed, a place chosen, and the engine's answer is said."""
 
 from __future__ import annotations
+
+from pathlib import Path
 
 import pytest
 from textual import events
 
 from omcore.errors import Refused, UsageError
 from omview.commands import PAST, Situation, by_id, why_not
-from omview.dialogs.run import RunDialog, for_a_shell, words_of
+from omview.dialogs.run import RunDialog
 from omview.model.palette import offers
+from omview.model.typed import command
 from tests import demo
 from tests.view.test_app import asked, running, shows, text, until
 
 TYPED = ("R", *"echo", "space", "apostrophe", "a", "space", "b", "apostrophe")
 
 
-def test_words_are_split_as_a_shell_would_and_nothing_else_is_done_to_them() -> None:
-    assert words_of("cp 'a b' c\\ d \"$HOME\"") == ("cp", "a b", "c d", "$HOME")
-    assert words_of("  ") == ()
+def test_plain_words_are_split_and_run_without_a_shell() -> None:
+    assert command("""cp 'a | $b' c\\ d "e;f" g=h""", "sh") == (("cp", "a | $b", "c d", "e;f", "g=h"), "")
+    assert command("  ", "sh") == ((), "")
     with pytest.raises(UsageError, match="A quote is not closed"):
-        words_of("echo 'a")
+        command("echo 'a", "sh")
     with pytest.raises(UsageError, match="nothing behind the last"):
-        words_of("echo \\")
+        command("echo \\", "sh")
 
 
-@pytest.mark.parametrize(("words", "found"), [("ls | wc", "|"), ("ls *.c", "*.c"), ("cat ~/a", "~/a"), ("ls -l a", "")])
-def test_what_only_a_shell_would_understand_is_found(words: str, found: str) -> None:
-    assert for_a_shell(words_of(words)) == found
+@pytest.mark.parametrize("line", ["ls|wc", "ls *.c", "/bin/ls ~/a", 'ls "$HOME"', "A=1 ls", "ls >a", "(ls; ls)"])
+def test_what_only_a_shell_understands_goes_to_one_under_the_name_of_its_program(line: str) -> None:
+    assert command(line, "zsh") == (("zsh", "-c", line), "ls")
+
+
+async def test_a_job_that_ends_at_once_shows_its_last_line_and_leads_to_its_output() -> None:
+    client = demo.DemoClient()
+    client.printed, client.status = b"first\nno such\nTry 'x --help'\n", 1
+    async with running(client, "3", "R", "x", "enter") as (app, pilot):
+        await shows(app, pilot, "x ended at once with status 1: no such.")
+        await pilot.press("L")
+        await shows(app, pilot, "Output of x  ended with status 1")
+
+
+async def test_ports_choose_the_network_of_home_which_is_agreed_to_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("omview.net_consent._note", lambda: tmp_path / "agreed")
+    client = demo.DemoClient()
+    async with running(client, "R", "x", "ctrl+o", *"81", "enter", "enter") as (app, pilot):
+        await shows(app, pilot, "Allow that in this cluster?")
+        assert not client.specs
+        await pilot.press("y")
+        await shows(app, pilot, "x is started.")
+        await pilot.press("R", "x", "ctrl+k", "enter")
+        await until(pilot, lambda: len(client.specs) == 2)
+    assert [(spec.net, spec.net_chosen, spec.ports) for spec in client.specs] == [
+        ("home", True, ("81",)),
+        ("home", True, ()),
+    ]
 
 
 @pytest.mark.parametrize(("downs", "on"), [(0, "best"), (1, ""), (2, "4")])

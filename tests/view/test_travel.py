@@ -92,7 +92,7 @@ async def test_comma_goes_back_on_every_screen_and_0_to_now() -> None:
         await pilot.press("comma")
         await shows(app, pilot, "PAST 09:30:07")
         await pilot.press("full_stop", "2")
-        await shows(app, pilot, "its settings then are not kept")
+        await shows(app, pilot, "Its settings then are not kept")
         await pilot.press("3")
         await shows(app, pilot, "No history holds processes.")
         await pilot.press("4")

@@ -1,0 +1,49 @@
+"""A question that is answered by one typed line: a time, a niceness, a signal, a host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import ClassVar, Generic
+
+from textual.binding import Binding, BindingType
+
+from omcore.errors import UsageError
+from omview import format as fmt
+from omview.dialogs.base import Answer
+from omview.dialogs.text_input import TypedDialog, draw_keys
+from omview.widgets.sheet import Sheet
+
+
+class Prompt(TypedDialog[Answer], Generic[Answer]):
+    """Answers with what `read` makes of the line.  It stays open while that raises `UsageError`."""
+
+    WIDTH, HEIGHT = 70, 10
+    BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "take", show=False)]
+
+    def __init__(self, question: str, about: str, verb: str, read: Callable[[str], Answer], usual: str = "") -> None:
+        """`usual` is taken when nothing is typed."""
+        super().__init__()
+        self._question, self._about, self._verb, self._read, self._usual = question, about, verb, read, usual
+        self._error = ""
+
+    def typed(self) -> None:
+        self._error = ""
+
+    def action_take(self) -> None:
+        """Answer, or say what is wrong."""
+        try:
+            self.dismiss(self._read(self.text.strip() or self._usual))
+        except UsageError as error:
+            self._error = fmt.with_hint(error.text, error.hint)
+            self.redraw()
+
+    def draw(self, sheet: Sheet) -> None:
+        width = sheet.width - 6
+        sheet.put(3, 1, fmt.cut(self._question, width), "text b")
+        x = sheet.ink(3, 3, [("› ", "accent b"), (fmt.cut_middle(self.text, width - 3), "text b")])
+        sheet.fill(x, 3, 1, 1, "accent")
+        if not self.text:
+            sheet.put(x + 2, 3, self._usual, "muted")
+        for y, line in enumerate(fmt.wrap(self._error or self._about, width, 2), 5):
+            sheet.put(3, y, line, "busy" if self._error else "muted")
+        draw_keys(sheet, (("enter", self._verb), ("esc", "clear, close")))

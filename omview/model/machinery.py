@@ -1,0 +1,47 @@
+"""omview's own processes and the kernel's: which they are, and what ends with them.  Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from omcore.types import ClusterView, ProcView
+from omview.model.cluster import job_label, live_jobs
+from omview.model.parts import DEPUTY
+
+BUSY_PERCENT = 50.0  # from here on they are listed all the same: any program can take such a name
+_PYTHON_WITH_OURS = re.compile(r"\S*python[\d.]* (?:-\w )*(?:omview|omcore\.\S+|\S*/omview|\S*/omcore/\S+\.py)(?: |$)")
+
+
+def is_ours(proc: ProcView) -> bool:
+    """True for engines, pods, deputies, workers and front ends."""
+    if proc.job is not None:
+        return False
+    return proc.name.partition("-")[0] == "omview" or _PYTHON_WITH_OURS.match(proc.command) is not None
+
+
+def is_kernel(proc: ProcView) -> bool:
+    """True for a thread of the kernel."""
+    return not proc.rss_bytes and proc.command.startswith("[") and proc.state != "Z" and proc.job is None
+
+
+def is_hidden(proc: ProcView) -> bool:
+    """True if the list leaves a process out until somebody asks for it."""
+    return proc.cpu_percent < BUSY_PERCENT and (is_kernel(proc) or is_ours(proc))
+
+
+def holds(proc: ProcView, every: Iterable[ProcView] = (), view: ClusterView | None = None) -> str:
+    """Return what else suffers when this process is killed; "" if it is none of ours."""
+    if not is_ours(proc):
+        return ""
+    if proc.name == "omview-pod":
+        below = {one.job for one in every if (one.key.node, one.ppid) == (proc.key.node, proc.key.pid)}
+        name = next(
+            (f"the job {job_label(job)}" for job in (live_jobs(view) if view else ()) if job.id in below), "a job"
+        )
+        return f"This holds {name}: it ends with it."
+    if proc.name == DEPUTY or re.search(r"omview (?:run|attach) ", proc.command):
+        return "This stands for a job, and passes signals on to it."
+    if proc.name == "omview" or re.search(r"omview serve\b", proc.command):
+        return "This is omview. Without its engine a node is lost; its jobs go on."
+    return "This works for omview: a move or a job may fail without it."

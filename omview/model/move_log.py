@@ -1,0 +1,39 @@
+"""The one list of screen 4: ended moves, and between them what was left alone and what became of nodes.  Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from omcore.types import ClusterView, MoveView
+from omview import format as fmt
+from omview.model.cluster import node_name
+from omview.model.decisions import RESULTS, Entry, move_of
+
+BETWEEN = 3  # other lines between two moves: a balancer leaves jobs alone far more often than it moves one
+_OF_NODES = frozenset(("set", "lost", "back", "joined", "left", "doubt"))
+
+Line = MoveView | Entry | int
+"""A number stands for so many entries that are left out."""
+
+
+def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> list[Line]:
+    """Return moves, which come with their times, and entries as one list; all are newest first."""
+    others = [entry for entry in entries if entry.what in _OF_NODES]
+    found: list[Line] = []
+    for move, began in moves:
+        newer = [entry for entry in others if entry.at > began]
+        others = others[len(newer) :]
+        found += newer if len(newer) <= BETWEEN else [*newer[: BETWEEN - 1], len(newer) - BETWEEN + 1]
+        found.append(move)
+    return [*found, *others]
+
+
+def explaining(move: MoveView, began: float, entries: Sequence[Entry], view: ClusterView) -> Entry:
+    """Return the balancer's decision that led to an ended move, else an entry that says who asked for it."""
+    for entry in entries:
+        if entry.decision is not None and move_of(entry, [(move, began)]) is not None:
+            return entry
+    way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
+    who = {"you": "by hand", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")
+    why = f"The move {way} was asked for {who}. {fmt.with_hint(move.error, move.hint)}".strip()
+    return Entry(move.id, began + (move.total_s or 0.0), "", "", RESULTS[move.step], move.name, "", why, True)

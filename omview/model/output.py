@@ -1,0 +1,63 @@
+"""What a job printed, as lines of plain text.  Pure.
+
+Colours and other control sequences are dropped.  A carriage return begins its line anew, as progress bars expect.
+"""
+
+from __future__ import annotations
+
+import re
+
+from omcore.text import clean
+from omcore.types import JobOutput
+
+MOST_LINES = 20_000
+LONGEST = 4096  # bytes: a longer line is broken
+_CONTROL = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]?|\][^\x07\x1b]*\x07?|[ -/]*[0-~]?)|[\x00\x07\x08\x0e\x0f]")
+
+
+class Printed:
+    """The last lines of a job's three streams, in the order in which they arrive."""
+
+    def __init__(self) -> None:
+        self.offsets = (0, 0, 0)
+        self.dropped = 0  # lines before the first one that is still here
+        self.heard = self.ended = False
+        self.status: int | None = None
+        self._whole: list[str] = []
+        self._begun = [b"", b"", b""]
+
+    def take(self, piece: JobOutput) -> None:
+        """Add the next piece."""
+        for stream, (offset, data) in enumerate(piece.streams):
+            if offset > self.offsets[stream]:
+                self._whole.append("… earlier output is left out")
+                self._begun[stream], data = b"", data.partition(b"\n")[2] or data
+            *whole, rest = (self._begun[stream] + data).split(b"\n")
+            rest = rest[rest.rstrip(b"\r").rfind(b"\r") + 1 :]
+            if len(rest) > LONGEST:
+                whole, rest = [*whole, rest], b""
+            self._begun[stream] = rest
+            self._whole += (part for line in whole for part in _plain(line))
+        out, err, tty = (offset + len(data) for offset, data in piece.streams)
+        self.offsets, self.heard = (out, err, tty), True
+        self.ended, self.status = piece.ended and not piece.more, piece.status
+        self.dropped += max(0, len(self._whole) - MOST_LINES)
+        del self._whole[:-MOST_LINES]
+
+    def lines(self) -> list[str]:
+        """Return all lines, unfinished ones last."""
+        return self._whole + [part for line in self._begun if line for part in _plain(line)]
+
+    def last_line(self) -> str:
+        """Return the last line that says something; "Try --help" follows the one that does."""
+        return next((line for line in reversed(self.lines()) if line.strip() and not line.startswith("Try ")), "")
+
+
+def _plain(line: bytes) -> list[str]:
+    text = _CONTROL.sub("", line.decode(errors="replace")).rstrip("\r").rpartition("\r")[2].expandtabs()
+    return [clean(text[at : at + LONGEST], 4 * LONGEST) for at in range(0, len(text) or 1, LONGEST)]
+
+
+def ending(status: int | None) -> str:
+    """Return how a job ended, to follow the word "ended"."""
+    return "" if not status else f" with status {status}" if status > 0 else f" by signal {-status}"

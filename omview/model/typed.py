@@ -1,0 +1,82 @@
+"""Reads what people type into the app's questions.  Pure; all raise `UsageError`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import signal
+from datetime import datetime, timedelta
+
+from omcore.errors import UsageError
+
+TIMES = "For example 03:00, 3am, yesterday 22:15, 2026-11-20 14:00, or 90m, 2h, 3d for so long ago."
+_AGO_S = {"m": 60, "min": 60, "h": 3600, "d": 86400}
+_TIME = re.compile(r"(?:(yesterday|\d{4}-\d\d-\d\d) +)?(\d\d?)(?:[:.]?(\d\d))? *(?:([ap])\.?m\.?)?")
+_QUOTED = re.compile(r"""\\.|'[^']*'|"((?:\\.|[^"\\])*)\"""")
+_FOR_A_SHELL = re.compile(r"[|&;<>()$`*?\[{]|(?:^|\s)[~#]|^\s*(?:\w+=|(?:!|\.|cd|time|exec|source|exit|ulimit)\s)")
+
+
+def moment(text: str, now: float) -> float:
+    """Return the Unix time that is meant; a time of day means the last one that has been."""
+    text = text.lower()
+    if ago := re.fullmatch(r"-?(\d{1,4}) *(m|min|h|d)(?: ago)?", text):
+        return now - int(ago[1]) * _AGO_S[ago[2]]
+    found = _TIME.fullmatch(text)
+    if found is None or (found[4] and int(found[2]) > 12):
+        raise UsageError("That is no time.", TIMES)
+    day, hour, minute, half = found.groups("")
+    try:
+        base = datetime.fromisoformat(day) if "-" in day else datetime.fromtimestamp(now)
+        hours = int(hour) % 12 + 12 * (half == "p") if half else int(hour)
+        then = base.replace(hour=hours, minute=int(minute or 0), second=0, microsecond=0)
+        if day == "yesterday" or (not day and then.timestamp() > now):
+            then -= timedelta(days=1)
+        at = then.timestamp()
+    except ValueError:
+        raise UsageError("There is no such time.", TIMES) from None
+    if at > now:
+        raise UsageError("That is still to come.", TIMES)
+    return at
+
+
+def niceness(text: str) -> int:
+    """Return a niceness."""
+    if not re.fullmatch(r"[-+]?\d\d?", text) or not -20 <= int(text) <= 19:
+        raise UsageError("A niceness is a whole number from -20 to 19.")
+    return int(text)
+
+
+def signal_name(number: int) -> str:
+    """Return the name of any signal, such as SIGTERM or SIGRTMIN+3."""
+    if signal.SIGRTMIN < number < signal.SIGRTMAX:
+        return f"SIGRTMIN+{number - signal.SIGRTMIN}"
+    return signal.Signals(number).name
+
+
+def signal_number(text: str) -> int:
+    """Return the signal written as winch, SIGWINCH, RTMIN+3 or 28."""
+    for number in map(int, signal.valid_signals()):
+        if text == str(number) or f"SIG{text.upper().removeprefix('SIG')}" == signal_name(number):
+            return number
+    raise UsageError("There is no such signal.", "kill -l lists them.")
+
+
+def needs_shell(line: str) -> bool:
+    """True if a shell would do more with a line than split it into words."""
+    bare = _QUOTED.sub(lambda quoted: "$" if re.search(r"[$`]", quoted[1] or "") else "-", line)
+    return _FOR_A_SHELL.search(bare) is not None
+
+
+def command(line: str, shell: str) -> tuple[tuple[str, ...], str]:
+    """Return the words that run a line, and the job's name: that of its first program, "" for the usual one."""
+    try:
+        words = tuple(shlex.split(line))
+    except ValueError as error:
+        if "escape" in str(error):
+            raise UsageError("There is nothing behind the last \\.", "write \\\\ for one \\") from None
+        raise UsageError("A quote is not closed.", "write \\\" or \\' for one that is none") from None
+    if not needs_shell(line):
+        return words, ""
+    program = next((word for word in words if "=" not in word), "").rpartition("/")[2]
+    name = re.search(r"[A-Za-z0-9][A-Za-z0-9._+-]{0,40}", program)
+    return (shell, "-c", line), name[0] if name and name[0] not in ("for", "while", "until", "if", "cd") else ""

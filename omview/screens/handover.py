@@ -1,0 +1,110 @@
+"""Lends the terminal to another program, and takes it back: a job's terminal, a shell, or the user's own by ctrl+z."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+
+from textual.app import SuspendNotSupported
+
+from omcore import ssh
+from omcore.client import Elsewhere
+from omcore.errors import Refused, UsageError
+from omcore.types import JobView, NodeView
+from omview.commands import key_for
+from omview.dialogs.prompt import Prompt
+from omview.model.cluster import job_label, live_jobs
+from omview.screens.picture import PictureScreen
+
+SOON_S = 2.0  # a program that fails so soon has printed why
+SSH_FAILED = 255
+
+
+def shell(screen: PictureScreen, node: NodeView) -> None:
+    """Open the user's shell on a node."""
+    banner = f"A shell on {node.name}. exit leads back to omview."
+    _on_node(screen, node, f"Open a shell on {node.name}", banner, (os.environ.get("SHELL") or "/bin/sh",), ())
+
+
+def attach(screen: PictureScreen, job: JobView) -> None:
+    """Connect the terminal to a job, at its home."""
+    nodes = screen.om.view.nodes if screen.om.view else ()
+    if (home := next((node for node in nodes if node.number == job.home), None)) is not None:
+        banner = f"Attached to {job_label(job)}. Enter, then ~. leads back to omview; ctrl+c goes to the job."
+        words = "omview", "attach", "--", job.id
+        question = f"The terminal of {job_label(job)} is on {home.name}"
+        _on_node(screen, home, question, banner, (sys.executable, "-P", "-m", *words), (ssh.remote_command(*words),))
+
+
+def suspend(screen: PictureScreen) -> None:
+    """Stop the app as ctrl+z does, unless that would stop an engine which others need."""
+    view = screen.om.view
+    if view is not None and view.engine == "embedded" and (len(view.nodes) > 1 or live_jobs(view)):
+        screen.om.say_not_now(None, f"the engine runs in this window. {key_for('node.shell')} opens a shell")
+    elif os.getpgrp() == os.getsid(0):  # the kernel drops SIGTSTP there, and Textual would stop for good
+        screen.om.say_not_now(None, "no shell is there to go back to")
+    else:
+        screen.app.action_suspend_process()
+
+
+def _on_node(
+    screen: PictureScreen, node: NodeView, question: str, banner: str, here: Sequence[str], there: Sequence[str]
+) -> None:
+    """Run `here` on this machine, else `there` by ssh.  A node chooses its own name, so the user confirms the host."""
+    om = screen.om
+
+    def by_ssh(host: str | None) -> None:
+        if host:
+            program, *options = ssh.options(terminal=True)
+            escape = ("-e", "none") if there else ()  # ~. is for `omview attach`
+            om.ask(_lend(screen, banner, (program, *escape, *options, ssh.check_host(host), *there)), "terminal")
+
+    if node.view_only or (node.me and om.host):
+        by_ssh(node.id if node.view_only else om.host)
+    elif node.me:
+        om.ask(_lend(screen, banner, here), "terminal")
+    else:
+        address = next((f" Its address is {one.rpartition(':')[0].strip('[]')}." for one in node.info.addresses), "")
+        about = f"Your own ssh logs in to this host, or to the USER@HOST that you type.{address}"
+        om.push_screen(Prompt(question, about, "log in", ssh.check_host, node.info.name), by_ssh)
+
+
+async def _lend(screen: PictureScreen, banner: str, words: Sequence[str]) -> None:
+    """Run a program on the terminal.  The loop goes on meanwhile, because the engine may be in it."""
+    om, app = screen.om, screen.app
+    if Elsewhere.looking:
+        raise Refused("This omview may only look.", "It was started with --look.")
+    if om.lent:
+        return
+    # Not SIG_IGN, which the program would inherit.
+    before = {number: signal.signal(number, lambda *_: None) for number in (signal.SIGINT, signal.SIGQUIT)}
+    om.lent = True
+    try:
+        with app.suspend():
+            await asyncio.to_thread(_run, banner, words)
+    except SuspendNotSupported:
+        raise UsageError("That needs a real terminal.", "Open omview in one.") from None
+    finally:
+        om.lent = False
+        for number, handler in before.items():
+            signal.signal(number, handler)
+    screen.redraw()
+    app.screen.refresh(layout=True)
+
+
+def _run(banner: str, words: Sequence[str]) -> None:
+    print(f"\n{banner}", flush=True)
+    began = time.monotonic()
+    try:
+        status = subprocess.call(words)
+    except OSError as error:
+        print(f"{words[0]} cannot be started: {error.strerror}.")
+        status = SSH_FAILED
+    if status == SSH_FAILED or (status and time.monotonic() - began < SOON_S):
+        print("Enter leads back to omview.", flush=True)
+        sys.stdin.readline()

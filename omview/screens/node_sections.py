@@ -1,0 +1,114 @@
+"""The lists of screen 2: programs, disks, GPUs, sessions, events.  Empty ones are left out; the rest share the rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from omcore.types import EventView, Gauges, JobView, NodeView
+from omview import format as fmt
+from omview.model.cluster import jobs_away
+from omview.model.sessions import paths
+from omview.widgets.draw_context import Look
+from omview.widgets.gauges import disk_line, gpu_line, is_tight
+from omview.widgets.hardware import Figure
+from omview.widgets.node_facts import job_counts
+from omview.widgets.programs import of_job, program_line, programs_on
+from omview.widgets.sessions import draw_short
+from omview.widgets.sheet import Sheet
+
+if TYPE_CHECKING:
+    from omcore.protocol.requests import SessionsSeen
+
+PROGRAM_ROWS = 8  # kept free in a high window: programs come and go, and what stands below must not jump
+
+
+class Section(msgspec.Struct, frozen=True):
+    """A title with its lines; each draws itself, given sheet, column, row and width."""
+
+    title: str
+    lines: Sequence[Callable[[Sheet, int, int, int], None]]
+    figure: str = ""
+    chosen: int = 0  # the line that must be seen
+
+
+def draw_sections(
+    sheet: Sheet,
+    x: int,
+    y: int,
+    width: int,
+    bottom: int,
+    node: NodeView,
+    look: Look,
+    seen: SessionsSeen | None,
+    job: JobView | None,
+    figures: Sequence[Figure],
+) -> None:
+    """Draw all lists of a node; `job` is the one under the cursor, `figures` are those without a chart."""
+    pairs = [partial(_figures_line, figures=figures[at : at + 2]) for at in range(0, len(figures), 2)]
+    others = _others(node, look, seen)
+    others.insert(-1, Section("Also now", pairs))
+    sections = [_programs(node, look, job), *(one for one in others if one.lines)]
+    gap = int(bottom - y >= 20)
+    wanted = [max(len(sections[0].lines), PROGRAM_ROWS * gap), *(len(one.lines) for one in sections[1:])]
+    for section, rows in zip(sections, _share(wanted, bottom - y + gap, 1 + gap), strict=False):
+        more = f"{rows} of {len(section.lines)}" if rows < len(section.lines) else ""
+        figure = section.figure or more
+        sheet.title(x, y, width, section.title, [(figure, "muted")] if figure else [])
+        first = max(0, section.chosen - rows + 1)
+        for row, line in enumerate(section.lines[first : first + rows], y + 1):
+            line(sheet, x, row, width)
+        y += 1 + rows + gap
+
+
+def _share(wanted: Sequence[int], room: int, frame: int) -> list[int]:
+    """Return the rows of each section that fits; the first one gets three for each one of the others."""
+    rows: list[int] = []
+    for index, count in enumerate(wanted):
+        least = min(count, 1 if index else 3)
+        if room < frame + least:
+            break
+        rows.append(least)
+        room -= frame + least
+    for _ in range(room):
+        if short := [index for index, count in enumerate(rows) if count < wanted[index]]:
+            rows[min(short, key=lambda index: rows[index] * (3 if index else 1))] += 1
+    return rows
+
+
+def _programs(node: NodeView, look: Look, job: JobView | None) -> Section:
+    found = [*programs_on(look.view, [node]), *map(of_job, jobs_away(look.view, node.number))]
+    own, guests, away, _ = job_counts(node, look)
+    counts = (own, fmt.count(own, "job")), (guests, fmt.count(guests, "guest")), (away, f"{away} away")
+    return Section(
+        "Programs here",
+        [partial(program_line, one=one, view=look.view, here=node.number) for one in found],
+        ", ".join(words for count, words in counts if count) or "no jobs",
+        next((index for index, one in enumerate(found) if job and one.job == job), 0),
+    )
+
+
+def _others(node: NodeView, look: Look, seen: SessionsSeen | None) -> list[Section]:
+    gauges = node.gauges or Gauges()
+    disks = sorted(gauges.disks, key=lambda disk: not is_tight(disk))
+    logins = [path for path in paths(seen, look.view) if path.session.key.node == node.number] if seen else []
+    events = [event for event in look.view.events if node.name in f"{event.subject} {event.text}".split()]
+    return [
+        Section("Disks", [partial(disk_line, disk=disk) for disk in disks]),
+        Section("GPUs", [partial(gpu_line, gpu=gpu) for gpu in gauges.gpus]),
+        Section("Sessions", [partial(draw_short, every=[path]) for path in logins]),
+        Section("Lately", [partial(_event_line, event=event, look=look) for event in events]),
+    ]
+
+
+def _figures_line(sheet: Sheet, x: int, y: int, width: int, figures: Sequence[Figure]) -> None:
+    for index, one in enumerate(figures):
+        sheet.ink(x + index * width // 2, y, [(f"{one.name:<8}", "muted"), *one.value])
+
+
+def _event_line(sheet: Sheet, x: int, y: int, width: int, event: EventView, look: Look) -> None:
+    at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
+    sheet.put(at, y, fmt.cut(f"{event.kind} {event.subject}  {event.text}", x + width - at), "muted")

@@ -1,0 +1,74 @@
+"""What the process screen asks about single rows: whether they could be adopted, and a job's last output."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+
+from textual.worker import Worker
+
+from omcore.errors import OmError
+from omcore.types import JobId, JobView, ProcKey
+from omview.model.cluster import since
+from omview.model.output import Printed
+from omview.model.process_list import ProcList
+from omview.screens.base import OmScreen
+from omview.screens.forecasts import REST_S
+from omview.widgets.draw_context import Look
+
+CREDIT_S, SHARE = 2.0, 0.01  # the engine's time for rows beside the cursor: at first, and of each second after
+TAIL_BYTES, TAIL_S = 4096, 1.0
+
+
+class RowQuestions:
+    """Asks one question of each kind at a time, and only about what is seen."""
+
+    def __init__(self, screen: OmScreen, shown: ProcList) -> None:
+        self._screen, self._list = screen, shown
+        self._checking: Worker[None] | None = None
+        self._following: Worker[None] | None = None
+        self._spent_until = float("-inf")  # monotonic: until then the share is used up
+        self._tail: tuple[JobId, Printed] | None = None
+
+    def check_rows(self, look: Look, *, column: bool) -> None:
+        """Have the row under the cursor looked at, and with `column` the other visible ones."""
+        idle = self._checking is None or self._checking.is_finished
+        if idle and self._screen.om.feed.current and look.live and self._next(look, column):
+            self._checking = self._screen.run_worker(partial(self._check, look, column), group="adoptable")
+
+    def _next(self, look: Look, column: bool) -> ProcKey | None:
+        shown, at = self._list, self._list.current()
+        key = shown.adoptable.due([at.proc] if at else [], look.view, look.now, cursor=True)
+        if key is None and column and self._spent_until < time.monotonic():
+            rows = (seen.proc for seen, _ in shown.rows(shown.top, shown.room))
+            return shown.adoptable.due(rows, look.view, look.now, cursor=False)
+        return key
+
+    async def _check(self, look: Look, column: bool) -> None:
+        while self._screen.is_current and (key := self._next(look, column)) is not None:
+            began, checks = time.monotonic(), None
+            with suppress(OmError):  # it stays unknown
+                checks = await self._screen.om.feed.client.adoptable(key)
+            self._list.adoptable.take(key, checks, look.now, self._list.book.procs)
+            if key == self._list.key:
+                self._screen.redraw()
+            else:
+                self._spent_until = (
+                    max(self._spent_until, began - CREDIT_S / SHARE) + (time.monotonic() - began) / SHARE
+                )
+        self._screen.redraw()
+
+    def tail(self, job: JobView | None, now: float) -> list[str]:
+        """Return the last lines of a job, and follow it from now on; None stops that."""
+        if self._tail and self._following and (job is None or job.id != self._tail[0]):
+            self._following.cancel()
+            self._tail = None
+        if self._tail is None and job is not None and since(self._list.moved_at, now) >= REST_S:
+            self._tail = job.id, Printed()
+            self._following = self._screen.run_worker(partial(self._follow, *self._tail), group="tail")
+        return self._tail[1].lines() if self._tail else []
+
+    async def _follow(self, job: JobId, printed: Printed) -> None:
+        with suppress(OmError):  # then none is shown, and `L` says why
+            await self._screen.om.feed.output(job, printed, TAIL_BYTES, TAIL_S)

@@ -1,0 +1,68 @@
+"""Who makes the load: the jobs and the busiest other programs of some nodes, a line each."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from omcore.types import ClusterView, JobView, NodeView
+from omview import format as fmt
+from omview.model.cluster import job_label, job_sign, live_jobs, movable, node_name
+from omview.widgets.sheet import Ink, Sheet
+
+
+class Program(msgspec.Struct, frozen=True):
+    """A job, or all processes of one name and user on a node."""
+
+    name: str
+    user: str
+    node: int
+    cpu_percent: float | None
+    rss_bytes: int | None
+    job: JobView | None = None
+
+
+def of_job(job: JobView) -> Program:
+    """Return the line of a job."""
+    return Program(job_label(job), job.user, job.node, job.cpu_percent, job.rss_bytes, job)
+
+
+def programs_on(view: ClusterView, nodes: Sequence[NodeView]) -> list[Program]:
+    """Return what runs on these nodes, the busiest first."""
+    numbers = {node.number for node in nodes}
+    found = [of_job(job) for job in live_jobs(view) if job.node in numbers]
+    for node in nodes:
+        others = (one for one in (node.gauges and node.gauges.programs) or () if one.job is None)
+        found += (Program(one.name, one.user, node.number, one.cpu_percent, one.rss_bytes) for one in others)
+    return sorted(found, key=lambda one: (-(one.cpu_percent or 0.0), one.name, one.job.id if one.job else ""))
+
+
+def cpu_ink(percent: float | None) -> Ink:
+    """Return the CPU of a program with `%`; nothing and unknown have no sign."""
+    text = fmt.cpu(percent)
+    return [(text, "text"), ("%", "faint")] if text[-1].isdigit() else [(text, "faint"), (" ", "faint")]
+
+
+def program_line(sheet: Sheet, x: int, y: int, width: int, one: Program, view: ClusterView, here: int | None) -> None:
+    """Draw sign, name, user, CPU, memory, and a word if something is the matter.  Without `here` the node, too."""
+    sheet.put(x, y, *job_sign(one.job, here))
+    end = x + width - (10 if width >= 50 else 7)
+    word, token = movable(one.job) if one.job else ("", "")
+    if here not in (None, one.node):
+        word, token = f"→ {fmt.cut_middle(node_name(view, one.node), 7)}", "guest"
+    if word not in ("yes", "?"):
+        sheet.put(end + 1, y, word, token)
+    if width >= 50:
+        sheet.right(end - 1, y, [(fmt.mem(one.rss_bytes), "text")])
+        end -= 7
+    sheet.right(end, y, cpu_ink(one.cpu_percent))
+    end -= 5
+    for text in ([node_name(view, one.node)] if here is None else []) + ([one.user] if width >= 50 else []):
+        end -= 9
+        sheet.put(end + 1, y, fmt.cut_middle(text, 8), "muted")
+    at = sheet.put(x + 2, y, fmt.cut_middle(one.name, end - x - 2), "text b" if one.job else "text") + 1
+    if one.job is not None:
+        words = one.job.command[1:] if "".join(one.job.command[:1]).endswith(one.name) else one.job.command
+        sheet.put(at, y, fmt.cut_middle(" ".join(words), end - at - 1) if end - at > 12 else "", "muted")
+        sheet.hit(x, y, width, 1, "job", one.job.id)
