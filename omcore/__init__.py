@@ -1,3 +1,8 @@
 """The engine of omview: gossip, migration, jobs; knows nothing of the terminal app."""
 
-__version__ = "0.1.0"
+try:
+    from omcore._version import __version__
+except ImportError:  # a source tree that was never built
+    __version__ = "0+unknown"
+
+__all__ = ["__version__"]

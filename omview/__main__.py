@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 from omcore import startup
@@ -17,7 +18,7 @@ def main() -> None:
 
         if name in COMMANDS:
             sys.exit(at_the_edge(lambda: run_old(name, sys.argv[1:])))
-    if len(sys.argv) > 1:
+    if len(sys.argv) > 1 or "_OMVIEW_COMPLETE" in os.environ:
         from omview.cli.root import run_cli
 
         sys.exit(run_cli(sys.argv[1:]))

@@ -20,7 +20,7 @@ SCRIPTS = {
     "zsh": "zsh/site-functions/_omview",
     "fish": "fish/vendor_completions.d/omview.fish",
 }
-ANSWER_S = 1.0
+ANSWER_S = 3.0
 _JOBS, _NODES = ("job", "what"), ("node", "nodes", "on", "to")  # names of parameters
 
 

@@ -131,7 +131,7 @@ class LazyGroup(click.Group):
         command: object = getattr(import_module(verb.module), verb.attribute)
         startup.loaded()
         assert isinstance(command, click.Command)
-        if ctx.resilient_parsing:  # a shell asks for completions
+        if ctx and ctx.resilient_parsing:  # a shell asks for completions
             from omview.cli.completion import offer_names
 
             offer_names(command)

@@ -27,6 +27,8 @@ def package() -> Path:
         with open(PROJECT / "pyproject.toml", "rb") as file:
             needs: list[str] = tomllib.load(file)["project"]["dependencies"]
         subprocess.run([*pip, *kind, *needs], check=True)
+    for older in site.glob("omview-*.dist-info"):
+        shutil.rmtree(older)
     subprocess.run([*pip, "--no-deps", "--upgrade", PROJECT], check=True)
     return site
 

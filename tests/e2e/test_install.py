@@ -1,0 +1,83 @@
+"""omview as people install it, outside of the checkout: it moves a job, has its manual, and leaves no litter."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from omcore.paths import find_paths
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+
+PROJECT, TOOLS = Path(__file__).parents[2], Path(sys.executable).parent
+VENV = "$PYTHON -m venv env && mkdir -p .local/bin && ln -s ~/env/bin/omview .local/bin && env/bin/pip install -q"
+WAYS = {
+    "uv": ("$TOOLS/uv tool install -q --python $PYTHON $URL", "$TOOLS/uv tool uninstall omview"),
+    "pipx": ("$TOOLS/pipx install -q --python $PYTHON $URL", "$TOOLS/pipx uninstall omview"),
+    "wheel": (
+        f"git clone -q $PROJECT clone && $TOOLS/python -m build clone && {VENV} clone/dist/*.whl && rm -rf clone",
+        "rm -r env .local/bin/omview",
+    ),
+}
+Shell = Callable[[str], str]
+
+
+@pytest.fixture
+def shell() -> Iterator[Shell]:
+    """Runs a line in a fresh home directory, and returns what it prints."""
+    if not (PROJECT / ".git").exists() or not find_paths().criu.is_dir():
+        pytest.skip("it takes a clone, and `make criu`")
+    with tempfile.TemporaryDirectory(prefix=".omv", dir=Path.home()) as home:
+        Path(home, "run").mkdir(0o700)
+        env = {name: value for name, value in os.environ.items() if not name.startswith(("XDG_", "PYTHON", "PIPX_"))}
+        env |= {
+            "HOME": home,
+            "PATH": f"{home}/.local/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            "XDG_RUNTIME_DIR": f"{home}/run",
+            "OMVIEW_CRIU": str(find_paths().criu),
+            "PYTHON": os.environ.get("INSTALL_PYTHON") or os.path.realpath(sys.executable),
+            "TOOLS": str(TOOLS),
+            "PROJECT": str(PROJECT),
+            "URL": f"git+file://{PROJECT}",
+        }
+
+        def run(line: str) -> str:
+            done = subprocess.run(["bash", "-ec", line], env=env, cwd=home, capture_output=True, text=True, check=False)
+            assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+            return done.stdout
+
+        yield run
+
+
+@pytest.mark.parametrize("way", os.environ.get("INSTALL_WAYS", "pipx").split())
+def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> None:
+    install, uninstall = WAYS[way]
+    shell(install)
+    assert re.fullmatch(r"omview [\d.]+(dev\d+\+g\w+)?\n", shell("omview --version"))
+    assert shell("omview --version").split()[1] == json.loads(shell("omview version --json"))["omview"]
+    assert "4632 to 4664" in shell("omview help firewall")
+    shell("omview completion --install; grep -q MIGRATE .local/share/man/man1/omview.1")
+    lab = f"--name install{os.getpid()}"
+    on = f"omview lab exec {lab} node1 --"
+    shell(f"omview lab up -n 2 {lab}")
+    try:
+        shell(
+            f"{on} omview run -d --name waits -- sh -c 'until [ $(uname -n) = node2 ]; do sleep 0.1; done; echo there'"
+        )
+        tab = "COMP_WORDS=(omview migrate wa); COMP_CWORD=2; _omview_completion omview; echo $COMPREPLY"
+        assert shell(f"{on} bash -c '. .local/share/bash-completion/completions/omview; {tab}'") == "waits\n"
+        shell(f"{on} omview migrate waits node2")
+        assert shell(f"{on} omview logs --follow waits") == "there\n"
+    finally:
+        shell(f"omview lab down {lab}")
+    shell(f"omview serve --daemon; omview serve --stop; omview completion --remove; {uninstall}")
+    shell(re.findall(r"^rm -rf ~.*", (PROJECT / "docs/install.md").read_text("utf-8"), re.MULTILINE)[0])
+    assert shell("find . -path ./.cache -prune -o -path ./run -prune -o -name '*omview*' -print") == ""
