@@ -22,6 +22,7 @@ from omcore.client import SocketClient, connect
 from omcore.config import Config, load_config
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.linux import systemd
+from omcore.linux.inside_job import inside_job
 from omcore.setup.linger import ALL_ENDS, linger
 from omcore.types import replace
 
@@ -58,8 +59,9 @@ def places_of(system: bool) -> paths.Paths:
 
 def settings(name: str = "", listen: tuple[str, ...] = (), system: bool = False) -> tuple[paths.Paths, Config]:
     """The places and the configuration, with what the command line overrides; makes the private directories."""
-
     places = places_of(system)
+    if inside_job() and os.path.exists(places.state) and not os.access(places.state, os.W_OK):
+        raise ConfigError("A job cannot reach the engine.", "Run this command outside of the job.")
     if not system and places.socket == paths.system_socket() and _answers(places.socket):
         # Root's own engine would take its directory away from the users.
         text = "The engine of all users already answers here, where root's own would."
@@ -158,19 +160,19 @@ def all_ends(kind: str) -> bool:
     return systemd.goes_down(user=False)
 
 
-def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, system: bool = False) -> None:
+def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, system: bool = False) -> str:
     """Run an engine until SIGTERM or ^C; with `daemon` return once one answers in the background.
 
-    `system`: that of all users of this machine, as root.
+    `system`: that of all users of this machine, as root.  Returns a sentence if one of another version answers.
 
     Raises `OmError` in the foreground; in the background `EngineUnreachable` with the end of its log.
     """
     if daemon:
-        asyncio.run(_start_background(name, listen, system))
-        return
+        return asyncio.run(_start_background(name, listen, system)).other_version
     places, config = settings(name, listen, system)
     log_to(None if sys.stderr.isatty() else places.engine_log, config.log_level)
     asyncio.run(_serve(places, config, "system" if system else "user"))
+    return ""
 
 
 def _spawn(

@@ -9,13 +9,16 @@ import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from omcore import paths
+from omcore import __version__, paths
 from omcore.client.socket import SocketClient, error_of
 from omcore.errors import EngineUnreachable, NotTrusted, OmError, RemoteProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import MAX_CONTROL_BYTES
 from omcore.runtime.control_socket import frame, peer_uid, read_frame
+from omcore.text import clean
+from omcore.types import replace
 
+RESTART = "To replace it while its jobs go on: omview serve --restart"
 GREETING_S = 60.0
 """A slow machine with more busy programs than cores can take that long."""
 
@@ -44,7 +47,7 @@ async def connect(path: Path | None = None, *, here: bool = False) -> SocketClie
         async with asyncio.timeout(GREETING_S):
             _, answer = await read_frame(reader)
         if isinstance(answer, requests.Failed):
-            raise error_of(answer)
+            raise error_of(replace(answer, hint=answer.hint or RESTART))
     except TimeoutError as error:
         writer.close()
         text = f"The engine did not answer within {GREETING_S:.0f} s."
@@ -55,7 +58,12 @@ async def connect(path: Path | None = None, *, here: bool = False) -> SocketClie
     except OmError:
         writer.close()
         raise
-    return SocketClient(reader, writer, looking=Elsewhere.looking)
+    client = SocketClient(reader, writer, looking=Elsewhere.looking)
+    if isinstance(answer, requests.Hello) and answer.version != __version__:
+        which = f"omview {clean(answer.version, 64)}" if answer.version else "an older omview"
+        ours = peer_uid(writer.get_extra_info("socket")) == os.getuid()
+        client.other_version = f"The engine of {which} still runs. {RESTART}{'' if ours else ' (as root)'}"
+    return client
 
 
 async def dial(path: Path | None = None, *, here: bool = False) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -94,7 +102,8 @@ async def _connect_over(host: str) -> SocketClient:
         writer.write(frame(0, requests.Hello()))
         try:
             async with asyncio.timeout(ssh.LOGIN_S):
-                _, answer = await read_frame(reader)
+                await reader.readuntil(b"\0")  # a login may print text; a frame begins with a zero
+                _, answer = await read_frame(reader, begun=b"\0")
             if isinstance(answer, requests.Failed):
                 raise _named(error_of(answer), host)
             if not isinstance(answer, requests.Hello):
@@ -102,7 +111,7 @@ async def _connect_over(host: str) -> SocketClient:
         except (asyncio.IncompleteReadError, ConnectionError):
             failure = await session.failure()
             raise EngineUnreachable(failure.text, failure.hint) from None
-        except (RemoteProtocolError, TimeoutError):
+        except (RemoteProtocolError, TimeoutError, asyncio.LimitOverrunError):
             hint = "Does its shell print something at login? Is omview there of the same version?"
             raise EngineUnreachable(f"{host} answered something that omview does not understand.", hint) from None
         unless_greeted.pop_all()

@@ -13,7 +13,7 @@ from omcore.client.api import Client
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused
 from omcore.protocol import requests
 from omcore.runtime.control_socket import frame, peer_pid, read_frame
-from omcore.types import JobId, RunSpec
+from omcore.types import ClusterView, JobId, RunSpec, replace
 
 if TYPE_CHECKING:
     from omcore.ssh import Session
@@ -81,6 +81,7 @@ class SocketClient(Client):
         self._streams: dict[int, Stream] = {}
         self._next = 1
         self._gone = False
+        self.other_version = ""  # a sentence, if the engine is not of our version
         self._task = asyncio.create_task(self._read())
 
     async def __aenter__(self) -> Self:
@@ -95,6 +96,8 @@ class SocketClient(Client):
         try:
             while True:
                 number, message = await read_frame(self._reader)
+                if self.other_version and isinstance(message, ClusterView):
+                    message = replace(message, warnings=(*message.warnings, self.other_version))
                 stream = self._streams.get(number)
                 if stream is not None:
                     await stream.inbox.put(message)
@@ -103,6 +106,8 @@ class SocketClient(Client):
         finally:
             self._gone = True
             gone = _GONE if self._session is None else _cut(self._session.host)
+            if self.other_version:  # it hangs up on a request that it does not know
+                gone = replace(gone, text="The engine hung up.", hint=self.other_version)
             for stream in self._streams.values():
                 # A full inbox has room again as soon as its reader goes on; the end must not be lost.
                 if stream.inbox.full():

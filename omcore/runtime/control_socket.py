@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from omcore import __version__
 from omcore.errors import ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, PROTO
@@ -69,9 +70,12 @@ def frame(request: int, message: object) -> bytes:
     return HEAD.pack(len(body), request) + body
 
 
-async def read_frame(reader: asyncio.StreamReader) -> tuple[int, Any]:
-    """Return the next (request, message); raises `RemoteProtocolError`, and `IncompleteReadError` at the end."""
-    length, request = HEAD.unpack(await reader.readexactly(HEAD.size))
+async def read_frame(reader: asyncio.StreamReader, begun: bytes = b"") -> tuple[int, Any]:
+    """Return the next (request, message); raises `RemoteProtocolError`, and `IncompleteReadError` at the end.
+
+    `begun`: its first bytes, if they have been read already.
+    """
+    length, request = HEAD.unpack(begun + await reader.readexactly(HEAD.size - len(begun)))
     if length > MAX_CONTROL_BYTES:
         raise RemoteProtocolError(f"a frame of {length} bytes")
     return request, CONTROL.decode(await reader.readexactly(length))
@@ -273,7 +277,7 @@ class _Connection:
         if self.share.limited and not self.writer.is_closing():
             sock = self.writer.get_extra_info("socket")
             self.confinement = confinement_of(sock, peer_pid(sock), self.uid)
-        self.writer.write(frame(0, Hello()))
+        self.writer.write(frame(0, Hello(version=__version__)))
         return not self.writer.is_closing()
 
     async def _read(self) -> tuple[int, Any, int]:

@@ -6,8 +6,9 @@ import asyncio
 
 import click
 
-from omcore import client as engine
+from omcore import __version__, launch, replace_engine
 from omcore.config import parse_config
+from omcore.errors import EngineUnreachable
 from omcore.language.node_names import check_name
 
 
@@ -17,14 +18,19 @@ from omcore.language.node_names import check_name
 @click.option("--daemon", is_flag=True, help="Go to the background once the engine answers.")
 @click.option("--system", is_flag=True, help="As root: one engine for all users of this machine (see service).")
 @click.option("--stop", is_flag=True, help="End the engine that runs; its jobs go on and wait for the next one.")
-def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: bool) -> None:
+@click.option("--restart", is_flag=True, help="Replace the engine that runs by this version; its jobs go on.")
+def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: bool, restart: bool) -> None:
     """Run this machine's engine until ^C; jobs outlive it and are found again at the next start.
 
     No root needed: it serves you alone. Alone it opens no port to the network. With --system it serves all users of
     this machine: each may do there what the kernel lets him do, and his jobs run as him.
     """
+    if stop and restart:
+        raise click.UsageError("--stop and --restart do not go together.")
     if stop:
-        asyncio.run(_stop(system))
+        if (old := replace_engine.running(system)) is None:
+            raise EngineUnreachable("No engine runs here.", "Start one: omview serve --daemon (or just: omview)")
+        asyncio.run(replace_engine.stop(old))
         click.echo("The engine has ended.")
         return
     given: dict[str, object] = {}
@@ -35,17 +41,10 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
     parse_config(given, "omview serve")
     if name:
         check_name(name)
-
-    from omcore.launch import serve as run_engine
-
-    run_engine(name=name, listen=listen, daemon=daemon, system=system)
+    if restart:
+        replace_engine.restart(name, listen, system)
+        click.echo(f"The engine of omview {__version__} runs now.")
+        return
+    other_version = launch.serve(name=name, listen=listen, daemon=daemon, system=system)
     if daemon:
-        click.echo("The engine answers.")
-
-
-async def _stop(system: bool) -> None:
-    from omcore.launch import places_of, wait_until_ended
-
-    async with await engine.connect(places_of(system).socket if system else None) as client:
-        await client.stop_engine()
-    await wait_until_ended(system)
+        click.echo(other_version or "The engine answers.")

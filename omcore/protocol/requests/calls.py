@@ -11,6 +11,7 @@ class Hello(msgspec.Struct, frozen=True):
     """First frame of a front end."""
 
     proto: int = PROTO
+    version: str = ""  # of omview, in the engine's answer; the first engines did not tell
 
 
 class Text(msgspec.Struct, frozen=True):

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import random
 import re
+import signal
+from typing import NoReturn
 
 import msgspec
 
-from omcore.errors import EngineUnreachable, Refused
+from omcore.errors import CommandNotExecutable, CommandNotFound, EngineUnreachable, Refused
+from omcore.linux.inside_job import inside_job
 from omcore.types import ClusterView, NodeView
 from omview.cli.classic.figures import figure, is_up
 from omview.cli.classic.words import Misuse, local, node_of, note, number, omview
@@ -40,6 +44,8 @@ def mosrun(words: list[str]) -> int:
     wanted, command = _parse(words)
     if wanted.decay:
         note(NO_DECAY)
+    if inside_job():
+        _join_the_job(wanted, command)
     on = _place(wanted)
     locked = wanted.lock if wanted.lock is not None else bool(wanted.place) and on != "best"
     given = {
@@ -49,6 +55,21 @@ def mosrun(words: list[str]) -> int:
         "--mem": f"{wanted.megabytes}M" if wanted.megabytes else "",
     }
     return omview("run", *(f"{option}={value}" for option, value in given.items() if value), "--", *command)
+
+
+def _join_the_job(wanted: Wanted, command: list[str]) -> NoReturn:
+    """Become the command, as in `nomig cpujob x`, or `mosrun make` with mosrun in the Makefile."""
+    if wanted.place not in ("", "best") and not wanted.anyway:
+        raise Refused("Inside a job no node can be chosen.", "Start the outer command without mosrun, or add -F.")
+    if wanted != Wanted(decay=wanted.decay):
+        note("this command becomes a process of the job that calls it, and that job's options hold")
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python
+        signal.signal(ignored, signal.SIG_DFL)
+    try:
+        os.execvp(command[0], command)
+    except OSError as error:
+        kind = CommandNotFound if isinstance(error, FileNotFoundError) else CommandNotExecutable
+        raise kind(f"{command[0]}: {error.strerror}") from error
 
 
 def _parse(words: list[str]) -> tuple[Wanted, list[str]]:
@@ -63,7 +84,7 @@ def _parse(words: list[str]) -> tuple[Wanted, list[str]]:
         elif not value and not (value := rest.pop(0) if rest else ""):
             raise Misuse(f"-{letter} needs a value")
         _take(wanted, letter, value)
-    if not rest:
+    if not rest or not rest[0]:
         raise Misuse("a command is needed")
     return wanted, rest
 
