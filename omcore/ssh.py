@@ -20,7 +20,7 @@ from omcore import remedies
 from omcore.errors import OmError, UsageError
 from omcore.text import clean
 
-FIXED = ("-a", "-x", "-o", "ClearAllForwardings=yes")
+FIXED = ("-a", "-x", "-o", "ClearAllForwardings=yes", "-o", "RemoteCommand=none")
 ALIVE = ("-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3")  # a cut line shows within 20 s
 MAX_HOST = 255
 MAX_ERROR_BYTES = 16 * 1024
@@ -92,7 +92,7 @@ class Session(msgspec.Struct):
             process = await asyncio.create_subprocess_exec(
                 *options(alone=alone, packed=packed),
                 check_host(host),
-                command,
+                f"echo; {command}",  # ends a line that the login has begun
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,

@@ -6,7 +6,10 @@ a seventh of the start.
 
 from __future__ import annotations
 
+import codecs
 import gc
+import io
+import os
 import sys
 
 LOOK_AFTER = 20_000
@@ -16,6 +19,28 @@ LOOK_AFTER = 20_000
 def loading() -> None:
     """A program, or a large part of it, begins to load."""
     gc.disable()
+
+
+def own_libraries_first() -> None:
+    """Prefer the libraries of our virtual environment to those on PYTHONPATH, which jobs must still inherit."""
+    if sys.prefix != sys.base_prefix and (named := os.environ.get("PYTHONPATH")):
+        ours = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+        foreign = {os.path.abspath(place) for place in named.split(os.pathsep)} - {ours}
+        sys.path.sort(key=lambda place: place in foreign)
+
+
+def any_locale() -> None:
+    """Print a similar sign, or "?", for each one that the terminal's encoding lacks."""
+    codecs.register_error("omview", _similar)
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper) and codecs.lookup(stream.encoding).name != "utf-8":
+            stream.reconfigure(errors="omview")
+
+
+def _similar(error: UnicodeError) -> tuple[str, int]:
+    assert isinstance(error, UnicodeEncodeError)
+    similar = {"…": "~", "→": ">", "←": "<", "·": ".", "×": "x", "─": "-", "–": "-", "█": "#", "░": "."}
+    return "".join(similar.get(sign, "?") for sign in error.object[error.start : error.end]), error.end
 
 
 def without_tls() -> None:

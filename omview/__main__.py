@@ -11,6 +11,8 @@ from omcore import startup
 def main() -> None:
     """Entry point of the console script."""
     startup.loading()
+    startup.own_libraries_first()
+    startup.any_locale()
     from omview.cli.errors import at_the_edge
 
     if (name := sys.argv[0].rpartition("/")[2]) != "omview":

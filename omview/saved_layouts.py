@@ -1,17 +1,18 @@
 """The layout of screens and the saved views, kept between runs.
 
-A damaged or unwritable file costs the layout, and nothing else.
+A damaged file is put aside.  An unwritable one costs the layout, and nothing else.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
+import fcntl
 import os
 from pathlib import Path
 
 import msgspec
 
+from omcore import stored
 from omcore.errors import OmError
 from omcore.paths import make_private
 
@@ -19,7 +20,6 @@ Value = str | int | bool | list[str]
 State = dict[str, Value]
 """What one screen wants to find again; it must stand anything there."""
 
-MOST_BYTES = 100_000
 MOST_VIEWS = 30
 
 
@@ -38,28 +38,24 @@ class Memory(msgspec.Struct):
     states: dict[str, State] = {}
     views: dict[str, View] = {}
     _due: set[str] = set()
+    _read_views: dict[str, View] = {}  # as the file had them
     _stored: dict[str, State] | None = None  # written instead of `states`
 
     @classmethod
     def read(cls, path: Path) -> Memory:
         """Read the stored layouts, and skip what makes no sense."""
         found = cls(path)
-        try:
-            with open(path, "rb") as file:
-                told = json.loads(file.read(MOST_BYTES))
-        except (OSError, ValueError):
-            return found
-        if not isinstance(told, dict):
-            return found
+        told = stored.read(path, dict[str, object]) or {}
         found.theme = _text(told.get("theme"))
         states, views = told.get("states"), told.get("views")
         if isinstance(states, dict):
             found.states = {name: _state(state) for name, state in states.items()}
             found._due = set(found.states)
         if isinstance(views, dict):
-            for name, view in list(views.items())[:MOST_VIEWS]:
+            for name, view in views.items():
                 if isinstance(view, dict):
                     found.views[name] = View(_text(view.get("screen")), _state(view.get("state")))
+        found._read_views = dict(found.views)
         return found
 
     def note(self, view: View) -> None:
@@ -85,18 +81,30 @@ class Memory(msgspec.Struct):
         return self.states.get(screen)
 
     def save(self) -> None:
-        """Write the file, as a whole or not at all."""
+        """Write the file, as a whole or not at all, with the views that other apps have saved meanwhile."""
         if self.path is None:
             return
-        views = {name: {"screen": view.screen, "state": view.state} for name, view in self.views.items()}
-        told = {"theme": self.theme, "states": self.states if self._stored is None else self._stored, "views": views}
         with contextlib.suppress(OSError, OmError):
             make_private(self.path.parent)
-            new = self.path.with_suffix(f".{os.getpid()}")
-            descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
-            with open(descriptor, "w") as file:
-                json.dump(told, file)
-            os.replace(new, self.path)
+            with open(self.path.with_suffix(".lock"), "wb", opener=_private) as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                views = self._merged(Memory.read(self.path).views)
+                states = self.states if self._stored is None else self._stored
+                new = self.path.with_suffix(".new")
+                with open(new, "wb", opener=_private) as file:
+                    file.write(stored.encode({"theme": self.theme, "states": states, "views": views}))
+                os.replace(new, self.path)
+            self.views, self._read_views = views, dict(views)
+
+    def _merged(self, theirs: dict[str, View]) -> dict[str, View]:
+        """Apply what this app has saved and deleted to the views that are in the file now."""
+        deleted = self._read_views.keys() - self.views.keys()
+        saved = {name: view for name, view in self.views.items() if view != self._read_views.get(name)}
+        return {name: view for name, view in theirs.items() if name not in deleted} | saved
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NOFOLLOW, 0o600)
 
 
 def _text(value: object) -> str:

@@ -12,7 +12,8 @@ while read -r question pids; do
         echo "/proc/stat:$cpu"
         echo "/dev/pts:$(cd /dev/pts && echo *)"
         grep '' /proc/loadavg /proc/uptime /proc/net/dev /proc/pressure/cpu
-        grep -E '^Mem(Total|Available):' /proc/meminfo /dev/null
+        grep -E '^(Mem[A-Za-z]*|Buffers|Cached|SReclaimable|Shmem):' /proc/meminfo /dev/null
+        grep -E '^(size|c_min) ' /proc/spl/kstat/zfs/arcstats /dev/null
         ;;
     machine)
         echo "cores $(grep -c '^cpu[0-9]' /proc/stat)"

@@ -22,6 +22,8 @@ from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, OpenFile
 from omcore.checkpoint.priorities import Asked
+from omcore.linux.memory import ARCSTATS, available_bytes
+from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
 from omcore.text import clean
@@ -357,11 +359,7 @@ def _stat(root: str, path: str) -> os.stat_result | None:
 
 
 def _available_memory() -> int:
-    with open("/proc/meminfo", "rb") as file:
-        for line in file:
-            if line.startswith(b"MemAvailable:"):
-                return int(line.split()[1]) * 1024
-    return 0
+    return available_bytes(*((read_bytes(path, 32768) or b"").decode() for path in ("/proc/meminfo", ARCSTATS)))
 
 
 def _gib(size: int) -> str:

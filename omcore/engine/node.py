@@ -7,7 +7,6 @@ in `parts.py`.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
 import os
 import platform
@@ -26,11 +25,11 @@ from omcore.engine.deputy_server import Deputies
 from omcore.engine.gossip_loop import going_on
 from omcore.engine.gossip_settings import gossip_config
 from omcore.engine.packets import Packets
-from omcore.errors import ConfigError
 from omcore.gossip.gossip import Gossip
 from omcore.jobs.rename_node import rename_node
 from omcore.language.node_names import usable_name
 from omcore.linux.firewall import firewall_here
+from omcore.membership.copied_state import lock_state, refuse_copy
 from omcore.membership.duplicate_key import Twin, Twins
 from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
@@ -153,6 +152,7 @@ class Node(Parts):
         places, config = self.places, self.config
         first = not (places.state / NODE_KEY).exists()
         state = await asyncio.to_thread(open_state, places.state, time.time())
+        await refuse_copy(state)
         self.criu = await asyncio.to_thread(self._find_criu)
         info = own_info(state, config, self.criu, serial=int(time.time()))
         self.duplicate_key.said(info.serial)
@@ -190,19 +190,7 @@ class Node(Parts):
             make_public(self.places.runtime, RUNTIME_MODE)
         else:
             make_private(self.places.runtime)
-        lock = self.places.state / "lock"
-        try:
-            self._lock_fd = os.open(lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        except OSError:  # a file system that became read-only: who began there before can be locked all the same
-            self._lock_fd = os.open(lock, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(self._lock_fd)
-            raise ConfigError(
-                "Another engine of yours already runs on this machine.",
-                "Use it: `omview` connects by itself. Or end it first: omview serve --stop",
-            ) from None
+        self._lock_fd = lock_state(self.places.state)
 
     def _renew(self) -> None:
         """Finish what a leave, a join or a rotation of our key began: this node may have another name, or key."""
@@ -346,6 +334,7 @@ class Node(Parts):
                 self.jobs.received(sender, message)
 
     def _unreachable(self, failure: Failure) -> None:
+        self.signers.refusing[failure.node] = failure.refused
         if failure.refused:
             self.node_key.refused()
         self.gossip_loop.failed(failure.node)

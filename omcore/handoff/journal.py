@@ -37,8 +37,15 @@ def decode_slot(data: bytes) -> tuple[int, bytes] | None:
     return sequence, body[_HEAD.size - 8 :]
 
 
+def is_newer(data: bytes) -> bool:
+    """Test if a later format is in one of the slots.  The other slot is out of date then, and must not be used."""
+    return any(b"omJ2" <= data[at : at + 4] <= b"omJ9" for at in (0, SLOT_BYTES))
+
+
 def decode_file(data: bytes) -> tuple[int, int, bytes] | None:
     """(slot, sequence, payload) of the newest valid slot of a journal file; None if neither is valid."""
+    if is_newer(data):
+        return None
     found: tuple[int, int, bytes] | None = None
     for slot in (0, 1):
         one = decode_slot(data[slot * SLOT_BYTES : (slot + 1) * SLOT_BYTES])

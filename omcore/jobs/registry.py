@@ -13,6 +13,7 @@ from omcore.errors import UsageError
 from omcore.handoff.records import CopyState
 from omcore.jobs.context import JobContext, JobEvents
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.linux.proc import visible_pids
@@ -43,6 +44,7 @@ class Jobs(JobContext):
         super().__init__(context, permissions, host, images, criu, events, self.busy)
         self.homes: dict[JobId, HomeJob] = {}
         self.held: dict[JobId, LocalCopy] = {}
+        self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
         self._begun: deque[int] = deque(maxlen=64)  # where the last jobs began to count; some are just starting
 
     # -- at home here
@@ -50,6 +52,8 @@ class Jobs(JobContext):
     def home_of(self, job: JobId) -> HomeJob:
         """The job, whose home is here; raises `UsageError`."""
         home = self.homes.get(job)
+        if home is None and job in self._unreadable:
+            raise UsageError(f"That job is {self._unreadable[job].note}.", "omview ps shows its processes, if any")
         if home is None:
             raise UsageError("That job is not known here.", "See: omview jobs")
         return home
@@ -94,7 +98,10 @@ class Jobs(JobContext):
 
     def home_views(self) -> tuple[JobView, ...]:
         """The jobs whose home is here."""
-        return tuple(job.view() for job in self.homes.values() if job.listed)
+        here = self.context.info.number
+        unread = [view for job, view in self._unreadable.items() if job not in self.homes and self.is_stored(job)]
+        views = (job.view() for job in self.homes.values() if job.listed)
+        return (*views, *(replace(view, home=here, node=here) for view in unread))
 
     def views_for_peers(self) -> tuple[JobView, ...]:
         """Return as many of this home's jobs as fit one message; those that ended longest ago are left out."""
@@ -114,8 +121,13 @@ class Jobs(JobContext):
     def lock(self, job: JobId, locked: bool) -> None:
         """Forbid or allow moves."""
         home = self.home_of(job)
-        home.meta = replace(home.meta, locked=locked)
-        self.homes_store.save(home.meta)
+        meta = replace(home.meta, locked=locked)
+        try:
+            self.homes_store.save(meta)
+        except OSError as error:
+            text = f"{meta.name} stays as it was: {self.context.paths.state} cannot be written: {error.strerror}."
+            raise UsageError(text, "Is the disk full?") from error
+        home.meta = meta
         self.events.tell_settings(job)
         self.context.changed()
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore import stored
 from omcore.errors import RemoteProtocolError
 from omcore.files.placement import Places
 from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
@@ -24,7 +25,7 @@ from omcore.handoff.records import NEVER, Epoch, Journal, Record
 from omcore.jobs.info import About
 from omcore.jobs.network_options import Ties
 from omcore.pod.spawn import is_alive
-from omcore.protocol.codec import from_json, pack, to_json, unpack
+from omcore.protocol.codec import pack, unpack
 from omcore.shim.images import RELAY
 from omcore.types import Account, Files, HomeDoor, JobId, JobWishes
 
@@ -145,13 +146,13 @@ class HomeStore:
 
     def save(self, meta: Meta, sync: bool = False) -> None:
         """Write what the job is; with `sync` wait for the disk."""
-        replace_file(self.directory(meta.id) / META, to_json(meta), sync)
+        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync)
 
     def meta(self, job: JobId) -> Meta | None:
         """What is written of a job, where it can be read."""
         try:
-            return from_json((self.root / job / META).read_bytes(), Meta)
-        except (OSError, RemoteProtocolError):
+            return stored.decode((self.root / job / META).read_bytes(), Meta)
+        except (OSError, stored.Unreadable):
             return None
 
     def journal(self, job: JobId) -> Journal | None:
@@ -168,10 +169,9 @@ class HomeStore:
     def load(self) -> Iterator[Meta]:
         """Every job written down; directories without a readable meta are left alone."""
         for path in sorted(self.root.iterdir()):
-            with contextlib.suppress(OSError, RemoteProtocolError):
-                meta = from_json((path / META).read_bytes(), Meta)
-                if meta.id == path.name:
-                    yield meta
+            meta = self.meta(JobId(path.name))
+            if meta is not None and meta.id == path.name:
+                yield meta
 
     def forget(self, job: JobId) -> None:
         """Remove an ended job with its kept output."""

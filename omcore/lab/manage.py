@@ -74,7 +74,9 @@ def status(name: str = DEFAULT_NAME) -> LabStatus:
     found = record.read(directory) if record.is_alive(directory) else None
     if found is None:
         option = "" if name == DEFAULT_NAME else f" --name {name}"
-        raise LabError(f"there is no lab {name}", f"omview lab up{option}")
+        others = [f"--name {one}" for one in record.all_labs() if record.is_alive(record.lab_directory(one))]
+        running = f"; or one that runs: {', '.join(others)}" if others else ""
+        raise LabError(f"there is no lab {name}", f"omview lab up{option}{running}")
     return found
 
 

@@ -18,6 +18,7 @@ class Signers:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self.refusing: dict[NodeId, bool] = {}  # whether the last failure to reach a node was that it refused our key
 
     def keyholders(self) -> list[NodeId]:
         """Other members that hold the cluster key, the living first."""
@@ -36,6 +37,9 @@ class Signers:
             return UsageError(
                 "No node of this cluster holds the cluster key.", "Who has a backup of it: omview key import FILE"
             )
+        if refusers := [self._context.cluster.name(key) for key in self.keyholders() if self.refusing.get(key)]:
+            text = f"{refusers[0]} is up, but refuses this node's key: this node was probably removed from the cluster."
+            return PeerUnreachable(text, "To begin anew: omview leave --anyway")
         if len(names) == 1:
             return PeerUnreachable(f"{names[0]} holds the cluster key and is down.", "Try again when it is up.")
         return PeerUnreachable(f"{', '.join(names)} hold the cluster key and are down.", "Try again when one is up.")

@@ -10,6 +10,8 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore import stored
+
 log = logging.getLogger(__name__)
 
 
@@ -36,9 +38,13 @@ class Database:
         except sqlite3.DatabaseError as error:
             log.warning("history not kept error=%s", error)
             self.close()
-            if not isinstance(error, sqlite3.OperationalError):
-                with contextlib.suppress(OSError):
-                    self._path.replace(self._path.with_suffix(".damaged"))
+            # The plain SQLITE_ERROR: a statement does not fit the tables.  Others pass, as a full disk does.
+            misfit = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
+            if misfit or not isinstance(error, sqlite3.OperationalError):
+                stored.put_aside(self._path, stored.DAMAGED)
+        except stored.Unreadable as error:
+            self.close()
+            stored.put_aside(self._path, error.text)
         except OSError as error:
             log.warning("history not kept error=%s", error)
 
@@ -46,7 +52,12 @@ class Database:
         if self._db is None:
             os.close(os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
             self._db = sqlite3.connect(self._path, timeout=1.0, check_same_thread=False)
+            (mark,) = self._db.execute("pragma user_version").fetchone()
+            if mark > stored.FORMAT:
+                raise stored.Unreadable(stored.NEWER)
             self._db.execute("pragma journal_mode = truncate")
             self._db.execute("pragma synchronous = off")
             self._db.executescript(self._tables)
+            if not mark:
+                self._db.execute(f"pragma user_version = {stored.FORMAT}")
         return self._db

@@ -47,7 +47,7 @@ class EventFile(Database):
         """Store lines of one node, and drop its oldest ones."""
         rows = [(one.node, one.serial, one.at, isinstance(one.what, MoveView), pack(one.what)) for one in lines]
         with self._trying(), self._lock, self._open() as db:
-            db.executemany("insert or ignore into line values (?, ?, ?, ?, ?)", rows)
+            db.executemany("insert or ignore into line (node, serial, at, move, what) values (?, ?, ?, ?, ?)", rows)
             db.execute("delete from line where move in (0, 1) and at < ?", (now - KEEP_S,))
             db.execute(
                 "delete from line where node = :node and serial <= "

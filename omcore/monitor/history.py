@@ -72,12 +72,13 @@ class Past(Database):
             db = self._open()
             with db:
                 if blob := b"".join(map(_packed, nodes)):
-                    db.execute("insert or replace into minute values (?, ?)", (at, blob))
+                    db.execute("insert or replace into minute (at, nodes) values (?, ?)", (at, blob))
                 if gpus:
-                    db.execute("insert or replace into gpu values (?, ?)", (at, b"".join(gpus)))
-                db.execute("insert or replace into busiest values (?, ?)", (at, pack(tuple(busiest))))
+                    db.execute("insert or replace into gpu (at, nodes) values (?, ?)", (at, b"".join(gpus)))
+                db.execute("insert or replace into busiest (at, programs) values (?, ?)", (at, pack(tuple(busiest))))
                 db.executemany(
-                    "insert into event values (?, ?, ?, ?)", [(e.at, e.kind, e.subject, e.text) for e in events]
+                    "insert into event (at, kind, subject, text) values (?, ?, ?, ?)",
+                    [(e.at, e.kind, e.subject, e.text) for e in events],
                 )
                 self._shorten(db, at)
 

@@ -8,12 +8,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore.errors import RemoteProtocolError
+from omcore import stored
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import replace_file
 from omcore.migration.migrate import Migrator
 from omcore.protocol import messages, requests
-from omcore.protocol.codec import from_json, to_json
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.text import clean
 from omcore.types import MoveView, Step, replace
@@ -50,7 +49,7 @@ class MoveCounts:
         self._context = jobs.context
         self._moving = moving
         self._path = jobs.context.paths.state / FILE
-        self._rows = {(row.program, row.user): row for row in self._load().rows}
+        self._rows = {(row.program, row.user): row for row in (stored.read(self._path, Stored) or Stored()).rows}
         self._counted: set[str] = set()
 
     def handlers(self) -> Handlers:
@@ -58,15 +57,6 @@ class MoveCounts:
             nodes={messages.AskMoveCount: lambda _, ask: self._own(ask.program, self._jobs.permissions.sight(None))},
             front_ends={requests.AskMovesOf: self._of_all},
         )
-
-    def _load(self) -> Stored:
-        try:
-            return from_json(self._path.read_bytes(), Stored)
-        except FileNotFoundError:
-            pass
-        except (OSError, RemoteProtocolError) as error:
-            log.error("move counts not read path=%s error=%s", self._path, error)
-        return Stored()
 
     def tick(self, now: float) -> None:
         """Count what has ended since the last call."""
@@ -79,7 +69,7 @@ class MoveCounts:
             self._count(move)
         self._rows = dict(list(self._rows.items())[-MOST_ROWS:])
         try:
-            replace_file(self._path, to_json(Stored(tuple(self._rows.values()))))
+            replace_file(self._path, stored.encode(Stored(tuple(self._rows.values()))))
         except OSError as error:
             log.warning("move counts not written error=%s", error)
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
+from omcore import stored
 from omcore.errors import OmError
 from omcore.jobs.home.doubts import homeless_view
 from omcore.jobs.registry import Jobs
@@ -174,7 +175,7 @@ class Overview:
             moves=self.moves(now),
             events=self._context.cluster.events(now),
             serial=self._serial,
-            warnings=self._context.warnings,
+            warnings=(*self._context.warnings, *stored.warnings(self._context.paths.state)),
         )
 
     def nodes(self, jobs: Iterable[JobView] = ()) -> tuple[NodeView, ...]:

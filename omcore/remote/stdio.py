@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import sys
 
 from omcore.client import dial
 from omcore.errors import OmError
@@ -39,7 +38,6 @@ async def carry(read_only: bool) -> None:
     for way in open_ways:
         way.cancel()
     await asyncio.gather(*ways, return_exceptions=True)
-    sys.stdout = None  # nothing is left to flush, and its reader may be gone
 
 
 async def _all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

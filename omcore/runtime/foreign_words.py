@@ -31,6 +31,12 @@ def said_by(speaker: str, hint: str) -> str:
     return f"{speaker} says: {hint}" if speaker and hint else hint
 
 
+def _placed(text: str, speaker: str) -> str:
+    """Name the destination that says "here" and "this node": who reads it sits at another."""
+    text = re.sub(r"\b[Tt]his node\b", lambda _: speaker, text)
+    return re.sub(r" here(?=[:,.]?( |$))", lambda _: f" on {speaker}", text)
+
+
 def plain_name(name: str) -> str:
     """Return the name of a job without what a shell would obey; an honest node's stays as it is."""
     return re.sub(r"^-|[^\w.+@:/-]", "_", name)
@@ -48,6 +54,11 @@ def _marked(value: Any, speaker: str) -> Any:
     changes = {field: _marked(getattr(value, field), speaker) for field in _WITHIN.get(type(value), ())}
     if isinstance(value, _HINTS):
         changes["hint"] = said_by(speaker, value.hint)
+    if isinstance(value, messages.NeedsChecked) and speaker:
+        changes["checks"] = tuple(
+            replace(check, text=_placed(check.text, speaker), hint=_placed(check.hint, speaker))
+            for check in changes["checks"]
+        )
     if isinstance(value, _NAMES):
         changes["name"] = plain_name(value.name)
     return replace(value, **changes) if changes else value

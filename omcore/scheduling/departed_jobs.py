@@ -12,8 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.errors import RemoteProtocolError
-from omcore.protocol.codec import from_json, to_json
+from omcore import stored
 from omcore.types import Actor, JobId, NodeId
 
 log = logging.getLogger(__name__)
@@ -63,14 +62,8 @@ class Departed:
         self.until = 0.0
 
     def load(self) -> None:
-        """As it was before the restart; what cannot be read is as good as nothing."""
-        try:
-            found = from_json(self._path.read_bytes(), Written)
-        except FileNotFoundError:
-            return
-        except (OSError, RemoteProtocolError) as error:
-            log.error("drained jobs not read path=%s error=%s", self._path, error)
-            return
+        """As it was before the restart."""
+        found = stored.read(self._path, Written) or Written()
         self.jobs = {one.job: one for one in found.gone}
         self.sent = {one.job: one for one in found.sent}
         self.what, self.until, self.stayed = found.what, found.until, found.stayed
@@ -89,7 +82,7 @@ class Departed:
         temporary = self._path.with_suffix(".new")
         written = Written(tuple(self.jobs.values()), self.what, self.until, self.stayed, tuple(self.sent.values()))
         try:
-            temporary.write_bytes(to_json(written))
+            temporary.write_bytes(stored.encode(written))
             os.replace(temporary, self._path)
         except OSError as error:
             log.error("drained jobs not written down path=%s error=%s", self._path, error)

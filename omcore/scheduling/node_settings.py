@@ -7,21 +7,18 @@ heed what it told them last; where they have not heard yet, its own refusal deci
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import time
 from collections.abc import Callable
 
-from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore import stored
+from omcore.errors import Refused, UsageError
 from omcore.language.node_settings import changed, checked
 from omcore.membership.greeting import Greeting
 from omcore.protocol import messages, requests
-from omcore.protocol.codec import from_json, to_json
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId, NodeSettings, replace
-
-log = logging.getLogger(__name__)
 
 FILE = "settings.json"
 ANSWER_S = 10.0
@@ -52,17 +49,13 @@ class NodeSettingsStore:
         return self._context.settings
 
     def _load(self) -> None:
-        """As they were before the restart; what cannot be read is as good as nothing set."""
+        """As they were before the restart."""
         path = self._context.paths.state / FILE
-        try:
-            found = from_json(path.read_bytes(), NodeSettings)
-        except FileNotFoundError:
-            return
-        except (OSError, RemoteProtocolError) as error:
-            log.error("settings not read path=%s error=%s", path, error)
-            return
+        found = stored.read(path, NodeSettings) or NodeSettings()
         if checked(found):
             self._context.settings = found
+        else:
+            stored.put_aside(path, stored.DAMAGED)
 
     @property
     def balances(self) -> bool:
@@ -109,7 +102,7 @@ class NodeSettingsStore:
         settings = changed(self.settings, words)
         self.put(settings)
         name = self._context.cluster.name(self._context.me)
-        return f"{name}: {', '.join(self._words()) or 'nothing is set, it takes part in everything'}"
+        return f"{name}: {', '.join(self._words()) or 'nothing is set; it takes guests, and balance is off'}"
 
     def _words(self) -> list[str]:
         prices = [f"prices: {len(self.settings.prices)}"] if self.settings.prices else []
@@ -134,7 +127,7 @@ class NodeSettingsStore:
         path = self._context.paths.state / FILE
         temporary = path.with_suffix(".new")
         try:
-            temporary.write_bytes(to_json(settings))
+            temporary.write_bytes(stored.encode(settings))
             os.replace(temporary, path)
         except OSError as error:
             text = f"That cannot be written down in {path.parent}: {error.strerror}."

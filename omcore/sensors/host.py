@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection, Iterable
 
+from omcore.linux.memory import ARCSTATS, available_bytes
 from omcore.linux.proc import stat, tree, visible_pids
 from omcore.sensors.busy_processes import Unit, units
 from omcore.sensors.limits import Limits, detect
@@ -94,6 +95,7 @@ class HostSensor:
             "/proc/stat",
             "/proc/loadavg",
             "/proc/meminfo",
+            ARCSTATS,
             "/proc/uptime",
             # Opened for this process, so it stays the network namespace of the engine.
             "/proc/self/net/dev",
@@ -223,9 +225,8 @@ class HostSensor:
             return self._meter.rss_bytes
         if self.limits.memory == "cgroup":
             return self._group_memory()
-        text = self._read("/proc/meminfo")
-        available = text.split("MemAvailable:", 1)[1].split(None, 1)[0]
-        return max(0, self.limits.mem_total_bytes - int(available) * 1024)
+        available = available_bytes(self._read("/proc/meminfo"), self._read(ARCSTATS))
+        return max(0, self.limits.mem_total_bytes - available)
 
     def _group_memory(self) -> int:
         """Return the memory of the control group without file pages that can be dropped, as kubelet does."""

@@ -30,6 +30,15 @@ async def ask_once(address: str, server: NodeId, key: NodeKey, data: bytes, time
     return await asyncio.to_thread(_ask, address, server, key, data, timeout)
 
 
+async def answers_as(address: str, key: NodeKey) -> bool:
+    """Test if an engine with this very key runs at an address: only such a one gets as far as to refuse a caller."""
+    try:
+        await ask_once(address, key.id, key, b"", WHY_S)
+    except OmError as error:
+        return isinstance(error, NotTrusted)
+    return True
+
+
 def _ask(address: str, server: NodeId, key: NodeKey, data: bytes, timeout: float) -> bytes:
     context = new_context()
     dealer = client_socket(context, key, server)

@@ -5,12 +5,14 @@ The token itself is never stored: only the public half of its one-time key, when
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from struct import Struct
 from typing import Annotated
 
 import msgspec
 
+from omcore import stored
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
 from omcore.protocol.codec import PROTO
 from omcore.trust.keys import ClusterKey, NodeKey, node_id
@@ -105,16 +107,20 @@ class Invites:
     """The invitations of this node; changes are written to the file at once."""
 
     def __init__(self, directory: Path) -> None:
-        """Read the file if there is one. Raises NotTrusted if it is damaged or not ours alone."""
+        """Read the file if there is one; a damaged one admits nobody. Raises NotTrusted if it is not ours alone."""
         self._path = directory / INVITES
         self._open: dict[NodeId, Invite] = {}
         try:
-            data = read_private(self._path, len(_MAGIC) + MAX_OPEN * _RECORD.size)
+            data = read_private(self._path, 1 << 20)
         except FileNotFoundError:
             return
-        if data[:8] != _MAGIC or (len(data) - 8) % _RECORD.size:
-            raise NotTrusted(f"{self._path} is damaged or cut short", f"rm {self._path}")
-        for key, expires, role, bound in _RECORD.iter_unpack(data[8:]):
+        whole = data[:8] == _MAGIC and not (len(data) - 8) % _RECORD.size
+        records = list(_RECORD.iter_unpack(data[8:])) if whole else []
+        if not whole or any(record[2] not in tuple(Role) for record in records):
+            newer = re.match(rb"OMVINVI[2-9]", data)
+            stored.put_aside(self._path, stored.NEWER if newer else stored.DAMAGED)
+            return
+        for key, expires, role, bound in records:
             user = None if bound == _NOBODY else node_id(bound)
             self._open[node_id(key)] = Invite(node_id(key), expires, Role(role), user)
 

@@ -178,6 +178,10 @@ class _Teller:
             click.echo(f"{name} is empty and safe to reboot.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
+            before = [word for node in self._view.nodes if node.name == name for word in node.info.settings.words]
+            ended = {"undrain": "drain", "rejoin": "isolated"}.get(self._what)
+            if ended and (still := [word for word in before if word != ended]):
+                click.echo(f"Still set there: {', '.join(still)}. See: omview node {name}")
         if self._what in ("drain", "plan") and now.away:
             terminals = (
                 "Their terminals and outputs wait for it" if now.away != 1 else "Its terminal and output wait for it"

@@ -125,7 +125,7 @@ def migrate(
         try:
             say = None if as_json else tell if watched else _quiet
             order = requests.Migrate(found.id, to, tcp or "", files, pace, lazy, park)
-            result = await _move(client, order, say)
+            result = await _move(client, order, say, found.note)
         except OmError as error:
             goal = node_name(view, found.home) if to == "home" else to
             result = MoveResult(found.id, source, goal, ok=False, error=error.text, hint=error.hint)
@@ -204,10 +204,10 @@ def _rate(text: str | None) -> int:
     return int(found[1]) << {"": 0, "K": 10, "M": 20, "G": 30}[found[2].upper()]
 
 
-async def _move(client: Client, order: requests.Migrate, say: Say | None) -> MoveResult:
+async def _move(client: Client, order: requests.Migrate, say: Say | None, old_note: str) -> MoveResult:
     if say is None:
         return await client.migrate(order.job, order.to, order.tcp, order.files, order.pace, order.lazy, order.park)
-    watcher = asyncio.create_task(_watch(client, order.job, say))
+    watcher = asyncio.create_task(_watch(client, order.job, say, old_note))
     try:
         return await client.migrate(order.job, order.to, order.tcp, order.files, order.pace, order.lazy, order.park)
     finally:
@@ -216,7 +216,7 @@ async def _move(client: Client, order: requests.Migrate, say: Say | None) -> Mov
             await watcher
 
 
-async def _watch(client: Client, job: JobId, say: Say) -> None:
+async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
     """Say each step of the job's running move once, as it begins, and whom it waits for, if it does."""
     said: list[Step] = []
     noted, promised = "", False
@@ -234,7 +234,7 @@ async def _watch(client: Client, job: JobId, say: Say) -> None:
                     say(move.step.value)
             note = next((one.note for one in view.jobs if one.id == job), "")
             is_open = any(move.job == job and move.step not in ENDS for move in view.moves)
-            if note and not noted and is_open:  # the reason for its end comes with the result
+            if note not in ("", old_note) and not noted and is_open:  # the reason for its end comes with the result
                 noted = note
                 click.echo(f"\nomview: {note}", err=True)
     finally:

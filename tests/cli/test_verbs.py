@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 from collections.abc import Iterator
@@ -253,3 +254,17 @@ def test_the_app_opens_as_its_options_say(omview: Omview, monkeypatch: pytest.Mo
         (True, False, False, 0),
     ]
     assert omview("+12", "nodes").code == 2
+
+
+def test_a_move_does_not_print_why_the_one_before_ended(
+    omview: Omview, client: FakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.view = replace(client.view, jobs=tuple(replace(job, note="cancelled") for job in client.view.jobs))
+
+    async def watched(*_: object) -> object:
+        await asyncio.sleep(0)  # the watcher's turn
+        return client.result
+
+    monkeypatch.setattr(client, "migrate", watched)
+    said = omview("migrate", "worker", "home")
+    assert (said.code, said.err) == (0, "")

@@ -97,7 +97,7 @@ def test_a_damaged_file_is_put_aside_and_begun_anew(past: Past, tmp_path: Path) 
     past.write(NOW, [Figures(1, 1.0)], [])
     past.write(NOW + 60, [Figures(1, 2.0)], [])
     assert past.read(NOW + 120, 3600, 10).oldest == NOW + 60
-    assert (tmp_path / FILE).with_suffix(".damaged").exists()
+    assert list(tmp_path.glob(f"{FILE}.*.damaged"))
 
 
 def test_a_disk_that_refuses_costs_the_past_only(past: Past, monkeypatch: pytest.MonkeyPatch) -> None:

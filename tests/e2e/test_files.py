@@ -80,7 +80,7 @@ def ended(cluster: Cluster, name: str, job: subprocess.Popen[bytes]) -> None:
 
 def test_what_is_missing_is_named_with_the_fix_or_goes_along_once(cluster: Cluster, distribution: str) -> None:
     job = reader(cluster, "brings")
-    refused(cluster.omview("node1", "migrate", "brings", "node2"), f"{PLACE}/", "is not here", "--files ship")
+    refused(cluster.omview("node1", "migrate", "brings", "node2"), f"{PLACE}/", "is not on node2", "--files ship")
     asked = cluster.omview("node1", "can-move", "brings", "--to", "node2", "--files", "ship")
     assert "of files go along" in asked.stdout
     assert cluster.omview("node1", "can-move", "brings", "--to", "node2").returncode == 1

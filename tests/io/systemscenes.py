@@ -160,7 +160,7 @@ async def files_go_along_with_a_users_job() -> None:
         await echoed(b"one\n")
         os.mkdir("/srv/cover")
         await until(lambda: not os.listdir("/srv"))
-        await refused(ana.migrate(job, "birch"), "/srv/tools/cat is not here")
+        await refused(ana.migrate(job, "birch"), "/srv/tools/cat is not on birch")
         await refused(ana.migrate(job, "birch", files="home"), "opens their files to no other node")
         await refused(ana.migrate(job, "birch", lazy=True), "CRIU never works as root on a user's image")
         assert (await ana.migrate(job, "birch", files="ship")).ok

@@ -1,0 +1,24 @@
+"""How much memory programs can still get."""
+
+from __future__ import annotations
+
+import re
+
+ARCSTATS = "/proc/spl/kstat/zfs/arcstats"
+
+
+def available_bytes(meminfo: str, arcstats: str = "") -> int:
+    """Return what is free or can be freed, from the texts of /proc/meminfo and `ARCSTATS`.
+
+    Kernels before 3.14 have no MemAvailable.  The cache of ZFS shrinks on demand, but the kernel counts it as used.
+    """
+    kib = _figure(meminfo, "MemAvailable:")
+    if "MemAvailable:" not in meminfo:
+        kib = sum(_figure(meminfo, name) for name in ("MemFree:", "Buffers:", "Cached:", "SReclaimable:"))
+        kib = max(0, kib - _figure(meminfo, "Shmem:"))
+    return kib * 1024 + max(0, _figure(arcstats, r"size +\d") - _figure(arcstats, r"c_min +\d"))
+
+
+def _figure(text: str, label: str) -> int:
+    found = re.search(rf"^{label}\s+(\d{{1,18}})", text, re.MULTILINE)
+    return int(found[1]) if found else 0

@@ -1,0 +1,76 @@
+"""Files that outlive a version of omview.  One that is newer or damaged is put aside, where people are told of it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from omcore.errors import OmError
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+FORMAT = 1
+"""To be raised only if an older omview would misread a file; a new field with a default is no reason."""
+DAMAGED, NEWER = "damaged", "newer"
+REASONS = {DAMAGED: "is damaged", NEWER: "was written by a newer omview"}
+
+
+class Unreadable(OmError):
+    """A file that this version cannot use; `text` is one of the keys of `REASONS`."""
+
+
+class _Mark(msgspec.Struct):
+    format: int = 1  # the first versions wrote no mark
+
+
+def encode(value: object) -> bytes:
+    """Return a Struct or dict as JSON with the mark of its format."""
+    return msgspec.json.format(msgspec.json.encode({"format": FORMAT, **msgspec.to_builtins(value)}), indent=1)
+
+
+def decode(data: bytes, kind: type[T]) -> T:
+    """Return what `encode` wrote.  Raises Unreadable."""
+    try:
+        if msgspec.json.decode(data, type=_Mark).format > FORMAT:
+            raise Unreadable(NEWER)
+        return msgspec.json.decode(data, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Unreadable(DAMAGED) from error
+
+
+def read(path: Path, kind: type[T]) -> T | None:
+    """Return the content of a file; None if there is none, or if it had to be put aside."""
+    try:
+        return decode(path.read_bytes(), kind)
+    except (FileNotFoundError, NotADirectoryError):
+        pass
+    except (OSError, Unreadable) as error:
+        put_aside(path, error.text if isinstance(error, Unreadable) else DAMAGED)
+    return None
+
+
+def put_aside(path: Path, reason: str) -> None:
+    """Rename a file to NAME.TIME.REASON, so that nothing overwrites it."""
+    try:
+        path.rename(f"{path}.{time.strftime('%Y%m%d-%H%M%S')}.{reason}")
+    except OSError as error:
+        log.error("not put aside path=%s reason=%s error=%s", path, reason, error)
+
+
+def warnings(directory: Path) -> tuple[str, ...]:
+    """Return a sentence for each file that was put aside, until somebody deletes it."""
+    try:
+        names = sorted(os.listdir(directory))
+    except OSError:
+        return ()
+    return tuple(
+        f"{name.rsplit('.', 2)[0]} {why} and was begun anew. Look at the old one, or delete it: {directory / name}"
+        for name in names
+        if (why := REASONS.get(name.rpartition(".")[2]))
+    )
