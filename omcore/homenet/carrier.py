@@ -51,6 +51,7 @@ class Carrier:
         self._turn = asyncio.Lock()  # a new engine's order waits for that of the engine before it
         self._speaks = self._hears = self._reading = self._closed = False
         self._closing: list[Flow] = []
+        self._owed: list[bytes] = []  # frames that a broken line may have lost
         self._patience = 1.0
         self.line: Line | None = None
         self._life = asyncio.create_task(self._live())
@@ -120,6 +121,7 @@ class Carrier:
     def lost(self, line: Line) -> None:
         if line is self.line:
             self.line = None
+            self._owed += line.unconfirmed()
             while self._answers:
                 self._answers.popleft().set()
             self.regulate()
@@ -151,11 +153,16 @@ class Carrier:
             line.close()
 
     def _say_state(self) -> None:
-        if self.line is not None and self._hears:
+        if self.line is None or not (self._hears or self._closing):
+            self.regulate()
+            return
+        if self._hears:
             self.line.send(JOIN)
-        elif self.line is not None and self._closing:
+        else:
             self._answers.append(asyncio.Event())
             self.line.send(LEAVE, pack(self._closing))
+        while self._owed:
+            self.line.send(FRAMES, self._owed.pop(0))
         self.regulate()
 
     async def _ask(self, kind: int, data: bytes = b"") -> None:

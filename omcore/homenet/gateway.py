@@ -42,7 +42,7 @@ class Gateway:
         self._lines: dict[Line, HomeDoor | None] = {}  # with the door through which each came
         self._runner: Line | None = None
         self._calm = self._held = False
-        self._callers: list[bytes] = []
+        self._owed: list[bytes] = []  # to the next runner: new callers, and what a broken line may have lost
         self._closing: dict[Flow, Line] = {}  # connections that stay with an earlier pod: see `carrier.py`
         self._timer = self._loop.call_later(_UNUSED_S, self._close_unused)
 
@@ -117,11 +117,7 @@ class Gateway:
         if self._lines[line] not in (None, *self.doors.values()):
             raise RemoteProtocolError("the job has left that node")
         if kind == JOIN:
-            self._release(line)
-            self._runner, self._calm, self._held = line, False, False
-            if self._callers:
-                line.send(FRAMES, b"".join(self._callers))
-                self._callers.clear()
+            self._join(line)
         elif kind == LEAVE:
             self._release(line)
             self._closing |= dict.fromkeys(unpack(data, list[Flow]), line)
@@ -143,10 +139,22 @@ class Gateway:
 
     def lost(self, line: Line) -> None:
         self._lines.pop(line, None)
+        if line is self._runner:
+            self._owed[:0] = line.unconfirmed()
         self._release(line)
         self.regulate()
         if self.ended and not self._lines:
             self.close()
+
+    def _join(self, line: Line) -> None:
+        if (before := self._runner) is not None and before is not line:  # it has not left, so its line is broken
+            before.close()
+            self.lost(before)
+        self._release(line)
+        self._runner, self._calm, self._held = line, False, False
+        owed, self._owed = self._owed, []
+        for frames in owed:
+            line.send(FRAMES, frames)
 
     def _release(self, line: Line) -> None:
         if line is self._runner:
@@ -202,8 +210,8 @@ class Gateway:
         if packet.opens:
             self._closing.pop(flow, None)
             if self._calm:
-                if len(self._callers) < _MOST_CALLERS:
-                    self._callers.append(bytes(frame))
+                if len(self._owed) < _MOST_CALLERS:
+                    self._owed.append(bytes(frame))
                 return None
         return self._closing.get(flow, self._runner) if packet.protocol == TCP else self._runner
 

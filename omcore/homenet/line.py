@@ -4,12 +4,14 @@ The carrier dials and says `door 16 | nonce 16`, and the gateway answers `nonce 
 of `transfer/frames.py`, under a key made of the door's key and both nonces.  Each side's first one is HELLO.
 
     FRAMES  both ways: whole Ethernet frames
+    GOT     both ways: so many more FRAMES have come
     JOIN    the job runs here: send me its frames
     CALM    keep new callers back                                            answered by DONE
     HOLD    send nothing more                                                answered by DONE, behind the last frame
     LEAVE   that was my last frame, except for these closing connections     answered by DONE
 
-Frames that a broken line loses are not repeated: TCP does that, as on any network.
+What a broken line may have lost is sent again on the next one.  TCP alone would not mend it: passt never repeats an
+acknowledgement for data that it has already, so an upload would hang for ever.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import hashlib
 import secrets
 import socket
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
@@ -27,7 +30,7 @@ from omcore.homenet.stream import Stream, buffer
 from omcore.transfer.frames import HEADER, TAG, Frames, TransferError
 from omcore.types import HomeDoor
 
-HELLO, FRAMES, JOIN, CALM, HOLD, LEAVE, DONE = range(1, 8)
+HELLO, FRAMES, JOIN, CALM, HOLD, LEAVE, DONE, GOT = range(1, 9)
 BATCH = 512 * 1024
 """Most bytes of one message."""
 LINGER_S = 300.0
@@ -35,7 +38,8 @@ LINGER_S = 300.0
 GREET_S = 5.0
 _TO_HOME, _TO_JOB = 0, 1
 _NONCE = 16
-_MOST_UNSENT = 16 * BATCH
+_WINDOW, _MOST_KEPT = 8 * BATCH, 32 * BATCH  # unconfirmed bytes at which the sender waits, and gives up
+_CONFIRM_S = 0.05
 _OPTIONS = {
     socket.TCP_NODELAY: 1,
     socket.TCP_KEEPIDLE: 4,
@@ -65,6 +69,10 @@ class Line(ABC):
     def full(self) -> bool:
         """True while the sender should wait."""
         return False
+
+    def unconfirmed(self) -> list[bytes]:
+        """Return the batches of frames that may not have arrived."""
+        return []
 
     @abstractmethod
     def send(self, kind: int, data: bytes | memoryview = b"") -> None:
@@ -103,17 +111,26 @@ class SealedLine(Line):
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
         self._out, self._in = ciphers
         self._listener = listener
+        self._kept: deque[bytes] = deque()
+        self._kept_bytes = self._got = self._got_bytes = 0
+        self._confirming = False
         room = 2 * (HEADER.size + BATCH + TAG)
         self._stream = Stream(sock, room, self._take, lambda: listener.lost(self), listener.regulate)
         self._stream.read(True)
 
     @property
     def full(self) -> bool:
-        return bool(self._stream.unsent) or self._stream.closed
+        return bool(self._stream.unsent) or self._kept_bytes > _WINDOW or self._stream.closed
+
+    def unconfirmed(self) -> list[bytes]:
+        return list(self._kept)
 
     def send(self, kind: int, data: bytes | memoryview = b"") -> None:
-        if len(self._stream.unsent) > _MOST_UNSENT:  # the other end asks and never reads
+        if max(len(self._stream.unsent), self._kept_bytes) > _MOST_KEPT:  # the other end asks and never reads
             self.close()
+        elif kind == FRAMES:
+            self._kept.append(bytes(data))
+            self._kept_bytes += len(data)
         self._stream.write(self._out.seal(kind, data))
 
     def close(self) -> None:
@@ -129,11 +146,35 @@ class SealedLine(Line):
                 if (end := at + HEADER.size + length + TAG) > len(data):
                     break
                 self._in.open(kind, data[at + HEADER.size : end], _PLAIN[:length])
-                self._listener.heard(self, kind, _PLAIN[:length])
+                self._heard(kind, _PLAIN[:length])
                 at = end
         except (RemoteProtocolError, TransferError):
             self.close()
         return at
+
+    def _heard(self, kind: int, data: memoryview) -> None:
+        if kind == GOT:
+            for _ in range(min(int.from_bytes(data[:4]), len(self._kept))):
+                self._kept_bytes -= len(self._kept.popleft())
+            self._listener.regulate()
+            return
+        self._listener.heard(self, kind, data)
+        if kind == FRAMES:
+            self._got += 1
+            self._got_bytes += len(data)
+            if self._got_bytes >= _WINDOW // 4:
+                self._confirm()
+            elif not self._confirming:
+                self._confirming = True
+                asyncio.get_running_loop().call_later(_CONFIRM_S, self._confirm_late)
+
+    def _confirm_late(self) -> None:
+        self._confirming = False
+        self._confirm()
+
+    def _confirm(self) -> None:
+        self.send(GOT, self._got.to_bytes(4))
+        self._got = self._got_bytes = 0
 
 
 async def dial(door: HomeDoor, listener: Listener) -> Line:

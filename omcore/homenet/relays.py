@@ -19,6 +19,8 @@ from omcore.pod.spawn import STANDALONE, short_name
 from omcore.types import Account
 
 _ANSWER_S = 60.0
+_KEEP_HEAP = {"MALLOC_MMAP_THRESHOLD_": str(1 << 20), "MALLOC_TRIM_THRESHOLD_": str(8 << 20)}
+"""Else each batch of frames that a line keeps gets fresh pages, whose faults cost more than the copy."""
 
 
 class Relays:
@@ -75,7 +77,7 @@ class Relays:
                 stdin=listener.fileno(),
                 stdout=log,
                 stderr=log,
-                env={},
+                env=_KEEP_HEAP,
                 cwd="/",
                 start_new_session=True,
                 timeout=_ANSWER_S,

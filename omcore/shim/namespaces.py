@@ -115,10 +115,11 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     own_net = syscalls.CLONE_NEWNET if config["own_net"] else 0
     # The job's System V memory, queues and semaphores are its own: what another program holds cannot move with it.
     syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID | syscalls.CLONE_NEWIPC | own_net)
+    if at_home := config.get("tap"):
+        tap.own_socket_table()
     if own_net:
         syscalls.raise_loopback()
         _no_multipath()
-    at_home = config.get("tap")
     link = tap.make(at_home["home_ports"], at_home["small_windows"]) if at_home else -1
     if os.fork():
         os._exit(0)

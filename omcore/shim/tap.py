@@ -46,6 +46,20 @@ _FRA_DST, _FRA_PRIORITY, _FRA_DPORT_RANGE = 1, 6, 24
 _MAIN, _LOCAL, _TO_HOME = 254, 255, 100  # routing tables
 
 
+def own_socket_table() -> None:
+    """Go on into a network namespace with a small table of TCP sockets, where the kernel can (6.1).
+
+    A move lists the pod's sockets while the job is frozen; in the machine's table that takes 10 ms.  The size is a
+    setting of the namespace before, so the caller must be in a new one already.
+    """
+    try:
+        _set({"ipv4/tcp_child_ehash_entries": "8192"})
+        syscalls.unshare(syscalls.CLONE_NEWNET)
+        _set({"ipv4/tcp_max_tw_buckets": "65536", "ipv4/tcp_max_syn_backlog": "1024"})  # they shrank with it
+    except OSError:
+        return
+
+
 def make(home_ports: list[int], small_windows: bool) -> int:
     """Create the pod's link and return its descriptor; the link lives as long as that is open.  Raises OSError."""
     tap = os.open(TUN, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
