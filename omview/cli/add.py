@@ -24,8 +24,8 @@ from omview.ssh_join import Say, bring_in
 def add(again: bool, look: bool, program: str | None, listed: BinaryIO | None, host: str | None) -> int | None:
     """Bring the machine that ssh reaches as HOST into this cluster.
 
-    This very version of omview is installed there, in your home directory, where it is missing or another one. Python
-    3.11 or newer must be there. Nothing happens twice: after whatever went wrong, say the same again.
+    It installs this version in your home directory there, unless it is present. That machine needs Python 3.11 or
+    newer. After a failure, or to update it, run the same command again.
 
     With --list many at once; nobody is asked for a password then, and one that is dead holds up no other. Exit status 1
     says that some were not added; they are named at the end.

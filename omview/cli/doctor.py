@@ -12,11 +12,11 @@ STYLES = {"ok": "good", "warn": "busy", "bad": "bad"}
 
 
 @click.command()
-@click.option("--fix", is_flag=True, help="Mend what needs no decision: get CRIU and passt, close directories.")
+@click.option("--fix", is_flag=True, help="Fix what needs no decision: get CRIU and passt, close directories.")
 @click.option("--security", is_flag=True, help="Ask instead whether keys, ports and files are as safe as meant.")
 @as_json
 def doctor(fix: bool, security: bool, as_json: bool) -> int:
-    """Say what this machine can do, a line each, with the way to mend it.
+    """Say what this machine can do, a line each, with a remedy.
 
     The exit code is 1 while something is bad; a warning is worth knowing and no failure.
     """

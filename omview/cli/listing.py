@@ -40,7 +40,7 @@ SORTS = {
 }
 
 filtered = click.argument("words", nargs=-1, metavar="[FILTER]...")
-as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: docs/json.md).")
+as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 
 
 @click.command()
@@ -107,7 +107,7 @@ def ps(
 ) -> None:
     """List processes of all nodes, once, the busiest first.
 
-    A filter such as 'cpu>50 user=ana node=gpu[1-4] !locked' keeps those that match; the guide has all its words.
+    A filter such as 'cpu>50 user=ana node=gpu[1-4] !locked' keeps those that match; see omview help filters.
     On a terminal as many rows as it has; into a pipe all of them. Below them the jobs whose move is in doubt.
     """
     test = parse(" ".join(words), PROCESSES)

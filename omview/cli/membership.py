@@ -77,7 +77,7 @@ async def _join(token: str) -> str:
 
 @click.command()
 @click.argument("node")
-@click.option("--with-invited", is_flag=True, help="And every node that it brought, and that those brought.")
+@click.option("--with-invited", is_flag=True, help="Also remove the nodes it invited, and those they invited.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def forget(node: str, with_invited: bool, yes: bool) -> None:
     """Remove NODE from the cluster for good."""

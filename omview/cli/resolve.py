@@ -13,6 +13,7 @@ from omview.cli.connect import first_view, with_client
 from omview.cli.find import SHORTEST_PREFIX, find_job, find_node, node_name
 
 CHOICES = ("rerun", "salvage", "drop", "off", "takeover", "void", "voided")
+CLEARER = {"source": "rerun", "destination": "salvage"}
 ASKED = {
     "gone": "You say that {word} is off or was rebooted, and {job} lost with it. Should {word} turn up with it, it "
     "runs on; a terminal that waits for it ends now.",
@@ -30,7 +31,7 @@ ASKED = {
 
 @click.command()
 @click.argument("job")
-@click.argument("choice", type=click.Choice(CHOICES))
+@click.argument("choice", type=click.Choice((*CHOICES, *CLEARER)), metavar="CHOICE")
 @click.argument("word", required=False, default="")
 @click.option("--here", is_flag=True, help="With drop: delete the stopped copy that this node holds, home or not.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
@@ -40,8 +41,8 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
     `omview jobs` says which jobs are in doubt, who holds what, and what each choice means there:
 
     \b
-      rerun     go on at the source, from the cut
-      salvage   go on at the destination, from the cut
+      rerun     resume at the source, where it was frozen; also: source
+      salvage   resume at the destination; also: destination
       drop      delete the stopped copy and give the job up
       off NODE  you know that NODE is off, or was rebooted since the cut
 
@@ -57,7 +58,7 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
     \b
       takeover  the node that runs it becomes its home; nothing stands still
 
-    Where it is gone for good in the middle of a move, say these on the nodes that hold stopped copies (omview ps
+    Where it is gone for good in the middle of a move, run these on the nodes that hold stopped copies (omview ps
     --stopped):
 
     \b
@@ -66,6 +67,7 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
                      the destination cannot
       drop --here    delete the stopped copy on this node
     """
+    choice = CLEARER.get(choice, choice)
     if (choice == "off") != bool(word) and not (choice == "voided" and word):
         raise click.UsageError("off needs a NODE." if choice == "off" else f"{choice} takes no further word.")
     if here and choice != "drop":

@@ -23,7 +23,7 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
     """Run this machine's engine until ^C; jobs outlive it and are found again at the next start.
 
     No root needed: it serves you alone. Alone it opens no port to the network. With --system it serves all users of
-    this machine: each may do there what the kernel lets him do, and his jobs run as him.
+    this machine: the kernel decides what each may do, and jobs run as their owners.
     """
     if stop and restart:
         raise click.UsageError("--stop and --restart do not go together.")

@@ -45,7 +45,7 @@ def status(system: bool | None) -> int:
     return 0 if found.running else 1
 
 
-@service.command("drain")
+@service.command("drain", hidden=True)
 @_WHOSE
 def drain(system: bool | None) -> None:
     """What the unit says as it is stopped: if the machine goes down, its jobs leave first; else nothing moves.

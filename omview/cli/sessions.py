@@ -32,7 +32,7 @@ HOME_AND_CLEAR = "\x1b[H\x1b[J"
 def sessions(watch: bool, as_json: bool) -> None:
     """Show who is logged in to which node over ssh or at its console, from where, and what runs in front.
 
-    Of other users' sessions an ordinary user's engine sees what `ps` would show him, but not from where they came.
+    An ordinary user's engine sees other users' sessions only as `ps` shows them.
     """
 
     async def look(client: Client) -> None:

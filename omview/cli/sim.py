@@ -46,7 +46,7 @@ def sim() -> None:
 @click.option("--loss", type=float, default=0.0, metavar="P", help="Share of the messages that is lost, e.g. 0.05.")
 @click.option("--dead", type=float, default=0.0, metavar="F", help="Share of the nodes that crash, e.g. 0.1.")
 @click.option("--split", type=float, default=0.0, metavar="S", help="Cut the network in halves for so many seconds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: docs/json.md).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def gossip(
     nodes: int, window: int | None, rounds: int, seed: int, loss: float, dead: float, split: float, as_json: bool
 ) -> None:
@@ -103,7 +103,7 @@ def gossip(
     "--margin", type=float, default=1.3, show_default=True, metavar="M", help="What a move must leave behind."
 )
 @click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="The same seed, the same result.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: docs/json.md).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def balance(
     nodes: int,
     jobs: int,
@@ -162,7 +162,7 @@ def balance(
     "--margin", type=float, default=1.3, show_default=True, metavar="M", help="What a move must leave behind."
 )
 @click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="The same seed, the same result.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: docs/json.md).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool) -> None:
     """Show what a policy would have made of the jobs in FILE, as `omview record` wrote it.
 

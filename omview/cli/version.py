@@ -17,7 +17,7 @@ STANDS_ON = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography",
 @click.command()
 @as_json
 def version(as_json: bool) -> None:
-    """Print the versions of omview and of what it stands on."""
+    """Print the versions of omview and of its dependencies."""
     from importlib.metadata import PackageNotFoundError
     from importlib.metadata import version as installed
 

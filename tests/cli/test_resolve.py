@@ -175,7 +175,9 @@ def test_no_oath_about_a_job_that_is_in_no_doubt(client: FakeClient, omview: Omv
 def test_a_missing_choice_is_one_sentence(omview: Omview) -> None:
     said = omview("resolve", "worker")
     assert said.code == 2
-    assert said.err.splitlines()[0].endswith("Choose from: rerun, salvage, drop, off, takeover, void, voided.")
+    assert said.err.splitlines()[0].endswith(
+        "Choose from: rerun, salvage, drop, off, takeover, void, voided, source, destination."
+    )
 
 
 def test_words_with_a_proof_need_no_oath(client: FakeClient, omview: Omview) -> None:
