@@ -7,7 +7,7 @@ PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.installed
 
-.PHONY: help venv apt criu demo test check docs test-install format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test check docs test-install format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -67,6 +67,14 @@ bench-gossip: venv ## Simulate the gossip at full size, beside published figures
 
 bench-net: venv ## 64 real engines on this machine: sockets, memory, CPU of each, and how soon a dead one is known
 	@$(BIN)/python -m tools.bench_net
+
+bench-net-home: venv apt criu ## What run --net home costs, beside pasta and the plain network: PARTS="idle cost stalls callers"
+	@bash tools/apt.sh iperf3
+	@$(BIN)/python -m tools.bench_net_home $(PARTS)
+
+test-net-home: venv apt criu ## Move PostgreSQL, Redis, ssh, rsync and more with their connections; break a link for a minute
+	@bash tools/apt.sh curl rsync redis-server go=golang-go pg_ctlcluster=postgresql
+	@OMVIEW_TEST_NET_HOME=1 $(BIN)/python -m pytest tests/e2e/test_net_home_programs.py
 
 bench-loss: venv apt ## A lab that loses every twentieth packet, for ten minutes: is anybody given up?
 	@$(BIN)/python -m tools.bench_loss

@@ -87,6 +87,11 @@ def greeting() -> bytes:
     return _frame(0x0806, struct.pack(">HHBBH6s4s6x4s", 1, 0x0800, 6, 4, 1, MAC, JOB4, GATEWAY4))
 
 
+def answers_greeting(frame: memoryview) -> bool:
+    """True for an ARP reply."""
+    return len(frame) >= _IP + 8 and struct.unpack_from(">H6xH", frame, _IP - 2) == (0x0806, 2)
+
+
 def _frame(kind: int, payload: bytes) -> bytes:
     return struct.pack(">I6s6sH", 14 + len(payload), MAC, MAC, kind) + payload
 

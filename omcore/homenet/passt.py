@@ -102,9 +102,6 @@ class Passt:
         if not self._program.pesto:
             text = f"passt of {self._program.version} cannot change the ports of a running job."
             raise Refused(text, f"{_FIX}; then start the job again.")
-        if low := [port.home for port in ports if port.home < _first_free_port()]:
-            # passt has given up root by now, and pesto does not report what it fails to open.
-            raise Refused(f"Port {low[0]} is for root: it can be opened only at a job's start.", "Start the job again.")
         await self.ready()
         words = [*self._program.pesto, *(_forwards(ports) or ["--clear", "HOST"]), f"{self._directory}/ports"]
         try:
@@ -127,15 +124,18 @@ class Passt:
         return self._why
 
     def _heard(self, data: memoryview) -> int:
+        frames = data[: packets.whole(data)]
         if not self._answered.is_set():
+            if not any(map(packets.answers_greeting, packets.split(frames))):
+                return 0  # passt says other things before it listens
             self._answered.set()
             with contextlib.suppress(OSError):
                 os.chown(self._directory, os.getuid(), -1, follow_symlinks=False)
             self.regulate(*self._wanted)
-        size = packets.whole(data) if self._wanted[1] else 0
-        if size:
-            self._take(data[:size])
-        return size
+        if not (frames and self._wanted[1]):
+            return 0
+        self._take(frames)
+        return len(frames)
 
 
 async def try_out(program: Program) -> None:
@@ -150,15 +150,19 @@ def check_free(ports: Iterable[JobPort], own: Sequence[JobPort]) -> None:
     for port in ports:
         if any(clash(port, other) for other in own):
             continue
+        if port.home < _first_free_port():  # for root too: passt gives up its rights before it listens
+            allow = f"sysctl net.ipv4.ip_unprivileged_port_start={port.home}"
+            hint = f"Take {8000 + port.home}:{port.job}; or as root: {allow}"
+            raise Refused(f"Port {port.home} of the job's home is a privileged one.", hint)
         family = socket.AF_INET6 if ":" in port.address else socket.AF_INET
         try:
             socket.create_server((port.address, port.home), family=family).close()
         except OSError as error:
-            why, hint = {
-                errno.EADDRINUSE: ("is taken", f"Choose another one: PORT:{port.job}"),
-                errno.EACCES: ("is for root only", f"Choose one from 1024 up: PORT:{port.job}"),
-            }.get(error.errno or 0, (f"cannot be opened on {port.address}", "Name an address of the home, or none."))
-            raise Refused(f"Port {port.home} of the job's home {why}.", hint) from error
+            if error.errno == errno.EADDRINUSE:
+                raise Refused(
+                    f"Port {port.home} of the job's home is taken.", f"Choose another: PORT:{port.job}"
+                ) from error
+            raise Refused(f"The job's home cannot listen on {port.address}.", "Name one of its addresses.") from error
 
 
 def _first_free_port() -> int:

@@ -41,6 +41,7 @@ print("sent", len(listener.accept()[0].makefile("rb").read()))
 """
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give hosts addresses of IPv6")
 def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
     for number in (1, 3):  # node2 has no IPv6
         address = f"fd77::{number}/64 dev eth0"
@@ -65,6 +66,7 @@ def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> Non
     assert scene.who("node3", HOME, 8080) == SERVER
     assert scene.who("node3", GUEST, 8080) == REFUSED
     refused(scene.run("--port", "8080", "true"), "Port 8080", "taken")
+    refused(scene.run("--port", "80", "true"), "privileged", "8080:80")
 
     changed = omview("node3", "job", "web", "port", "127.0.0.1:8081:80", "no-port", "8080")
     assert changed.stdout == "web: port 127.0.0.1:8081:80\n", changed

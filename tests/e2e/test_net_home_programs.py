@@ -28,8 +28,9 @@ from tests.e2e.netkit import (
     scene,
 )
 from tests.io.sshkit import SSHD
+from tests.io.test_pod_lazy import big_pipes
 
-__all__ = ["scene"]
+__all__ = ["big_pipes", "scene"]
 
 pytestmark = [
     pytest.mark.lab,
@@ -196,3 +197,31 @@ def test_a_link_that_breaks_for_a_minute(scene: Scene) -> None:
         time.sleep(60)  # the outage itself
     for job in jobs:
         assert 59 < max(end - start for start, end in scene.figures(job)["stalls"]) < 75
+
+
+def test_ports_open_again_after_passt_or_the_relay_at_home_died(scene: Scene) -> None:
+    scene.job("web", "--on", "node2", "--port", "8080:80", *TRAFFIC, "serve", "80")
+    for pattern in ("bin/pass[t]", "homenet[.]relay"):
+        scene.sh("node1", f"kill -9 {scene.sh('node1', f'pgrep -of {pattern}')}")
+        eventually(lambda: scene.who("node3", HOME, 8080) == SERVER)
+
+
+@pytest.mark.parametrize("option", ["--lazy", "--files=home", "--files=ship"])
+@pytest.mark.usefixtures("big_pipes")
+def test_other_ways_to_move(scene: Scene, option: str) -> None:
+    scene.beside("node3", *TRAFFIC, "serve", "7000")
+    job = scene.job("ways", option, *TRAFFIC, "talk", SERVER, "7000", scene.stop)
+    scene.tour("ways")
+    scene.figures(job)
+
+
+def test_after_a_takeover_the_job_has_the_network_of_its_new_home(scene: Scene) -> None:
+    cluster = scene.cluster
+    scene.beside("node3", *TRAFFIC, "serve", "7000")
+    script = f"while sleep 0.3; do {' '.join(TRAFFIC)} who {SERVER} 7000 >> {scene.place}/seen; done"
+    assert scene.run("-d", "--name", "heir", "--net", "home", "--on", "node2", "sh", "-c", script).returncode == 0
+    scene.callback(cluster.omview, "node2", "kill", "heir")
+    scene.callback(cluster.restart, "node1")
+    cluster.on("node1", "kill", "-9", *cluster.engine("node1"), scene.sh("node1", "pgrep -x omview-net").strip())
+    eventually(lambda: cluster.omview("node2", "resolve", "heir", "takeover", "--yes").returncode == 0)
+    eventually(lambda: GUEST in scene.sh("node2", f"cat {scene.place}/seen"))
