@@ -1,7 +1,8 @@
 """`make bench-keys`: how long a key takes to the screen on screen 3, with 2,000 processes and with 100,000.
 
 The app runs in a terminal of its own, with invented processes of which a part changes each second.  For each key the
-table has the median time until the last byte of the picture came, and the CPU time that went into it.
+table has the median time until the last byte of the picture came, the worst, and the CPU time that went into it.
+Beside 2,000 stands htop, with as many real processes that sleep.
 bench_keys.py [COUNT ...]      only so many processes
 """
 
@@ -12,14 +13,17 @@ import fcntl
 import os
 import pty
 import select
+import shutil
 import signal
 import statistics
 import struct
+import subprocess
 import sys
+import tempfile
 import termios
 import time
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from random import Random
 
 from omcore.types import ProcDelta, ProcKey, ProcView, replace
@@ -37,6 +41,7 @@ KEYS = {
     "filter": "/cpu>5\r\x1b",
     "tag": " ",
 }
+HTOP_KEYS = {"down": "\x1bOB", "page": "\x1b[6~", "order": "I", "tree": "t", "tag": " "}
 TIMES = 8
 QUIET_S = 0.06  # so long without a byte: the picture is done
 SIZE = (50, 160)
@@ -95,19 +100,19 @@ def pump(fd: int, quiet_s: float, first_s: float) -> float | None:
     return last
 
 
-def measure(count: int) -> dict[str, tuple[float, float]]:
-    """For each key the median seconds to the screen, and of CPU."""
+def measure(command: list[str], keys: dict[str, str], count: int) -> dict[str, tuple[float, float, float]]:
+    """For each key the median and the most seconds to the screen, and the median of CPU."""
     pid, fd = pty.fork()
     if pid == 0:
         os.environ.update(TERM="xterm-256color", COLORTERM="truecolor", LANG="C.UTF-8")
-        os.execv(sys.executable, [sys.executable, "-m", "tools.bench_keys", "--app", str(count)])
+        os.execvp(command[0], command)
     fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("HHHH", *SIZE, 0, 0))
-    found: dict[str, tuple[float, float]] = {}
+    found = {}
     try:
         pump(fd, 0.7, 20.0)
         os.write(fd, b"3")
         pump(fd, 0.7, 4.0 if count < 10_000 else 15.0)
-        for name, key in KEYS.items():
+        for name, key in keys.items():
             took, worked = [], []
             for _ in range(TIMES):
                 pump(fd, QUIET_S, QUIET_S)
@@ -118,12 +123,21 @@ def measure(count: int) -> dict[str, tuple[float, float]]:
                 if last is not None:
                     took.append((last - begun) / presses)
                     worked.append((cpu_ns(pid) - before) / 1e9 / presses)
-            found[name] = statistics.median(took), statistics.median(worked)
+            found[name] = statistics.median(took), max(took), statistics.median(worked)
     finally:
         os.kill(pid, signal.SIGKILL)
         os.close(fd)
         os.waitpid(pid, 0)
     return found
+
+
+def htop(count: int) -> dict[str, tuple[float, float, float]]:
+    """Measure htop with so many processes."""
+    with ExitStack() as sleepers:
+        for _ in range(count):
+            sleepers.callback(sleepers.enter_context(subprocess.Popen(["sleep", "600"])).kill)
+        settings = sleepers.enter_context(tempfile.TemporaryDirectory())
+        return measure(["env", f"HTOPRC={settings}/htoprc", "htop", "-d", "10"], HTOP_KEYS, count)
 
 
 def main() -> int:
@@ -133,9 +147,14 @@ def main() -> int:
         return 0
     numbers = []
     for count in map(int, sys.argv[1:]) if sys.argv[1:] else COUNTS:
-        for name, (took, worked) in measure(count).items():
+        theirs = htop(count) if count <= min(COUNTS) and shutil.which("htop") else {}
+        ours = measure([sys.executable, "-m", "tools.bench_keys", "--app", str(count)], KEYS, count)
+        for name, (took, worst, worked) in ours.items():
+            note = f"worst {worst * 1000:.0f} ms, CPU {worked * 1000:.0f} ms"
+            if name in theirs:
+                note += f"; htop {theirs[name][0] * 1000:.0f} ms, worst {theirs[name][1] * 1000:.0f} ms"
             limit = COUNTS.get(count, max(COUNTS.values()))
-            numbers.append(Number(f"{name}, {count:,} processes", took, limit, "s", f"CPU {worked * 1000:.0f} ms"))
+            numbers.append(Number(f"{name}, {count:,} processes", took, limit, "s", note))
             print(numbers[-1], flush=True)
     return 0 if all(number.kept for number in numbers) else 1
 

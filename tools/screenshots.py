@@ -32,8 +32,6 @@ from tools.browser import chromium, find_chromium
 SETTLE_S = 420.0  # so that the charts have something to show
 SHOWN_S = 60.0
 WEB_S = 20.0  # until the page has the app, and that its figures
-OURS = tuple("/!omview !shim !tools !worker !keeper")
-"""Hides what is of omview itself, with the paths of who takes the pictures."""
 
 
 class Shot(msgspec.Struct, frozen=True):
@@ -51,11 +49,12 @@ SHOTS = (
     Shot("cluster", size=(140, 46)),
     Shot("cluster-day", size=(140, 46), theme="om-day"),
     Shot("cluster-80x24", size=(80, 24)),
-    Shot("node", ("2",), "Sessions", (140, 44)),
+    Shot("node", ("2",), "Disks", (140, 44)),
     Shot("drain", ("2", "right", "D"), "Load before and after"),
-    Shot("processes", ("3", *OURS, "enter"), "primes.py", (140, 36)),
-    Shot("processes-80x24", ("3", *OURS, "enter"), "primes.py", (80, 24)),
+    Shot("processes", ("3", *"/job", "enter"), "primes.py", (140, 36)),
+    Shot("processes-80x24", ("3", *"/job", "enter"), "primes", (80, 24)),
     Shot("migrate", ("3", *"/job primes", "enter", "m"), "Yes, move it"),
+    Shot("output", ("3", *"/job primes", "enter", "L"), "Output of primes", (100, 24)),
     Shot("migrations", ("4",), "frozen", (140, 40)),
     Shot("sessions", ("5",), "in front", (140, 36)),
     Shot("decisions", ("6", "v"), "What came of it", (150, 46)),

@@ -17,7 +17,7 @@ MOST = 32
 _VENDORS = {"0x1002": "AMD", "0x8086": "Intel"}
 _IDLE_FILES = ("gt/gt0/rc6_residency_ms", "power/rc6_residency_ms", "device/tile0/gt0/gtidle/idle_residency_ms")
 _NVIDIA_SIGNS = ("proc/driver/nvidia", "dev/dxg")  # the second is WSL's
-_SAMPLES_US = 2_000_000  # how far back NVIDIA's samples of processes count
+_SAMPLES_US = 4_000_000  # how far back NVIDIA's samples of processes count
 
 
 class GpuSensor:
@@ -27,6 +27,8 @@ class GpuSensor:
         """`root`: where `proc` and `sys` are."""
         self._root = Path(root)
         self._nvidia: _Nvidia | None = None
+        self.nvidia_processes: dict[int, tuple[int, int]] = {}
+        """Percent of one GPU and bytes by PID, as of the last reading.  Other drivers tell that in /proc."""
         self._counters: dict[Path, tuple[float, int]] = {}
 
     def read(self, now: float) -> tuple[GpuView, ...]:
@@ -34,14 +36,11 @@ class GpuSensor:
         if self._nvidia is None and any((self._root / sign).exists() for sign in _NVIDIA_SIGNS):
             self._nvidia = _Nvidia()
         found = self._nvidia.cards() if self._nvidia else []
+        self.nvidia_processes = self._nvidia.processes() if self._nvidia else {}
         for card in sorted(self._root.glob("sys/class/drm/card*")):
             if re.fullmatch(r"card\d+", card.name) and (vendor := _VENDORS.get(_text(card / "device/vendor"))):
                 found.append(self._card(card, vendor, now))
         return tuple(found[:MOST])
-
-    def nvidia_processes(self) -> dict[int, tuple[int, int]]:
-        """Return percent of one GPU and bytes by PID.  Other drivers tell that in /proc, see `process_io.py`."""
-        return self._nvidia.processes() if self._nvidia else {}
 
     def _card(self, card: Path, vendor: str, now: float) -> GpuView:
         device = card / "device"
@@ -78,7 +77,7 @@ class _Nvidia:
     """NVML.  Each call may fail by itself: a card lacks a sensor, or has fallen off the bus."""
 
     def __init__(self) -> None:
-        import pynvml  # here: most machines have no use for its 7,000 lines
+        import pynvml  # here: most machines have no use for it
 
         self._nvml = pynvml
         self._call(pynvml.nvmlInit)

@@ -67,7 +67,7 @@ class TrafficSensor:
         carried = self._carried()
         unknown = carried.keys() - self._sought
         self._sought = (self._sought | unknown).intersection(self._tcp or ())
-        nvidia = self._gpus.nvidia_processes() if self._gpus else {}
+        nvidia = self._gpus.nvidia_processes if self._gpus else {}
         found = {}
         # The youngest first: of a parent and a child that share a socket, the child is the one that works.
         for pid in sorted({*ran, *nvidia, *(pid for pid, one in self._known.items() if one.cards)}, reverse=True):
@@ -135,7 +135,7 @@ def _on_cards(pid: int, one: _Known, now: float) -> tuple[int, int]:
 def drm_counters(fdinfos: list[str], now: float) -> tuple[dict[str, tuple[int, int]], int]:
     """Return (busy, elapsed) of each engine of a GPU, and the bytes in video memory.
 
-    Source: the kernel's Documentation/gpu/drm-usage-stats.rst.  Copies of a descriptor have one client id.
+    Copies of a descriptor have one client id, and count once.
     """
     told = ({name: int(value) * _UNITS.get(unit, 1) for name, value, unit in _DRM.findall(text)} for text in fdinfos)
     engines: dict[str, tuple[int, int]] = {}

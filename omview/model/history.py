@@ -58,10 +58,15 @@ def step_words(past: PastView) -> str:
     return f"one column is {step}: its highest value"
 
 
-def around(past: PastView, at: float, count: int) -> list[PastEvent]:
+def around(events: Iterable[PastEvent], at: float, count: int) -> list[PastEvent]:
     """The events nearest to a moment, in their order."""
-    near = sorted(past.events, key=lambda event: abs(event.at - at))[:count]
+    near = sorted(dict.fromkeys(events), key=lambda event: abs(event.at - at))[:count]
     return sorted(near, key=lambda event: event.at)
+
+
+def stretched(values: Sequence[float | None], cells: int) -> list[float | None]:
+    """Return a value for each cell of a chart that is at least as wide as they are many."""
+    return [values[cell * len(values) // cells] for cell in range(cells)] if values else []
 
 
 def span_for(age_s: float) -> int:

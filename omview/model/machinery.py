@@ -13,11 +13,16 @@ BUSY_PERCENT = 50.0  # from here on they are listed all the same: any program ca
 _PYTHON_WITH_OURS = re.compile(r"\S*python[\d.]* (?:-\w )*(?:omview|omcore\.\S+|\S*/omview|\S*/omcore/\S+\.py)(?: |$)")
 
 
+def has_our_name(name: str) -> bool:
+    """True for omview, omview-pod and their like."""
+    return name.partition("-")[0] == "omview"
+
+
 def is_ours(proc: ProcView) -> bool:
     """True for engines, pods, deputies, workers and front ends."""
     if proc.job is not None:
         return False
-    return proc.name.partition("-")[0] == "omview" or _PYTHON_WITH_OURS.match(proc.command) is not None
+    return has_our_name(proc.name) or _PYTHON_WITH_OURS.match(proc.command) is not None
 
 
 def is_kernel(proc: ProcView) -> bool:

@@ -81,7 +81,7 @@ def further(now: Situation) -> list[Offer]:
             note = f"not now: {reason}" if reason else f"on {by_id(f'go.{screen}').help}"
             found.append(Offer(command, title, note, not reason, screen, needs_row))
     for order in EVERY_ORDER[3:]:
-        command = replace(by_id("show.order"), action=f"order_by({order!r})", keys=("",))
+        command = replace(by_id("show.order"), action=f"order_by({order!r})", keys=("",), yields=True)
         found.append(Offer(command, f"Order processes by {order}", "on Processes", True, "processes"))
     return found
 
@@ -98,5 +98,7 @@ def search(found: list[Offer], text: str) -> list[Offer]:
         others = " ".join(OTHER_WORDS.get(word, "") for word in offer.title.lower().split())
         if all(word in own or f" {word}" in f" {others}" for word in words):
             literal = all(word in own for word in words)
-            ranked.append(((not offer.able, bool(offer.screen), not literal, not own.startswith(start)), offer))
+            # Later commands stand behind, so that the letters which people are used to find the same first.
+            place = not offer.able, bool(offer.screen), not literal, not own.startswith(start), offer.command.yields
+            ranked.append((place, offer))
     return [offer for _, offer in sorted(ranked, key=lambda pair: pair[0])]

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 
 from textual.app import SuspendNotSupported
 
@@ -23,6 +24,7 @@ from omview.screens.picture import PictureScreen
 
 SOON_S = 2.0  # a program that fails so soon has printed why
 SSH_FAILED = 255
+FROM_THE_KEYBOARD = signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP
 
 
 def shell(screen: PictureScreen, node: NodeView) -> None:
@@ -35,7 +37,7 @@ def attach(screen: PictureScreen, job: JobView) -> None:
     """Connect the terminal to a job, at its home."""
     nodes = screen.om.view.nodes if screen.om.view else ()
     if (home := next((node for node in nodes if node.number == job.home), None)) is not None:
-        banner = f"Attached to {job_label(job)}. Enter, then ~. leads back to omview; ctrl+c goes to the job."
+        banner = f"Attached to {job_label(job)}. A line with ~. leads back to omview."
         words = "omview", "attach", "--", job.id
         question = f"The terminal of {job_label(job)} is on {home.name}"
         _on_node(screen, home, question, banner, (sys.executable, "-P", "-m", *words), (ssh.remote_command(*words),))
@@ -82,7 +84,7 @@ async def _lend(screen: PictureScreen, banner: str, words: Sequence[str]) -> Non
     if om.lent:
         return
     # Not SIG_IGN, which the program would inherit.
-    before = {number: signal.signal(number, lambda *_: None) for number in (signal.SIGINT, signal.SIGQUIT)}
+    before = {number: signal.signal(number, lambda *_: None) for number in FROM_THE_KEYBOARD}
     om.lent = True
     try:
         with app.suspend():
@@ -101,10 +103,24 @@ def _run(banner: str, words: Sequence[str]) -> None:
     print(f"\n{banner}", flush=True)
     began = time.monotonic()
     try:
-        status = subprocess.call(words)
+        status = _call(words)
     except OSError as error:
         print(f"{words[0]} cannot be started: {error.strerror}.")
         status = SSH_FAILED
     if status == SSH_FAILED or (status and time.monotonic() - began < SOON_S):
         print("Enter leads back to omview.", flush=True)
         sys.stdin.readline()
+
+
+def _call(words: Sequence[str]) -> int:
+    """Run a program to its end.  One that stops goes on at once: there is no shell in between to say `fg` to."""
+    with subprocess.Popen(words) as child:
+        while (state := os.waitid(os.P_PID, child.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)) and (
+            state.si_code == os.CLD_STOPPED
+        ):
+            child.send_signal(signal.SIGCONT)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
+    with suppress(OSError):  # a shell that was killed has not given the terminal back
+        os.tcsetpgrp(0, os.getpgrp())
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    return child.returncode

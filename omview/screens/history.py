@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
 from textual import on
@@ -14,7 +15,7 @@ from textual.worker import Worker
 from omcore.errors import OmError
 from omcore.language.fields import NODES
 from omcore.protocol.requests import ThenSeen
-from omcore.types import NodeState, NodeView, PastSeries, PastView
+from omcore.types import NodeState, NodeView, PastEvent, PastSeries, PastView
 from omview import format as fmt
 from omview.model import history as logic
 from omview.model.cluster import live_jobs, node_name, sums
@@ -33,6 +34,7 @@ ASK_S = 20.0
 PLAY_S = 0.5
 REST_S = 0.1  # the cursor stands so long before nodes are asked
 MOST_ASKED = 16
+MANY_EVENTS = 100  # with more in a span the engine may have left older ones out
 BESIDE = 120  # columns from which on what ran stands beside what happened
 Form = Callable[[float | None], str]
 LEFT = 15
@@ -77,6 +79,7 @@ class HistoryScreen(FilteredScreen):
         self._work: Worker[None] | None = None
         self.then: ThenSeen | None = None  # what the nodes kept of themselves where the cursor stands
         self._then_of: tuple[float, tuple[int, ...]] | None = None
+        self._near: tuple[PastEvent, ...] = ()  # the events at the cursor
         self._filter = Filter(NODES, EXAMPLES)
 
     @property
@@ -89,8 +92,16 @@ class HistoryScreen(FilteredScreen):
 
     # ---- data
 
-    def _columns(self) -> int:
+    def _cells(self) -> int:
         return max(20, self.size.width - LEFT - RIGHT)
+
+    def _columns(self) -> int:
+        """Return how many columns the span has; none is shorter than a minute, so one may take several cells."""
+        return min(self._cells(), int(SPANS[self.span][1]) // 60)
+
+    def _x(self, column: int, columns: int) -> int:
+        """Return the middle cell of a column."""
+        return LEFT + (2 * column + 1) * self._cells() // (2 * columns)
 
     def _shown(self, past: PastView) -> int:
         """Return how many columns fit."""
@@ -138,6 +149,9 @@ class HistoryScreen(FilteredScreen):
             self.then = await self.om.feed.client.then(nodes, self.om.clock() - end, span_s)
         except OmError:
             self.then = ThenSeen((), nodes)
+        if self.past is not None and len(self.past.events) > MANY_EVENTS:
+            with suppress(OmError):  # then those of the whole span must do
+                self._near = (await self.om.feed.client.past(3 * span_s, 1, self.om.clock() - end - span_s)).events
         self.redraw()
 
     def engine_back(self) -> None:
@@ -184,10 +198,10 @@ class HistoryScreen(FilteredScreen):
         y = self._strips(sheet, top, end, past, columns, cursor, look)
         y = self._cluster(sheet, y, cluster, past, columns, cursor, look)
         self._axis(sheet, y, past, columns, cursor)
-        sheet.hit(LEFT, top, columns, y + 1 - top, TIME, LEFT)
+        sheet.hit(LEFT, top, self._cells(), y + 1 - top, TIME, LEFT)
         if self.marker is not None and 0 <= (marked := logic.column_of(past, self.marker)) < columns:
-            self._line(sheet, top, y, LEFT + marked, "┊")
-        self._line(sheet, top, y, LEFT + cursor, "│")
+            self._line(sheet, top, y, self._x(marked, columns), "┊")
+        self._line(sheet, top, y, self._x(cursor, columns), "│")
         if bottom - y >= 4:
             self._ask_then(past, cursor)
             y, half = y + 2, (sheet.width - 4) // 2 if beside else sheet.width - 4
@@ -246,7 +260,8 @@ class HistoryScreen(FilteredScreen):
             at = sheet.put(2, line, f"{one.node} ", "muted")
             name = fmt.cut_middle(node_name(look.view, one.node), LEFT - at - 1)
             sheet.put(at, line, name, "text b" if node else "muted")
-            area(sheet, LEFT, y + gap, height - gap, one.loads[:columns], fit_top(max(top, 1.5), height - gap))
+            loads = logic.stretched(one.loads[:columns], self._cells())
+            area(sheet, LEFT, y + gap, height - gap, loads, fit_top(max(top, 1.5), height - gap))
             heard = node is not None and node.age_s is not None and node.state is not NodeState.LOST
             now = node.sample.load if node is not None and heard else None
             self._values(sheet, line, one.loads, cursor, now, fmt.load)
@@ -286,21 +301,23 @@ class HistoryScreen(FilteredScreen):
         for name, values, least, spec, form, now in rows[: height // each]:
             line = y + each - 1
             sheet.put(2, line, name, "muted")
-            area(sheet, LEFT, y, each, values[:columns], nice_top(values, least), spec)
+            area(sheet, LEFT, y, each, logic.stretched(values[:columns], self._cells()), nice_top(values, least), spec)
             self._values(sheet, line, values, cursor, now, form)
             y += each
         return y
 
     def _axis(self, sheet: Sheet, y: int, past: PastView, columns: int, cursor: int) -> None:
         block = f" {fmt.clock(logic.moment(past, cursor), False)} "
-        x = max(LEFT, min(LEFT + cursor - len(block) // 2, sheet.width - RIGHT - len(block) + 6))
+        x = max(LEFT, min(self._x(cursor, columns) - len(block) // 2, sheet.width - RIGHT - len(block) + 6))
         for mark in logic.marks(past, columns):
-            start = LEFT + mark.column
+            start = self._x(mark.column, columns)
             if start + len(mark.text) < x or start > x + len(block):
                 sheet.put(start, y, mark.text, "faint")
         marked = logic.column_of(past, self.marker) if self.marker is not None else -1
         if 0 <= marked < columns:
-            sheet.ink(LEFT + marked, y, [("▴", "move b"), (f" {fmt.clock(self.marker or 0.0, False)}", "move")])
+            sheet.ink(
+                self._x(marked, columns), y, [("▴", "move b"), (f" {fmt.clock(self.marker or 0.0, False)}", "move")]
+            )
         sheet.fill(x, y, len(block), 1, "sel")
         sheet.put(x, y, block, "move b")
 
@@ -311,7 +328,7 @@ class HistoryScreen(FilteredScreen):
                 sheet.put(x, y, sign, "move")
 
     def _around(self, sheet: Sheet, left: int, y: int, bottom: int, past: PastView, at: float) -> None:
-        events = logic.around(past, at, bottom - y - 1)
+        events = logic.around((*past.events, *self._near), at, bottom - y - 1)
         far = bool(events) and all(abs(event.at - at) > past.step_s for event in events)
         sheet.title(left, y, sheet.width - left - 2, "Around this moment", [("nothing; the nearest:", "muted")] * far)
         if not events:
@@ -320,8 +337,10 @@ class HistoryScreen(FilteredScreen):
         for row, event in enumerate(events, y + 1):
             x = sheet.put(left, row, f"{fmt.day(event.at)} {fmt.clock(event.at)}", "faint") + 2
             sheet.put(x, row, fmt.cut(event.kind, 10), "move" if event.kind == "moved" else "muted")
+            teller = f"  (says {node_name(self.om.view, event.node)})" if event.node and self.om.view else ""
+            text = event.text + teller
             sheet.put(x + 12, row, fmt.cut_middle(event.subject, name), "text")
-            sheet.put(x + name + 14, row, fmt.cut(event.text, sheet.width - x - name - 16), "muted")
+            sheet.put(x + name + 14, row, fmt.cut(text, sheet.width - x - name - 16), "muted")
             sheet.hit(left, row, sheet.width - left - 2, 1, "moment", event.at)
 
     # ---- keys and mouse
@@ -336,7 +355,7 @@ class HistoryScreen(FilteredScreen):
     def slid(self, event: Canvas.Slid) -> None:
         """Move the cursor with the mouse."""
         self._stop()
-        self._visit(event.cell)
+        self._visit(event.cell * self._columns() // self._cells())
 
     @on(Canvas.Wheeled)
     def wheeled(self, event: Canvas.Wheeled) -> None:

@@ -32,7 +32,10 @@ class RowQuestions:
         self._tail: tuple[JobId, Printed] | None = None
 
     def check_rows(self, look: Look, *, column: bool) -> None:
-        """Have the row under the cursor looked at, and with `column` the other visible ones."""
+        """Have the row under the cursor looked at, and with `column` the visible ones that work or have a terminal.
+
+        One look costs as much as a second of the whole app, which idle daemons are not worth.
+        """
         idle = self._checking is None or self._checking.is_finished
         if idle and self._screen.om.feed.current and look.live and self._next(look, column):
             self._checking = self._screen.run_worker(partial(self._check, look, column), group="adoptable")
@@ -41,7 +44,11 @@ class RowQuestions:
         shown, at = self._list, self._list.current()
         key = shown.adoptable.due([at.proc] if at else [], look.view, look.now, cursor=True)
         if key is None and column and self._spent_until < time.monotonic():
-            rows = (seen.proc for seen, _ in shown.rows(shown.top, shown.room))
+            rows = (
+                seen.proc
+                for seen, _ in shown.rows(shown.top, shown.room)
+                if seen.proc.tty or seen.proc.cpu_percent >= 1
+            )
             return shown.adoptable.due(rows, look.view, look.now, cursor=False)
         return key
 

@@ -342,7 +342,7 @@ class Attachment:
             return
         if self._alone and b"\x03" in data:
             self._leave(-signal.SIGINT)
-        if self._escape is not None and self._raw is not None:
+        if self._escape is not None and 0 in self._caller.tty:
             data, leave = self._escape.filter(data)
             if leave:
                 self._say("detached; the job goes on")

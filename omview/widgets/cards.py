@@ -45,7 +45,7 @@ def card(
     _jobs_line(sheet, x + 2, min(line, y + height - 1), width - 4, node, look)
     for one in here[: max(0, y + height - line - 1)]:
         line += 1
-        program_line(sheet, x + 2, line, width - 4, one, look.view, node.number)
+        program_line(sheet, x + 2, line, min(width - 4, 100), one, look.view, node.number)
 
 
 def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look, chosen: bool) -> None:

@@ -9,6 +9,7 @@ import msgspec
 from omcore.types import ClusterView, JobView, NodeView
 from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, live_jobs, movable, node_name
+from omview.model.machinery import BUSY_PERCENT, has_our_name
 from omview.widgets.sheet import Ink, Sheet
 
 
@@ -34,6 +35,7 @@ def programs_on(view: ClusterView, nodes: Sequence[NodeView]) -> list[Program]:
     found = [of_job(job) for job in live_jobs(view) if job.node in numbers]
     for node in nodes:
         others = (one for one in (node.gauges and node.gauges.programs) or () if one.job is None)
+        others = (one for one in others if one.cpu_percent >= BUSY_PERCENT or not has_our_name(one.name))
         found += (Program(one.name, one.user, node.number, one.cpu_percent, one.rss_bytes) for one in others)
     return sorted(found, key=lambda one: (-(one.cpu_percent or 0.0), one.name, one.job.id if one.job else ""))
 

@@ -65,7 +65,7 @@ def sums_line(sheet: Sheet, y: int, look: Look, *, totals: bool) -> None:
         parts.append([("Balance ", "muted"), (f"{total.balance_percent:.0f}%", "text b")])
     for part in parts:
         size = sum(fmt.cells(text) for text, _ in part)
-        bar = 12 if wide and part is used else 0
+        bar = 12 if sheet.width >= 150 and part is used else 0
         if at + size + (bar + 1 if bar else 0) > sheet.width - 1:
             continue
         at = sheet.ink(at, y, part)

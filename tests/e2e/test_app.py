@@ -155,6 +155,25 @@ def test_every_screen_tells_of_a_job_and_its_cluster(cluster: Cluster, app: Tmux
     finish(job)
 
 
+def test_a_line_for_a_shell_is_run_read_attached_to_and_left(app: Tmux) -> None:
+    for keys, seen in (
+        ((), r"(?s)node1.*node2.*node3"),
+        (("2",), "Programs here"),
+        (("R",), "Run something new"),
+        (("echo $((6 * 7))th; head -2", "Enter"), "echo is started"),
+        (("L",), r"(?s)Output of echo.*42th.*A attach"),
+        (("A",), r"(?s)Attached to echo.*42th"),
+        (("typed", "Enter"), r"typed\s+typed"),
+        (("~.",), "Programs here"),
+        (("$",), "A shell on node1"),
+        (("omview kill echo; exit 0", "Enter"), "Programs here"),
+        (("1",), "ended +echo"),
+    ):
+        if keys:
+            app.keys(*keys)
+        app.wait(seen)
+
+
 def test_every_size_is_drawn(app: Tmux) -> None:
     app.wait(r"(?s)node1.*node2.*node3")
     for cols, rows in ((80, 24), (200, 60), (60, 16), (38, 9), (18, 2), (160, 50)):

@@ -86,6 +86,29 @@ async def rules_see_what_their_asker_sees() -> None:
         assert "alert" not in [event.kind for event in (await bob.snapshot()).events]
 
 
+async def output_and_niceness_are_the_owners() -> None:
+    """/proc is mounted with hidepid=2."""
+    async with system_cluster(ash={"homes": ("2",)}, birch={}) as (ash, birch):
+        ana, bob, far = await as_user(ash, ANA), await as_user(ash, BOB), await as_user(birch, ANA)
+        job = await attached(ana.run(job_spec("echo mine; while :; do :; done", "spin", detach=True)))
+        await ash.until(lambda view: "user='ana'" in str(view.nodes[0].gauges))
+        assert "user='ana'" not in str((await bob.snapshot()).nodes)
+        assert "user='ana'" not in str((await birch.until(lambda view: bool(view.jobs and view.nodes[0].gauges))).nodes)
+        await refused(bob.output(job), "not yours")
+        await refused(far.output(job), "does not show the output")
+        ash.node.permissions._config = replace(ash.config, may_host=("2",))
+        assert (await far.output(job)).streams[0] == (0, b"mine\n")
+        await refused((await as_user(birch, BOB)).output(job), "not yours")
+        with process_of(ANA) as pid:
+            key = ProcKey(1, pid, start_of(pid))
+            await refused(bob.renice(key, 19), "not yours|has ended")
+            assert [check.code for check in await bob.adoptable(key)] == ["unreadable"]
+            await far.renice(key, 18)
+            await refused(ana.renice(key, 1), "needs privileges")
+            await ash.client.renice(key, 19)
+            assert os.getpriority(os.PRIO_PROCESS, pid) == 19
+
+
 async def command_lines_stay_on_their_node() -> None:
     nodes = system_cluster(ash={}, birch={"views": "names"}, cedar={"share": "look"})
     async with nodes as (ash, birch, cedar), system_cluster(oak={}) as (oak,):

@@ -49,6 +49,10 @@ def test_rules_see_what_their_asker_sees() -> None:
     in_own_world(SCENES, "rules_see_what_their_asker_sees", hidepid=True)
 
 
+def test_output_niceness_and_busy_programs_are_their_owners() -> None:
+    in_own_world(SCENES, "output_and_niceness_are_the_owners", hidepid=True)
+
+
 def test_command_lines_stay_on_their_node() -> None:
     in_own_world(SCENES, "command_lines_stay_on_their_node")
 

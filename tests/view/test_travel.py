@@ -61,8 +61,8 @@ def test_now_is_the_column_before_until_the_time_of_the_last_is_over() -> None:
 
 def test_what_happened_last_stands_beside_now() -> None:
     every = tuple(PastEvent(START + at, "started", str(at), "") for at in (3590, 3580, 3200, 100))
-    assert [event.subject for event in around(past(events=every), START + 3600, 2)] == ["3580", "3590"]
-    assert [event.subject for event in around(past(events=every), START + 90, 1)] == ["100"]
+    assert [event.subject for event in around(every, START + 3600, 2)] == ["3580", "3590"]
+    assert [event.subject for event in around(every, START + 90, 1)] == ["100"]
 
 
 def test_what_changed_is_said_with_its_sign() -> None:
