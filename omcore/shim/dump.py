@@ -16,6 +16,7 @@ from omcore.shim.carried import (
     inner_terminals,
     inotify,
     interrupted_calls,
+    round_trips,
     settings,
     stops,
     system_v,
@@ -186,6 +187,7 @@ class Dumping(JobCopy):
                 "terminals": [list(row) for row in self.unread],
                 "waits": self.waits.save(timed),
                 "connections": [[one.pid, one.fd, one.state] for one in kept],
+                "peers": round_trips.peers(kept) if self.hardening.tap >= 0 else [],
             },
         )
         faults.point("source.drain.after")

@@ -9,7 +9,7 @@ from omcore import faults
 from omcore.linux import ptrace
 from omcore.shim import exec, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, settings, tcp, timers
+from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, round_trips, settings, tcp, timers
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.stdio import Relay
@@ -36,6 +36,8 @@ class Restoring(JobCopy):
             self.hardening.old_libraries.lay_out(images)
             if self.hardening.userns:
                 clocks.go_on(images)
+            if self.hardening.tap >= 0:
+                round_trips.teach(saved.get("peers", []))
             relay = Relay.load(saved["relay"])
         except (ValueError, KeyError, TypeError) as error:
             os.close(images)

@@ -30,6 +30,7 @@ _SETTINGS = {
     "ipv4/ip_unprivileged_port_start": "0",
 }
 _RTO_MIN_MS = 10  # and this repairs it soon: with the kernel's 200 ms an upload stalls for seconds
+_TIME_WAITS = "65536"
 _SMALL_WINDOWS = {"ipv4/tcp_rmem": "4096 65536 262144"}
 _FROM_LOOPBACK = {f"ipv4/conf/{LINK}/{name}": "1" for name in ("route_localnet", "accept_local")}
 _NO_PATH_FILTER = {f"ipv4/conf/{link}/rp_filter": "0" for link in ("all", LINK)}
@@ -37,12 +38,13 @@ _IPV6 = {f"ipv6/conf/{LINK}/{name}": "0" for name in ("accept_ra", "disable_ipv6
 
 _TUNSETIFF, _TAP_WITHOUT_HEADER, _SIOCGIFINDEX = 0x400454CA, 0x1002, 0x8933
 _INET, _INET6, _NETLINK, _RAW_CLOEXEC = 2, 10, 16, 3 | os.O_CLOEXEC
-_SETLINK, _NEWADDR, _NEWROUTE, _NEWRULE, _DELRULE = 19, 20, 24, 32, 33
+_SETLINK, _NEWADDR, _NEWROUTE, _DELROUTE, _NEWRULE, _DELRULE = 19, 20, 24, 25, 32, 33
 _REQUEST_ACK, _CREATE = 5, 0x400
 _UP_NOARP, _NODAD = 0x81, 2
 _IFLA_ADDRESS, _IFLA_MTU, _IFA_LOCAL = 1, 4, 2
 _RTA_OIF, _RTA_PREFSRC, _RTA_METRICS, _RTAX_LOCK, _RTAX_RTO_MIN = 4, 7, 8, 1, 13
 _FRA_DST, _FRA_PRIORITY, _FRA_DPORT_RANGE = 1, 6, 24
+_SCOPE_HOST, _RTN_LOCAL, _LOOPBACK_INDEX = 254, 2, 1
 _MAIN, _LOCAL, _TO_HOME = 254, 255, 100  # routing tables
 
 
@@ -55,7 +57,7 @@ def own_socket_table() -> None:
     try:
         _set({"ipv4/tcp_child_ehash_entries": "8192"})
         syscalls.unshare(syscalls.CLONE_NEWNET)
-        _set({"ipv4/tcp_max_tw_buckets": "65536", "ipv4/tcp_max_syn_backlog": "1024"})  # they shrank with it
+        _set({"ipv4/tcp_max_tw_buckets": _TIME_WAITS, "ipv4/tcp_max_syn_backlog": "1024"})  # they shrank with it
     except OSError:
         return
 
@@ -82,6 +84,17 @@ def make(home_ports: list[int], small_windows: bool) -> int:
     finally:
         os.close(kernel)
     return tap
+
+
+def turn_inward(family: int, on: bool) -> None:
+    """Make all addresses the pod's own, or end that.  Connections that close meanwhile keep no port taken."""
+    _set({"ipv4/tcp_max_tw_buckets": "0" if on else _TIME_WAITS})
+    kernel = syscalls.open_socket(_NETLINK, _RAW_CLOEXEC)
+    try:
+        head = struct.pack("B3xBxBB4x", family, _LOCAL, _SCOPE_HOST, _RTN_LOCAL)
+        _ask(kernel, _NEWROUTE if on else _DELROUTE, head, {_RTA_OIF: _LOOPBACK_INDEX})
+    finally:
+        os.close(kernel)
 
 
 def hand_over(tap: int, stream: int) -> None:

@@ -32,6 +32,13 @@ with socket.create_connection((sys.argv[1], 7001), 0.5) as sock:
 print("sent", sent, flush=True)
 sys.stdin.readline()
 """
+TELLS_ITS_TIMER = """
+import socket, struct, sys
+sock = socket.create_connection((sys.argv[1], 7000))
+print("up", flush=True)
+sys.stdin.readline()
+print(struct.unpack("8xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 12))[0] / 1e6)
+"""
 READS_LATE = """
 import socket, sys
 listener = socket.create_server(("", 7001))
@@ -112,6 +119,14 @@ def test_what_a_job_wrote_before_it_closed_still_arrives(scene: Scene, then: str
     else:
         ended_well(job)
     assert ended_well(reader) == sent
+
+
+@pytest.mark.parametrize("host", [SERVER, "127.0.0.1"])
+def test_a_moved_connection_does_not_wait_seconds_to_repeat_a_segment(scene: Scene, host: str) -> None:
+    scene.beside("node3" if host == SERVER else "node1", *TRAFFIC, "serve", "7000")
+    job = scene.job("quick", "--home-port", "7000", sys.executable, "-c", TELLS_ITS_TIMER, host)
+    scene.cluster.migrate("quick", "node2")
+    assert float(ended_well(job)) < 0.5
 
 
 def test_a_caller_that_the_job_leaves_waiting_keeps_it_where_it_is(scene: Scene) -> None:
