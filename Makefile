@@ -7,7 +7,7 @@ PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.installed
 
-.PHONY: help venv apt criu demo test check docs test-install format bench bench-migrate bench-balance bench-spread bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -62,6 +62,9 @@ bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves
 	@bash tools/apt.sh parallel
 	@$(BIN)/python -m tools.bench_spread
 
+bench-checkpoint: venv apt criu ## What checkpoints cost: freeze, CPU, and the time to go on after a reboot
+	@$(BIN)/python -m tools.bench_checkpoint
+
 bench-gossip: venv ## Simulate the gossip at full size, beside published figures; serf where it is installed
 	@$(BIN)/python -m tools.bench_gossip
 
@@ -108,6 +111,7 @@ fuzz: venv ## A minute of bytes from nowhere against all that reads bytes of pee
 
 chaos: venv apt criu ## Real moves while engines, shims, criu, links, memory and disks fail: SEEDS=500 LABS=3
 	@$(BIN)/python -m tools.chaos --runs $(or $(SEEDS),500) --labs $(or $(LABS),3)
+	@$(BIN)/python -m tests.chaos.power
 
 screenshots: venv apt criu ## Make screenshots/*.svg from the real app in a lab: SHOTS="node drain"
 	@$(BIN)/python -m tools.screenshots screenshots $(SHOTS)

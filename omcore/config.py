@@ -146,6 +146,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Room for files that came with guests. With 0 none are taken."""
     keep_log_bytes: LogBytes = 1 * MIB
     """How much output of each job is kept for `omview logs`."""
+    checkpoint_files: FileBytes = 256 * MIB
+    """How much of the files that a job has open for writing a checkpoint copies; with more there is none."""
     users: Users = ()
     """System engine: accounts that may run programs although they are services or have no login shell."""
     metrics: str = ""
@@ -196,6 +198,7 @@ ALLOWED = {
     "gpus": "true or false",
     "views": '"full" or "names"',
     "keep_files_bytes": "a whole number of bytes from 0 up",
+    "checkpoint_files": "a whole number of bytes from 0 up",
     "keep_log_bytes": f"a whole number of bytes from 4096 to {1024 * MIB}",
 }
 ALLOWED["gossip"] = "a table with some of the keys " + ", ".join(GossipSettings.__struct_fields__)

@@ -12,6 +12,7 @@ from omcore.types import (
     PACE,
     BoardView,
     Check,
+    CheckpointView,
     ClusterView,
     DrainView,
     Files,
@@ -32,6 +33,7 @@ from omcore.types import (
     ProcKey,
     ProcSection,
     RebalanceView,
+    RestorePlan,
     RuleView,
     RunSpec,
     SecurityView,
@@ -144,6 +146,18 @@ class Client:
     async def start(self, spec: RunSpec) -> requests.Attached:
         """Start a job that nobody waits for (`spec.detach`); answers once it runs."""
         return await self._one(requests.Run(spec), requests.Attached)
+
+    async def checkpoint(self, job: JobId) -> str:
+        """Take a checkpoint of a job that was started with `checkpoints`; answers a sentence when it is kept."""
+        return (await self._one(requests.Checkpoint(job), requests.Text)).text
+
+    async def checkpoints(self, here: bool = False) -> tuple[CheckpointView, ...]:
+        """The checkpoints on all nodes that answer, or on this one; the newest first."""
+        return (await self._one(requests.ListCheckpoints(here), requests.Checkpoints)).found
+
+    async def restore(self, wish: requests.Restore) -> RestorePlan:
+        """Let a lost job go on from a checkpoint; answers when it runs.  With `wish.dry` it only tells the cost."""
+        return await self._one(wish, RestorePlan)
 
     async def set_job(self, job: JobId, words: tuple[str, ...]) -> str:
         """Change what its owner wants of a job (words of `omview job`); answers a sentence with all of it."""

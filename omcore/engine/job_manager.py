@@ -52,6 +52,8 @@ from omcore.protocol.messages import (
     Progressed,
     StreamOut,
 )
+from omcore.recovery.orders import Orders
+from omcore.recovery.supervisor import Supervisor
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Part
 from omcore.sensors.host import HostSensor
@@ -102,6 +104,7 @@ class JobManager:
         self.scratch_home = ScratchHome(jobs)
         self.deciding = Resolver(jobs, self.moving, self.parking)
         self.heirs = Takeovers(jobs, self.job_settings)
+        self.recovery = Supervisor(jobs, self.job_settings, self.examining, self.moving)
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
         self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
@@ -116,6 +119,7 @@ class JobManager:
     async def start(self) -> None:
         """Find the jobs that went on without an engine, and finish or undo what was open."""
         await self.deputies.recover()
+        await self.recovery.start()
         records = await asyncio.to_thread(lambda: [leaver.recovered(self.records, one) for one in self.records.load()])
         self.jobs.grants.sweep()
         limits.sweep()
@@ -133,6 +137,7 @@ class JobManager:
             journal = None if meta.id in claiming or meta.id in self.homes else self._journal(meta)
             if journal is not None:
                 home = self.homes[meta.id] = HomeJob(self.jobs, meta, journal, new=False)
+                self.recovery.of(home)
                 if home.end and not home.hopeful:
                     self.ended(home.id)
         self.deputies.recovered()
@@ -160,6 +165,7 @@ class JobManager:
     async def close(self) -> None:
         """The engine ends; shims and jobs go on."""
         await self.adopting.settle()
+        await self.recovery.close()
         await self.part_runner.close()
         self.jobs.addresses.close()
         self.deputies.close()
@@ -193,6 +199,7 @@ class JobManager:
         self.job_settings.tick(now)
         self.networks.tick()
         self.examining.tick(now)
+        self.recovery.tick(now)
         self.jobs.pod_fork_server.reap()
         self._forget_old()
 
@@ -248,12 +255,17 @@ class JobManager:
             self.scratch_home,
             self.stopped,
             self.part_runner,
+            self.recovery.keeper,
+            self.recovery.saver,
+            self.recovery.restorer,
+            Orders(self.jobs, self.recovery),
         )
 
     # -- what jobs report, see `JobEvents`
 
     def moved(self, job: JobId, by_itself: bool, cpu_s: float) -> None:
         self.job_settings.moved(self.homes[job], by_itself, cpu_s)
+        self.recovery.moved(self.homes[job])
 
     def tell_settings(self, job: JobId) -> None:
         self.job_settings.tell(self.homes[job])
@@ -313,6 +325,9 @@ class JobManager:
         self.jobs.settings.forget(job)
         self.records.drop(job)
 
+    async def going_down(self) -> set[JobId]:
+        return await self.recovery.going_down()
+
     def unfinished_claim(self, record: Record) -> Journal | None:
         return self.heirs.unfinished(record)
 
@@ -324,3 +339,4 @@ class JobManager:
 
     def became_home(self, job: JobId, journal: Journal) -> None:
         self.heirs.become(self.held[job], journal)
+        self.recovery.became_home(self.homes[job])

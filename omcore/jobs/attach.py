@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from omcore.errors import RemoteProtocolError, UsageError
+from omcore.jobs.checkpoint_options import start_notice
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
@@ -92,6 +93,9 @@ class Attach:
         line = caller.channel
         job = await self._starting.run(request.spec, caller.actor, line.gid, line.confinement)
         await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name))
+        if request.spec.checkpoints:
+            node = self._context.cluster.name(job.owner)
+            await line.send(requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node)))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0)
 
@@ -169,7 +173,7 @@ class Attach:
                         _heard(job, seat, heard.result())
                 finally:
                     heard.cancel()
-            await line.send(requests.JobEnded(job.status, job.farewell))
+            await line.send(requests.JobEnded(job.status, job.with_remark(job.farewell)))
         finally:
             ended.cancel()
             self._sessions.unseat(pid)

@@ -107,6 +107,10 @@ class JobEvents(Protocol):
         """Forget a job of which this node holds nothing any more."""
         ...
 
+    async def going_down(self) -> set[JobId]:
+        """Let the jobs that can go on from a checkpoint be lost with the machine, instead of ended; returns them."""
+        ...
+
     # of a guest whose home is gone
 
     def unfinished_claim(self, record: Record) -> Journal | None:

@@ -8,7 +8,7 @@ import msgspec
 
 from omcore.runtime.foreign_words import plain_name
 from omcore.text import clean
-from omcore.types import Files, replace
+from omcore.types import CheckpointPolicy, Files, replace
 
 NAME_CHARS = 64
 COMMAND_CHARS = 512
@@ -31,6 +31,7 @@ class About(msgspec.Struct, frozen=True):
     moves: int = 0
     age_s: float = 0.0
     noted: float = 0.0  # seconds since 1970 when it came, by the clock of who keeps it
+    checkpoints: CheckpointPolicy | None = None
 
 
 def checked_about(about: About) -> About:

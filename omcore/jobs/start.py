@@ -12,6 +12,7 @@ from omcore.errors import OmError, PeerUnreachable, PodError, Refused, UsageErro
 from omcore.files import scratch
 from omcore.handoff.records import first_journal
 from omcore.jobs.addresses import candidates
+from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
@@ -67,6 +68,9 @@ class JobStarter:
         `gid`: his group, as the kernel tells it.  Raises `OmError`.
         """
         ties = ties_for(spec, self._context.config.net)
+        if spec.checkpoints:
+            check_checkpoints(self._jobs, spec.checkpoints, ties)
+            spec = replace(spec, wishes=(*spec.wishes, "together", "on"))
         account = self._jobs.permissions.account(actor, gid)
         if account is not None:
             check_request(self._jobs, spec, ties)
@@ -97,6 +101,7 @@ class JobStarter:
             files=spec.files,
             wishes=wishes,
             gid=account.gid if account else -1,
+            checkpoints=spec.checkpoints,
         )
         try:
             self._jobs.homes_store.save(meta)

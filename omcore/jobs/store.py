@@ -27,7 +27,7 @@ from omcore.jobs.network_options import Ties
 from omcore.pod.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
 from omcore.shim.images import RELAY
-from omcore.types import Account, Files, HomeDoor, JobId, JobWishes
+from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes
 
 META = "job.json"
 FILES = "files"
@@ -70,6 +70,7 @@ class Meta(msgspec.Struct, frozen=True):
     part_of: JobId = JobId("")  # it was a process of that job, and its deputy there has its PID
     lent: tuple[str, int] = ("", 0)  # the node that sent it away as it was emptied, and `moves` just after that
     deputy: int = 0  # of a part: that PID
+    checkpoints: CheckpointPolicy | None = None
 
 
 class PodFiles(msgspec.Struct, frozen=True):
@@ -145,8 +146,8 @@ class HomeStore:
         return path
 
     def save(self, meta: Meta, sync: bool = False) -> None:
-        """Write what the job is; with `sync` wait for the disk."""
-        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync)
+        """Write what the job is; wait for the disk with `sync`, and for a job that shall outlive a power failure."""
+        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync or meta.checkpoints is not None)
 
     def meta(self, job: JobId) -> Meta | None:
         """What is written of a job, where it can be read."""

@@ -261,6 +261,8 @@ class Migrator:
         if park and (lazy or self._jobs.permissions.system):
             why = "memory that follows is in two places" if lazy else "one engine serves all users"
             raise Refused(f"Where {why} no images are parked.", "Move it without --park-images.")
+        if park and home.meta.checkpoints:  # it could begin again from both
+            raise Refused(f"{home.meta.name} has checkpoints in place of parked images.", "Leave --park-images out.")
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
         source, started = home.owner, self._context.now()

@@ -113,6 +113,8 @@ class Preflight:
 
     async def _look(self, job: JobId, tcp: str = "") -> Looked:
         held = self._jobs.held.get(job)
+        if held is not None:
+            await held.checkpointed()  # meanwhile it looks traced
         pid = held.root_pid() if held else 0
         try:
             if not pid:

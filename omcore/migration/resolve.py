@@ -9,6 +9,8 @@ from typing import NoReturn
 
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.handoff import inputs
+from omcore.handoff.home_end import GIVEN_UP
+from omcore.handoff.records import End, How
 from omcore.jobs.home.doubts import TWICE
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.lost_runner import until
@@ -65,6 +67,12 @@ class Resolver:
             return await self._off(home, self._context.cluster.find(node))
         if choice == "drop" and (home.hopeful or home.hearing.silent_s is not None):
             return await self._give_up(home)
+        if choice == "drop" and home.checkpoints and home.checkpoints.lost:
+            home.checkpoints.close(End(How.DROPPED, text=GIVEN_UP))
+            await self._until(home.ended.is_set)
+            if home.checkpoints.lost or not home.durable:
+                self._not_written(home)
+            return f"{home.meta.name} is given up, and its checkpoints are deleted."
         if home.lost_and_parked:
             return await self._parking.settle(home, choice)
         doubt = home.doubt
@@ -118,7 +126,8 @@ class Resolver:
         home.feed(inputs.Attested(node))
         await self._until(lambda: home.settled or home.doubt is not None)
         if home.end is not None:
-            return f"{name} is lost: no other copy exists. Should {word} turn up with it, it runs on."
+            lost = home.with_remark(f"{name} is lost: no other copy exists")
+            return f"{lost}. Should {word} turn up with it, it runs on."
         if home.doubt is not None:
             return f"{name} is in doubt now: omview resolve {name} {' or '.join(home.doubt.choices)}"
         if home.settled:

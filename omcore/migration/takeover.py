@@ -17,6 +17,7 @@ from omcore.handoff.takeover import MAY, may_take
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.network_options import Ties
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
@@ -160,30 +161,10 @@ class Takeovers:
         known = self._jobs.homes_store.meta(held.id)
         if known is not None:
             return replace(known, ended=0.0, began=held.streams.acked, moves=max(known.moves, about.moves))
-        now, account = time.time(), self._jobs.records.owner(held.id)
-        return Meta(
-            id=held.id,
-            name=about.name or held.id[:8],
-            command=about.command,
-            user=about.user,
-            uid=account.uid if account else os.getuid(),
-            gid=account.gid if account else -1,
-            cwd=about.cwd,
-            started=(about.noted or now) - about.age_s,
-            tty=about.tty,
-            locked=about.locked,
-            wishes=self._wishes(about),
-            moves=about.moves,
-            ties=replace(self._jobs.records.ties(held.id), home_ports=()),  # they were services of its old home
-            files=about.files,
-            began=held.streams.acked,
-        )
-
-    def _wishes(self, about: About) -> JobWishes:
-        try:
-            return self._settings.wishes(about.wishes)
-        except UsageError:  # nodes that are no more
-            return JobWishes()
+        meta = meta_of(held.id, about, self._jobs.records.ties(held.id), self._settings)
+        if account := self._jobs.records.owner(held.id):
+            meta = replace(meta, uid=account.uid, gid=account.gid)
+        return replace(meta, began=held.streams.acked)
 
     def failed(self, held: LocalCopy, action: ClaimFailed) -> None:
         """The disk refused."""
@@ -221,6 +202,30 @@ class Takeovers:
         if (asked := self._asked.pop(held.id, None)) is not None and not asked.done():
             asked.set_result(None)
         self._context.changed()
+
+
+def meta_of(job: JobId, about: About, ties: Ties, settings: JobSettings) -> Meta:
+    """Return what a new home writes down of a job of the engine's own user."""
+    try:
+        wishes = settings.wishes(about.wishes)
+    except UsageError:  # nodes that are no more
+        wishes = JobWishes()
+    return Meta(
+        id=job,
+        name=about.name or job[:8],
+        command=about.command,
+        user=about.user,
+        uid=os.getuid(),
+        cwd=about.cwd,
+        started=(about.noted or time.time()) - about.age_s,
+        tty=about.tty,
+        locked=about.locked,
+        wishes=wishes,
+        moves=about.moves,
+        ties=replace(ties, home_ports=()),  # they were services of its old home
+        files=about.files,
+        checkpoints=about.checkpoints,
+    )
 
 
 def _write(file: JournalFile, journal: Journal) -> None:

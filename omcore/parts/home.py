@@ -75,6 +75,9 @@ class Parts:
         if whole.meta.ties.own_net:
             text = f"{name} has a network of its own, which cannot be on two nodes"
             return Check(False, True, "own_net", text, "Move all of the job.")
+        if whole.meta.checkpoints:
+            text = f"{name} has checkpoints, which hold its processes on one node only"
+            return Check(False, True, "checkpoints", text, "Move all of the job.")
         if len(self._jobs.parts_of(whole.id)) >= MOST_PARTS:
             return Check(False, True, "parts", f"{name} has {MOST_PARTS} parts", "Wait until one has ended.")
         return None

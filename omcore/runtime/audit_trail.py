@@ -85,7 +85,7 @@ class Trail:
     def order(self, sender: NodeId, question: Any) -> Iterator[None]:
         """Note what another node told us to do, and how that went."""
         match question:
-            case messages.Forward():
+            case messages.Forward() | messages.CheckpointOrder():
                 told = _told(question.request)
             case messages.SignalHere():
                 told = {"what": "signal", "target": f"process {question.key.pid}", "signal": question.signum}
@@ -99,6 +99,8 @@ class Trail:
                 told = {"what": "set", "target": self._cluster.me.name, "to": _joined(question.words)}
             case messages.AskDrain() if question.what not in ("look", "plan"):
                 told = {"what": clean(question.what, 16), "target": self._cluster.me.name}
+            case messages.RestartNow():
+                told = {"what": "restore", "target": question.by.job}
             case messages.Launch():
                 told = {"what": "launch", "target": question.job}
             case _:
@@ -193,6 +195,10 @@ def _words(message: Any) -> dict[str, str | int] | None:
         case requests.Resolve():
             choice = f"off {message.node}" if message.choice == "off" else message.choice
             return {"what": "resolve", "target": message.job, "choice": choice}
+        case requests.Checkpoint():
+            return {"what": "checkpoint", "target": message.job}
+        case requests.Restore(dry=False):
+            return {"what": "restore", "target": message.job, "to": message.on}
         case requests.Carry():
             return {"what": "resolve", "target": message.job, "choice": f"{message.word} here"}
         case requests.SetNode():

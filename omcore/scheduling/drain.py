@@ -312,8 +312,10 @@ class Draining:
         """
         if self.running:
             await self._stop()
+        saved = await self._jobs.events.going_down()
         if self._departed.what != "shutdown" or not self._departed.stayed:
             self._write_stayed()
+        self._departed.stayed = tuple(one for one in self._departed.stayed if one.job not in saved)
         me = self._context.me
         self._departed.stayed += tuple(
             Stayed(job, home.meta.name, me, WITH_LOGIN, "omview service install")

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import io
 import json
 import os
 import re
 import secrets
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO
 
@@ -25,7 +26,8 @@ VAULT_KEY = "vault.key"
 NEW = ".new"  # what a file is called until it is whole
 _MAGIC = b"OMVVAULT"
 _SALT, _TAG = 16, 16
-_CHUNK = 1 << 20
+CHUNK = 1 << 20
+_GROWTH = 8192  # of a chunk that cannot be compressed
 _FRAME = struct.Struct(">IB")
 _IMAGE = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")
 
@@ -64,7 +66,7 @@ class _Cipher:
 
         head = file.read(_FRAME.size)
         length, last = _FRAME.unpack(head) if len(head) == _FRAME.size else (0, 2)
-        if length > _CHUNK or last > 1:
+        if length > CHUNK + _GROWTH or last > 1:
             raise NotTrusted("the parked images are damaged")
         nonce, bound = self._next(bool(last))
         try:
@@ -73,10 +75,10 @@ class _Cipher:
             raise NotTrusted("the parked images are damaged, or of another job") from None
 
 
-def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:
+def put_away(images: Path, to: Path, key: bytes, whose: str, pack: Callable[[bytes], bytes] = bytes) -> int:
     """Write all images of a directory into the file `to`, whole and on the disk or not at all; its bytes.
 
-    `whose` must be said again to get them back.  Blocking; raises OSError.
+    `whose` must be said again to get them back.  `pack` compresses a chunk.  Blocking; raises OSError.
     """
     files = sorted(path for path in images.iterdir() if _IMAGE.fullmatch(path.name))
     sizes = [(path.name, path.stat().st_size) for path in files]
@@ -90,7 +92,7 @@ def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:
             cipher.write(file, json.dumps(sizes).encode(), last=False)
             for path, (_, size) in zip(files, sizes, strict=True):
                 for chunk in _chunks(path, size):
-                    cipher.write(file, chunk, last=False)
+                    cipher.write(file, pack(chunk), last=False)
             cipher.write(file, b"", last=True)
             file.flush()
             os.fsync(file.fileno())
@@ -109,14 +111,14 @@ def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:
 def _chunks(path: Path, size: int) -> Iterator[bytes]:
     with open(path, "rb") as file:
         while size:
-            chunk = file.read(min(size, _CHUNK))
+            chunk = file.read(min(size, CHUNK))
             if not chunk:
                 raise OSError(5, "an image became shorter while it was parked")
             size -= len(chunk)
             yield chunk
 
 
-def take_out(file_path: Path, images: Path, key: bytes, whose: str) -> None:
+def take_out(file_path: Path, images: Path, key: bytes, whose: str, unpack: Callable[[bytes], bytes] = bytes) -> None:
     """Put the images back into an empty directory.  Blocking; raises OSError, or NotTrusted where anything was altered.
 
     After an error the directory holds a part of them: it must go.
@@ -134,11 +136,24 @@ def take_out(file_path: Path, images: Path, key: bytes, whose: str) -> None:
                 left = size
                 while left:
                     data, last = cipher.read(file)
+                    data = unpack(data)
                     if last or not 0 < len(data) <= left:
                         raise NotTrusted("the parked images are damaged")
                     left -= image.write(data)
         if not cipher.read(file)[1]:
             raise NotTrusted("the parked images are damaged")
+
+
+def seal(data: bytes, key: bytes) -> bytes:
+    """Encrypt a secret of at most one chunk."""
+    salt, sealed = secrets.token_bytes(_SALT), io.BytesIO()
+    _Cipher(key, salt, b"").write(sealed, data, last=True)
+    return salt + sealed.getvalue()
+
+
+def unseal(sealed: bytes, key: bytes) -> bytes:
+    """Decrypt what `seal` made; raises NotTrusted."""
+    return _Cipher(key, sealed[:_SALT], b"").read(io.BytesIO(sealed[_SALT:]))[0]
 
 
 def _private(path: str, flags: int) -> int:

@@ -19,6 +19,7 @@ from omcore.types.balance import (
     Weighed,
 )
 from omcore.types.changed_copy import replace
+from omcore.types.checkpoints import CheckpointPolicy, CheckpointView, Protection, Restart, RestorePlan
 from omcore.types.cluster import ClusterView
 from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
 from omcore.types.jobs import (
@@ -82,6 +83,8 @@ __all__ = [
     "BoardRow",
     "BoardView",
     "Check",
+    "CheckpointPolicy",
+    "CheckpointView",
     "Choice",
     "ClusterView",
     "Connection",
@@ -148,7 +151,10 @@ __all__ = [
     "ProcSection",
     "ProcView",
     "ProposedMove",
+    "Protection",
     "RebalanceView",
+    "Restart",
+    "RestorePlan",
     "Rule",
     "RuleView",
     "RunSpec",

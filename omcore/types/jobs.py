@@ -6,6 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
+from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
 
 
@@ -125,6 +126,7 @@ class JobView(msgspec.Struct, frozen=True):
     net: str = "host"  # "host" | "home" | "none" | "own"
     ports: tuple[JobPort, ...] = ()
     home_ports: tuple[int, ...] = ()  # services of home's 127.0.0.1 that it may use
+    checkpoints: Protection | None = None  # None: it was started without
 
 
 class StoppedCopy(msgspec.Struct, frozen=True):
@@ -173,3 +175,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     net_chosen: bool = False  # "host" is meant, whatever the setting `net` says
     ports: tuple[str, ...] = ()  # with the net "home": words of `omcore.language.ports`
     home_ports: tuple[int, ...] = ()
+    checkpoints: CheckpointPolicy | None = None

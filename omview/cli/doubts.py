@@ -8,7 +8,8 @@ from collections.abc import Iterable
 import click
 
 from omcore.client import Client
-from omcore.types import ClusterView, DoubtView, JobState, JobView, StoppedView
+from omcore.text import clean
+from omcore.types import ClusterView, DoubtView, JobState, JobView, Protection, StoppedView
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import SHORT_ID, node_name
@@ -35,6 +36,15 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
                 click.echo(line)
         elif job.state is JobState.LOST and job.note:
             click.echo(f"\n{paint(f'× {job.name or job.id[:SHORT_ID]} is', 'bad', wants_colour())} {job.note}.")
+        if job.checkpoints and job.state not in (JobState.LOST, JobState.ENDED):
+            _say_checkpoints(job, job.checkpoints)
+
+
+def _say_checkpoints(job: JobView, checkpoints: Protection) -> None:
+    if job.doubt is not None and job.doubt.unheard_s is not None and checkpoints.age_s is not None:
+        click.echo(f"    omview restore {job.name}: it goes on from its last checkpoint, after a question")
+    elif checkpoints.failed:
+        click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}.")
 
 
 def doubt_lines(job: JobView, doubt: DoubtView) -> list[str]:

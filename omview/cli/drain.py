@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import click
 
 from omcore.client import Client
@@ -14,20 +12,8 @@ from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.find import find_node, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.sizes import seconds
 from omview.json_text import Json
-
-UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-
-
-def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> float:
-    """Parse a duration: 90, 90s, 5m, 2h; "" means 0."""
-    if value is None:
-        return 0.0
-    found = re.fullmatch(r"(\d{1,6}(?:\.\d+)?)([smhd]?)", value)
-    length = float(found[1]) * UNITS[found[2] or "s"] if found else 0.0
-    if not 1 <= length <= 7 * 86400:
-        raise click.BadParameter(f"{ascii(value)} is no time from 1 s to 7 d; such are 90s, 5m, 2h", ctx, param)
-    return length
 
 
 @click.command()

@@ -1,4 +1,4 @@
-"""`omview lab up|exec|status|down`: a cluster of test hosts on this one machine."""
+"""`omview lab up|exec|off|status|down`: a cluster of test hosts on this one machine."""
 
 from __future__ import annotations
 
@@ -109,6 +109,19 @@ def exec_(name: str, node: str, command: tuple[str, ...]) -> None:
     if not words:
         raise click.UsageError("There is no command after --.")
     end_like(enter(name, node, words))
+
+
+@lab.command()
+@name_option
+@click.argument("node")
+def off(name: str, node: str) -> int:
+    """Cut the power of a host: its engine and jobs die at once, its disk stays.
+
+    To boot it again: omview lab exec NODE -- omview serve --daemon
+    """
+    from omcore.lab.power import power_off
+
+    return power_off(name, node)
 
 
 @lab.command()

@@ -15,7 +15,7 @@ import msgspec
 from omcore.client import Client
 from omcore.language.fields import NODES, PROCESSES, Seen, root_of
 from omcore.language.query import parse
-from omcore.types import ClusterView, JobState, JobView, Movable, NodeState, NodeView, ProcKey, ProcView
+from omcore.types import ClusterView, JobState, JobView, Movable, NodeState, NodeView, ProcKey, ProcView, Protection
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts
 from omview.cli.find import SHORT_ID, find_node, node_name
@@ -249,7 +249,19 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "net": job.net,
         "ports": [{"address": port.address, "home": port.home, "job": port.job} for port in job.ports],
         "home_ports": list(job.home_ports),
+        "checkpoints": _checkpoint_fields(job.checkpoints) if job.checkpoints else None,
     }
+
+
+def _checkpoint_fields(one: Protection) -> Json:
+    policy, age_s = one.policy, None if one.age_s is None else round(one.age_s, 3)
+    return {"every_s": policy.every_s, "restart": policy.restart, "keep": policy.keep, "age_s": age_s}
+
+
+def _checkpoint_cell(one: Protection | None) -> Cell:
+    if one is None:
+        return Cell("·")
+    return Cell("none" if one.age_s is None else f"{age(one.age_s)} ago", "busy" if one.failed else "")
 
 
 def proc_fields(view: ClusterView, row: ProcView) -> Json:
@@ -347,6 +359,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
 
 def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]) -> None:
     with_ports = any(job.ports for job in chosen)
+    saved = any(job.checkpoints for job in chosen)
     columns = (
         Column("ID", keep=2),
         Column("NAME", cut=True),
@@ -358,13 +371,14 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
         Column("MEM", "right", keep=6),
         Column("MOVES", "right", keep=7),
         Column("MOVABLE", keep=4),
+        *([Column("CHECKPOINT")] if saved else []),
         *([Column("PORTS", cut=True)] if with_ports else []),
         Column("COMMAND", cut=True),
     )
-    print_table(columns, [_job_row(view, families, job, with_ports) for job in chosen])
+    print_table(columns, [_job_row(view, families, job, with_ports, saved) for job in chosen])
 
 
-def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool) -> list[Cell | str]:
+def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool, saved: bool) -> list[Cell | str]:
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.state in (JobState.MOVING, JobState.STOPPED)
     state = job.state.value if job.status is None else f"{job.state.value} {ending(job.status)}"
@@ -386,6 +400,7 @@ def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bo
         memory(whole.rss_bytes),
         str(job.moves) if job.moves else "·",
         Cell(movable, "" if movable == Movable.YES.value else "busy"),
+        *([_checkpoint_cell(job.checkpoints)] if saved else []),
         *([",".join(port.word for port in job.ports) or "·"] if with_ports else []),
         shlex.join(job.command),
     ]

@@ -17,7 +17,7 @@ from omcore.protocol.codec import to_json
 from omcore.sim import Recorder, Recording
 from omview import format as fmt
 from omview.cli.connect import close_stream, with_client
-from omview.cli.drain import seconds
+from omview.cli.sizes import seconds
 
 SAVED_S = 30.0
 

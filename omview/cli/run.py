@@ -11,16 +11,16 @@ import sys
 import click
 
 from omcore.client import SocketClient, connect
-from omcore.errors import UsageError
+from omcore.errors import EngineUnreachable, ProtocolError, UsageError
 from omcore.language.ports import parse_ports
 from omcore.launch import connect_or_start
 from omcore.protocol import requests
 from omcore.text import clean, lines_of
-from omcore.types import FILES, ClusterView, Files, JobId, RunSpec, replace
+from omcore.types import FILES, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
 from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.run_each import MOST_AT_ONCE, run_each
-from omview.cli.sizes import size
+from omview.cli.sizes import seconds, size
 from omview.terminal.attach import Attachment, end_like
 from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_size
 
@@ -80,6 +80,19 @@ from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_
     "are home's (home).",
 )
 @click.option("--lazy", is_flag=True, help="With a move it runs again before its memory is there; for big programs.")
+@click.option(
+    "--checkpoint",
+    callback=seconds,
+    metavar="EVERY",
+    help="Save it so often (10m), here and on other nodes: it goes on from there when its machine is lost.",
+)
+@click.option(
+    "--restart",
+    type=click.Choice(["auto", "ask"]),
+    help="With --checkpoint: it goes on by itself where the old copy is proven gone (auto, the default), or only by "
+    "omview restore.",
+)
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="With --checkpoint: keep so many; 2 if not given.")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def run(
     name: str,
@@ -92,6 +105,9 @@ def run(
     home_ports: tuple[int, ...],
     files: Files,
     lazy: bool,
+    checkpoint: float,
+    restart: Restart | None,
+    keep: int | None,
     only: str | None,
     never: str | None,
     priority: int | None,
@@ -118,12 +134,13 @@ def run(
     settings = tuple(str(word) for name, value in given.items() if value is not None for word in (name, value))
     parse_ports(ports)
     net = net or ("home" if ports or home_ports else "")
-    if net == "home" and (command or each):
+    policy = _policy(checkpoint, restart, keep)
+    if net == "home" and (command or each) and not policy:
         _ask_consent()
 
     def with_all(spec: RunSpec) -> RunSpec:
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
-        return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings)
+        return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
 
     if each is not None:
         if command or detach or name or ports:
@@ -143,6 +160,24 @@ def run(
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
     status = asyncio.run(_run(spec))
     sys.exit(end_like(status))
+
+
+def _policy(every_s: float, restart: Restart | None, keep: int | None) -> CheckpointPolicy | None:
+    """Return what is asked of checkpoints, if the engine takes any: an older one would start the job without."""
+
+    async def probe() -> None:
+        async with await connect_or_start() as client:
+            try:
+                await client.checkpoints(here=True)
+            except (ProtocolError, EngineUnreachable) as error:
+                raise UsageError("The engine that runs here knows no checkpoints.", "omview serve --restart") from error
+
+    if not every_s:
+        if restart or keep:
+            raise click.UsageError("--restart and --keep go with --checkpoint.")
+        return None
+    asyncio.run(probe())
+    return CheckpointPolicy(every_s, restart or "auto", keep or 2)
 
 
 def _ask_consent() -> None:
@@ -170,6 +205,8 @@ async def _run(spec: RunSpec) -> int:
         async for item in client.run(spec):
             if isinstance(item, requests.Attached):
                 click.echo(item.job)
+            elif isinstance(item, requests.Notice):
+                click.echo(f"omview: {clean(item.text, 1000)}", err=True)
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Parser for sizes on the command line."""
+"""Parsers for sizes and durations on the command line."""
 
 from __future__ import annotations
 
@@ -7,6 +7,18 @@ import re
 import click
 
 UNITS = {"": 0, "K": 10, "M": 20, "G": 30, "T": 40}
+TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> float:
+    """Parse a duration: 90, 90s, 5m, 2h; "" means 0."""
+    if value is None:
+        return 0.0
+    found = re.fullmatch(r"(\d{1,6}(?:\.\d+)?)([smhd]?)", value)
+    length = float(found[1]) * TIME_UNITS[found[2] or "s"] if found else 0.0
+    if not 1 <= length <= 7 * 86400:
+        raise click.BadParameter(f"{ascii(value)} is no time from 1 s to 7 d; such are 90s, 5m, 2h", ctx, param)
+    return length
 
 
 def size(ctx: click.Context, param: click.Parameter, value: str | None) -> int:

@@ -14,7 +14,9 @@ from omview.cli.listing import ending, gather_processes
 from tests.cli.fake import OVER, WORKER, FakeClient, Omview, proc
 
 NODE_FIELDS = "name number state load cpu_percent mem_used_bytes mem_total_bytes cores age_s speed settings"
-JOB_FIELDS = "id name command user home node pid state locked moves note doubt wishes part_of net ports home_ports"
+JOB_FIELDS = (
+    "id name command user home node pid state locked moves note doubt wishes part_of net ports home_ports checkpoints"
+)
 
 
 def test_nodes_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> None:

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import inspect
 
 from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.protocol import messages, requests
@@ -24,7 +25,29 @@ CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
 
 
+def bounded(kind: Any) -> st.SearchStrategy[Any]:
+    """Values within what `msgspec.Meta` allows, of which Hypothesis knows nothing."""
+    match kind:
+        case inspect.StructType():
+            return st.builds(kind.cls, **{field.name: bounded(field.type) for field in kind.fields if field.required})
+        case inspect.TupleType():
+            return st.tuples(*map(bounded, kind.item_types))
+        case inspect.VarTupleType():
+            return st.tuples(bounded(kind.item_type))
+        case inspect.DictType():
+            return st.dictionaries(bounded(kind.key_type), bounded(kind.value_type), max_size=2)
+        case inspect.IntType() | inspect.FloatType():
+            return st.integers(int(kind.ge or 0), int(kind.le or 0))
+        case inspect.BytesType():
+            return st.binary(min_size=kind.min_length or 0, max_size=kind.max_length)
+        case inspect.StrType():
+            return st.from_regex(kind.pattern) if kind.pattern else st.from_type(str)
+    return st.booleans()
+
+
 def samples(kind: Any) -> st.SearchStrategy[Any]:
+    if kind.__module__ == messages.Manifest.__module__:
+        return bounded(inspect.type_info(kind))
     fields = msgspec.structs.fields(kind)
     if all(field.default_factory is msgspec.NODEFAULT for field in fields):
         return st.from_type(kind)

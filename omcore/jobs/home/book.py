@@ -7,9 +7,11 @@ import logging
 import time
 from abc import ABC, abstractmethod
 from pathlib import Path
+from typing import Protocol
 
 from omcore.handoff import outputs
 from omcore.handoff.home import Home
+from omcore.handoff.home_state import HomeState
 from omcore.handoff.inputs import Input
 from omcore.handoff.records import End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
@@ -17,11 +19,39 @@ from omcore.jobs.home.progress import Track
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.trust.vault import NEW
-from omcore.types import JobId, NodeId, replace
+from omcore.types import JobId, NodeId, Protection, replace
 
 log = logging.getLogger(__name__)
 
 PARKED = "parked-"
+
+
+class Checkpoints(Protocol):
+    """The checkpoints of a job that was started with them; see `recovery/protected.py`."""
+
+    @property
+    def lost(self) -> bool:
+        """Whether the job is lost, and can go on from one."""
+
+    @property
+    def needed(self) -> bool:
+        """Whether the ended job must not be forgotten yet."""
+
+    @property
+    def remark(self) -> str:
+        """What people should read beside the job."""
+
+    def view(self) -> Protection:
+        """Return how well they protect the job."""
+
+    def ended(self) -> None:
+        """Set `HomeBook.ended` when the end in the journal is one for terminals, too."""
+
+    def took_input(self, taken: int, again: bool) -> None:
+        """Give a restarted job the input that it had taken before; `again`: its runner is new."""
+
+    def close(self, end: End) -> None:
+        """Give a lost job its final end."""
 
 
 class HomeBook(ABC):
@@ -48,6 +78,7 @@ class HomeBook(ABC):
         self.note = journal.end.text if journal.end else ""
         self.doubt: outputs.Doubt | None = None
         self.parked = self._find_parked()  # the move whose images are on this disk
+        self.checkpoints: Checkpoints | None = None
         self._tracks: dict[str, Track] = {}
         self.machine = Home(meta.id, self.context.me)
 
@@ -76,10 +107,19 @@ class HomeBook(ABC):
         return self.end is not None and not self.hopeful
 
     @property
+    def durable(self) -> bool:
+        """Whether the journal is on the disk as it is in memory."""
+        return self.machine.syncing is None and self.machine.state is not HomeState.OPENING
+
+    @property
     def moving(self) -> bool:
         """Whether a move is open."""
         open_move = self.machine.journal is not None and self.machine.journal.move is not None
         return open_move or any(track.running for track in self._tracks.values())
+
+    def with_remark(self, text: str) -> str:
+        """Add to a text about the job what there is to say of its checkpoints."""
+        return "; ".join(filter(None, (text, self.checkpoints.remark if self.checkpoints else "")))
 
     def owner_is(self, owner: NodeId, epoch: Epoch) -> None:
         """This node runs it from now on."""

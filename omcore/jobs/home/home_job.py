@@ -63,7 +63,7 @@ class HomeJob(HomeBook):
     def about(self) -> About:
         """What the node that runs it should know of it."""
         meta = self.meta
-        about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files)
+        about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
         age_s = max(0.0, time.time() - meta.started)
         wishes = tuple(" ".join(meta.wishes.words).split())
         return checked_about(replace(about, locked=meta.locked, wishes=wishes, moves=meta.moves, age_s=age_s))
@@ -166,6 +166,16 @@ class HomeJob(HomeBook):
 
     # -- journal
 
+    def reopen(self, journal: Journal) -> None:
+        """Replace the durable journal of a lost job: by that of its next generation, or by one with a final end."""
+        self.end, self.owner, self.epoch, self.note = journal.end, journal.owner, journal.epoch, ""
+        self.ended.clear()
+        self.streams.heard = 0.0
+        self.hearing = RunnerWatch(self, self.streams)
+        self.write_down(replace(self.meta, ended=time.time() if journal.end else 0.0))
+        self.machine.become(HomeState.OPENING)
+        self.feed(inputs.Opened(journal, True))
+
     def _write(self, action: outputs.WriteJournal) -> None:
         try:
             if not action.sync:
@@ -229,6 +239,7 @@ class HomeJob(HomeBook):
             or self.terminal.awaited
             or self.lost_and_parked
             or attested
+            or (self.checkpoints is not None and self.checkpoints.needed)
             or any(
                 left.duty is not Duty.DEPOSE or (recent and self.context.cluster.number(left.node))
                 for left in self.machine.book.leftovers
@@ -368,7 +379,7 @@ class HomeJob(HomeBook):
         why = f"{self.meta.name} is {self.farewell}." if end.how is How.LOST else "The job ended before it could move."
         for track in tuple(self._tracks.values()):
             track.ended(Step.BACK, self.context.now(), MigrationError(why))
-        self.ended.set()
+        (self.checkpoints.ended if self.checkpoints else self.ended.set)()
         if not self.hopeful:
             self._jobs.events.ended(self.id)
         if end.how in (How.LOST, How.DROPPED):
@@ -439,7 +450,8 @@ class HomeJob(HomeBook):
             stdio=tty,
             attached=self.terminal.attached,
             status=self.status,
-            note=self._epitaph() or self.note,
+            note=self.with_remark(self._epitaph() or self.note),
+            checkpoints=self.checkpoints.view() if self.checkpoints else None,
             movable=Movable.NO if self.end else movable,
             doubt=None if self.end else self.doubt_view(),
             wishes=meta.wishes,

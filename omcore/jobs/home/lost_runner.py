@@ -70,6 +70,8 @@ class RunnerWatch:
         if view is None:
             return ""
         word = f"omview resolve {self._home.meta.name} {view.choices[0].word}"
+        if self._home.checkpoints and self._home.checkpoints.view().age_s is not None:
+            word = f"omview restore {self._home.meta.name}"
         return f"{self._home.meta.name} may be lost: {view.text}. If that is off for good: {word}"
 
     def tick(self) -> None:

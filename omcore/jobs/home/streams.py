@@ -103,6 +103,8 @@ class HomeStreams:
         self._urgent = False
         self.started = True
         self.terminal.took_input(message.taken)
+        if self._home.checkpoints:
+            self._home.checkpoints.took_input(message.taken, message.hello)
         self.terminal.took_signals(message.sig_taken)
         self.older_runner = message.wanted is None
         self.terminal.want(*message.wanted or (0, 0))

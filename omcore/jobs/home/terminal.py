@@ -167,6 +167,7 @@ class Terminal:
         self.on_ack: Callable[[str, int], None] = lambda stream, offset: None
         self.on_input: Callable[[int, bytes, bool], None] = lambda offset, data, eof: None
         self.on_signal: Callable[[int, int], None] = lambda seq, signum: None
+        self.on_forget: Callable[[int, bytes], None] = lambda offset, data: None
         self.on_unsynced: Callable[[], None] = lambda: None
 
     # -- output: owner -> log -> deputies
@@ -373,8 +374,23 @@ class Terminal:
             return
         self.taken = min(offset, self.typed)
         while self._pending and self._pending[0][0] + len(self._pending[0][1]) <= self.taken:
-            self._pending.popleft()
+            self.on_forget(*self._pending.popleft())
         self.tell(self.input_state())
+
+    @property
+    def forgotten(self) -> int:
+        """Input before this offset cannot be sent again from here."""
+        return self._pending[0][0] if self._pending else self.typed
+
+    def begin_again(self, forget_input: bool) -> None:
+        """The job goes on from a checkpoint: signals that wait get their numbers when it says how far it was."""
+        self._early = [*(signum for _, signum in self._signals), *(self._early or ())]
+        self._signals.clear()
+        self.signal_seq = 0
+        self._keep_signals()
+        if forget_input:
+            self._pending.clear()
+            self.typed, self.taken, self.eof_at = 0, 0, None
 
     def adopt_input(self, taken: int, sig_taken: int) -> None:
         """The owner's first word: after a restart of this engine it is all that is known of what was typed."""

@@ -55,10 +55,11 @@ class CopyPods(ABC):
         self.network = RunnerNetwork(jobs, job)
         self.pods: dict[Epoch, Pod] = {}
         self._burials: dict[Epoch, asyncio.Task[None]] = {}
-        self._starter: NodeId | None = None  # its home, until there is a record
+        self.starter: NodeId | None = None  # its home, until there is a record
         self.voice = asyncio.Lock()  # one word after the other about who answers for its own address
         self.cgroup: Path | None = None  # in which it was frozen for a lazy move
         self.part: Part | None = None  # it has not left the pod of another job yet
+        self.checkpoint: asyncio.Task[Any] | None = None  # it stands still for one until this is done
         self.farewell = ""  # why it is ended here, where that is not its own doing
 
     @abstractmethod
@@ -99,7 +100,7 @@ class CopyPods(ABC):
         if burial := self._burials.get(epoch):
             # The one before it in that directory: until it is dead there is no place, and its burial sweeps the place.
             await asyncio.wait({burial})
-        home = self.home() or self._starter
+        home = self.home() or self.starter
         may_refuse = self.record is None or self.record.state is CopyState.INVITED
         spec = await self.pod_options.spec(epoch, home, await self.network.prepare(home, may_refuse))
         try:
@@ -133,6 +134,11 @@ class CopyPods(ABC):
         """Tell the machine that a part has no process here any more; it goes on from its images, if it has any."""
         self.part = None
         self.feed(inputs.CopyDied(epoch, untouched=True))
+
+    async def checkpointed(self) -> None:
+        """Wait while the job stands still for a checkpoint."""
+        if self.checkpoint is not None and not self.checkpoint.done():
+            await asyncio.wait({self.checkpoint})
 
     async def buried(self) -> None:
         """Wait until the copies that were killed are dead: what they hold on to is free only then."""

@@ -76,7 +76,7 @@ class LocalCopy(CopyPods):
         Raises `PodError` when the program cannot be started.
         """
         record = first_record(self.id, home, token)
-        self._starter = home
+        self.starter = home
         ties = checked(ties_for(spec))
         if ties.address:
             await self._jobs.addresses.claim(ties.address)
@@ -173,8 +173,8 @@ class LocalCopy(CopyPods):
                 self.event(record.pod, event)
             if record.state is CopyState.RUNNING and record.resumed:
                 await self._speak(pod)  # the engine before may have died over it
-                if pod.phase == "restored":  # or between a deputy's taking its place and this
-                    await self.let_go(record.pod, "restored")
+                if pod.phase in ("restored", "frozen"):  # or over an adoption, a restart or a checkpoint
+                    await self.let_go(record.pod, pod.phase)
             elif pod.phase == "empty":
                 self.kill(record.pod)  # nothing was restored into it
         self._recovered = True

@@ -88,6 +88,7 @@ class Source:
         pod = self._held.pods.get(action.pod)
         sender: BulkSender | None = None
         try:
+            await self._held.checkpointed()
             part = self._held.part
             if pod is None and part is None:
                 raise CheckpointFailed("its pod is gone")

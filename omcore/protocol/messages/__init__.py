@@ -13,8 +13,9 @@ import msgspec
 
 from omcore.handoff import messages as handoff
 from omcore.protocol.codec import MAX_PEER_BYTES, Codec
-from omcore.protocol.messages import calls, jobs, members, moves, nodes, parts, processes, terminal, views
+from omcore.protocol.messages import calls, checkpoints, jobs, members, moves, nodes, parts, processes, terminal, views
 from omcore.protocol.messages.calls import *
+from omcore.protocol.messages.checkpoints import *
 from omcore.protocol.messages.jobs import *
 from omcore.protocol.messages.members import *
 from omcore.protocol.messages.moves import *
@@ -155,6 +156,17 @@ TABLE = (
     Row(222, parts.AskDeputies, WORK, JOB),
     Row(223, parts.DeputyStates, WORK, TALK),
     Row(224, parts.DeputyBytes, WORK, JOB),
+    # checkpoints: what changes anything takes the job's token
+    Row(225, checkpoints.AskStandings, WORK, TALK),
+    Row(226, checkpoints.Standings, WORK, TALK),
+    Row(227, checkpoints.TakeCheckpoint, WORK, TALK, begins=True),
+    Row(228, checkpoints.Manifest, WORK, TALK),
+    Row(229, checkpoints.KeepCheckpoint, WORK, TALK, begins=True),
+    Row(230, checkpoints.SendCheckpoint, WORK, TALK),
+    Row(231, checkpoints.CheckpointNews, WORK, TALK),
+    Row(232, checkpoints.PrepareRestart, WORK, TALK, begins=True),
+    Row(233, checkpoints.RestartNow, WORK, TALK),
+    Row(234, checkpoints.CheckpointOrder, WORK, ORDER, begins=True),
     # streams of a job
     Row(32, terminal.StreamOut, WORK, JOB),
     Row(33, terminal.StreamAck, WORK, JOB),

@@ -13,8 +13,9 @@ from enum import Enum
 import msgspec
 
 from omcore.protocol.codec import MAX_CONTROL_BYTES, Codec
-from omcore.protocol.requests import calls, jobs, members, moves, nodes, processes, terminal, views
+from omcore.protocol.requests import calls, checkpoints, jobs, members, moves, nodes, processes, terminal, views
 from omcore.protocol.requests.calls import *
+from omcore.protocol.requests.checkpoints import *
 from omcore.protocol.requests.jobs import *
 from omcore.protocol.requests.members import *
 from omcore.protocol.requests.moves import *
@@ -36,6 +37,7 @@ from omcore.types import (
     PastView,
     ProcDelta,
     RebalanceView,
+    RestorePlan,
     SecurityView,
     StoppedView,
 )
@@ -109,6 +111,10 @@ TABLE = (
     Row(101, moves.AskCriuLog, OWNER, looks=True),
     Row(86, moves.AskRebalance, ANYBODY, looks=True),
     Row(78, moves.AskDecisions, ANYBODY, looks=True),
+    # checkpoints: an engine of all users refuses these
+    Row(180, checkpoints.Checkpoint, OWNER),
+    Row(181, checkpoints.ListCheckpoints, ANYBODY, looks=True),
+    Row(182, checkpoints.Restore, OWNER),
     # terminals
     Row(12, terminal.Attach, OWNER),
     Row(13, terminal.AskLogs, OWNER, looks=True),
@@ -164,6 +170,8 @@ ITEMS: dict[int, type] = {
     171: nodes.Local,
     173: nodes.NodeMap,
     176: nodes.MovesCounted,
+    183: checkpoints.Checkpoints,
+    184: RestorePlan,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

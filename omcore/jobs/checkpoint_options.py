@@ -1,0 +1,45 @@
+"""Which jobs may have checkpoints, and what their owner hears when one starts."""
+
+from __future__ import annotations
+
+from omcore.errors import Refused, UsageError
+from omcore.files.volumes import is_shared
+from omcore.jobs.context import JobContext
+from omcore.jobs.network_options import Ties
+from omcore.text import clean
+from omcore.types import CheckpointPolicy
+
+LEAST_S, MOST_S = 1.0, 30 * 86400.0
+MOST_KEPT = 20
+
+
+def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) -> None:
+    """Raise `UsageError` or `Refused` unless such a job can have checkpoints at this home."""
+    if not LEAST_S <= policy.every_s <= MOST_S:
+        raise UsageError("Checkpoints are from one second to 30 days apart.", "For example: --checkpoint 10m")
+    if not 1 <= policy.keep <= MOST_KEPT:
+        raise UsageError(f"From 1 to {MOST_KEPT} checkpoints can be kept.", "For example: --keep 2")
+    refuse_system(jobs)
+    if ties.net not in ("host", "none"):
+        text = f"A job with --net {ties.net} has no checkpoints: its connections cannot go back in time."
+        raise Refused(text, "Start it with --net host or --net none.")
+    if jobs.criu is None:
+        raise Refused(f"{jobs.context.info.name} has no CRIU to take checkpoints with.", "omview doctor --fix")
+
+
+def refuse_system(jobs: JobContext) -> None:
+    """Raise `Refused` in an engine of all users: it would read and put back their files with root's rights."""
+    if jobs.permissions.system:
+        text = f"The engine of {jobs.context.info.name} serves all users, and such an engine keeps no checkpoints."
+        raise Refused(text, "Start the job without --checkpoint.")
+
+
+def start_notice(cwd: str, node: str) -> str:
+    """Say what a restart cannot put back, for a job that starts on this node; blocking."""
+    text = "after a restart from a checkpoint its connections are closed, and what it did since happens again"
+    if is_shared(cwd):
+        return text
+    return (
+        f"{clean(cwd, 200)} is no network file system: with a file there open for writing the job can go on only "
+        f"where the disk of {node} is; {text}"
+    )

@@ -1,0 +1,292 @@
+"""This node as a keeper: it fetches checkpoints, hands them out, and tells what it knows of their jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hmac
+import shutil
+import time
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+
+from omcore import faults
+from omcore.config import move_ports
+from omcore.errors import OmError, Refused
+from omcore.files.volumes import identity
+from omcore.handoff.records import CopyState, How
+from omcore.jobs.checkpoint_options import MOST_KEPT, refuse_system
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.migration.preflight import Preflight
+from omcore.protocol import messages
+from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
+from omcore.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
+from omcore.recovery.archive import ARCHIVE, need_room
+from omcore.recovery.calls import ASK_S, Once, ask_long, in_words
+from omcore.recovery.store import Entry, Note, Store
+from omcore.runtime.handlers import Handlers
+from omcore.text import clean
+from omcore.transfer import compression
+from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
+from omcore.trust.tokens import join_address
+from omcore.types import JobId, NodeId, replace
+
+PASSING = ("port_taken", "no_memory", "no_room")
+"""Checks that say nothing about the day on which the job is lost."""
+
+
+class Keeper:
+    """The checkpoints that this node keeps, for its own jobs and for those of others."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+        self._once = Once(jobs.context)
+        self.store = Store(jobs.context.paths.state)
+        self.claiming: set[JobId] = set()  # this node is about to become their home
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                messages.AskStandings: lambda _, question: self._standings(question.job),
+                messages.KeepCheckpoint: self.keep,
+                messages.SendCheckpoint: lambda sender, order: self._once(order, lambda: self._send(sender, order)),
+                messages.CheckpointNews: lambda sender, news: self._once(news, lambda: self._hear(sender, news)),
+            }
+        )
+
+    # -- who is a job's home
+
+    def known(self, job: JobId) -> Note | None:
+        """Return the latest that note, record and journal here say of a job."""
+        found = [note] if (note := self.store.note(job)) else []
+        if (held := self._jobs.held.get(job)) and (record := held.record):
+            found.append(Note(record.token, record.generation, record.authority))
+        if home := self._jobs.homes.get(job):
+            book = home.machine.book
+            status = book.end.status if book.end and book.end.how not in (How.LOST, How.SUPERSEDED) else None
+            found.append(Note(book.token, book.generation, self._context.me, status))
+        return max(found, key=lambda one: (one.generation, one.status is not None), default=None)
+
+    def obey(self, sender: NodeId, by: Authority) -> None:
+        """Note that the sender is the home of a job that has not ended.  Raises `Refused` or OSError."""
+        refuse_system(self._jobs)
+        known = self.known(by.job)
+        if known is not None and (not _rules(sender, by, known) or _ended(by, known)):
+            text = f"{self._context.info.name} knows that the job has ended, or has another home."
+            raise Refused(text, "See: omview jobs --all")
+        self.write(by.job, Note(by.token, by.generation, sender))
+
+    def write(self, job: JobId, note: Note) -> None:
+        """Raises OSError."""
+        if note != self.store.note(job):
+            self.store.write_note(job, note)
+
+    def _standings(self, job: JobId | None) -> Standings:
+        if self._jobs.permissions.system and job is None:
+            return Standings(())
+        found, room = [], MAX_PEER_BYTES * 3 // 4
+        with in_words(self._context):
+            for one in filter(None, map(self._standing, [job] if job else self.store.entries)):
+                if (room := room - len(pack(one))) > 0:
+                    found.append(one)
+        return Standings(tuple(found))
+
+    def _standing(self, job: JobId) -> Standing | None:
+        if (note := self.known(job)) is None:
+            return None
+        entries = self.store.of(job)
+        kept = tuple(
+            Kept(serial, one.age_s, one.manifest.size_bytes, one.manifest.freeze_s, one.why_not)
+            for serial, one in entries.items()
+        )
+        name = about_of(entries[max(entries)].manifest).name if entries else ""
+        holds = job in self.claiming or holds_copy(self._jobs.held.get(job))
+        return Standing(job, note.generation, note.home, name, kept, note.status, holds)
+
+    async def survey(self, job: JobId, nodes: Iterable[NodeId]) -> dict[NodeId, Standing | None]:
+        """Return what those of the nodes say that answer; None: it knows nothing of the job."""
+        answers = await self._context.ask_all(nodes, messages.AskStandings(job), Standings, ASK_S)
+        return {node: next(iter(told.jobs), None) for node, told in answers.told.items()}
+
+    async def _hear(self, sender: NodeId, news: messages.CheckpointNews) -> Standings:
+        by, job = news.by, news.by.job
+        known = self.known(job)
+        if known is None or self._jobs.permissions.system or not _rules(sender, by, known):
+            return self._standings(job)
+        status = known.status if _ended(by, known) else news.status
+        try:
+            self.write(job, Note(by.token, by.generation, sender, status))
+        finally:  # a full disk neither lets an old copy run on, nor stays full
+            await self._end_older(by)
+            old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
+            await self.delete(job, old if status is None else self.store.of(job))
+        return self._standings(job)
+
+    async def _end_older(self, by: Authority) -> None:
+        held = self._jobs.held.get(by.job)
+        if held is None or not holds_copy(held):
+            return
+        if held.record is None:
+            raise Refused("It is not known yet which copy of the job is here.")
+        if held.record.generation < by.generation:
+            name = self._jobs.records.about(by.job).name or by.job[:8]
+            self._context.cluster.event("ended", name, "an old copy here: the job went on from a checkpoint")
+            await self.discard(held)
+
+    async def discard(self, held: LocalCopy) -> None:
+        """Kill what is here of a job, and forget it.  Its home hears of no end."""
+        held.beginning, held.machine.record = True, None  # it says nothing, not even "no copy", until it is dead
+        for epoch in tuple(held.pods):
+            held.kill(epoch)
+        await held.buried()
+        await held.close()
+        self._jobs.events.dropped(held.id)
+        for images in tuple(self._jobs.images.glob(f"{held.id}-*")):
+            await asyncio.to_thread(shutil.rmtree, images, True)
+
+    async def sweep(self) -> None:
+        """Delete the checkpoints of jobs that ended while this node was away."""
+        for job in tuple(self.store.entries):
+            with contextlib.suppress(OSError, OmError):
+                if (note := self.known(job)) is None:
+                    continue
+                told = (await self.survey(job, [note.home])).get(note.home)
+                if told is not None and told.status is not None and told.generation >= note.generation:
+                    await self.delete(job, self.store.of(job))
+                    self.write(job, replace(note, generation=told.generation, status=told.status))
+
+    # -- checkpoints
+
+    async def why_not(self, manifest: Manifest, home: NodeId, now: bool = False, unasked: bool = False) -> str:
+        """Return why the job cannot go on here from this checkpoint, just `now` or at all; "": it can."""
+        if manifest.zstd and not compression.known():
+            return "it lacks the Python package zstandard"
+        if manifest.disk != self._context.me:
+            for path, words in (manifest.volumes | (manifest.working if unasked else {})).items():
+                if not words or await asyncio.to_thread(identity, path) != words:
+                    return (
+                        f"its files in {clean(path, 200)} are on a disk of {self._context.cluster.name(manifest.disk)}"
+                    )
+        checked = await self._examining.check(messages.CheckNeeds(manifest.needs), home)
+        return next((one.text for one in checked.checks if one.fatal and (now or one.code not in PASSING)), "")
+
+    @contextlib.asynccontextmanager
+    async def filling(self, job: JobId, serial: Serial) -> AsyncIterator[Path]:
+        """The directory of a new checkpoint; it is deleted unless `finish` is called meanwhile."""
+        if len(self.store.of(job)) >= 2 * MOST_KEPT:
+            raise Refused(f"{self._context.info.name} keeps too many checkpoints of that job.")
+        place = self.store.place(job, serial)
+        place.mkdir(mode=0o700)
+        try:
+            yield place
+        finally:
+            if serial not in self.store.of(job):
+                await asyncio.to_thread(shutil.rmtree, place, True)
+
+    async def finish(self, home: NodeId, by: Authority, entry: Entry) -> None:
+        """Keep a checkpoint whose archive is in its place, unless the job has ended meanwhile."""
+        await asyncio.to_thread(self.store.finish, entry)
+        self.obey(home, by)
+        self.store.add(entry)
+
+    async def delete(self, job: JobId, serials: Iterable[Serial]) -> None:
+        for place in [self.store.remove(job, serial) for serial in tuple(serials)]:
+            await asyncio.to_thread(shutil.rmtree, place, True)
+
+    async def keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
+        """Fetch a checkpoint.  Home takes any; others only one from which they could run the job."""
+        await self._once((home, order.by, order.manifest.serial), lambda: self._keep(home, order))
+
+    async def _keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
+        context, at = self._context, time.time() - order.age_s
+        manifest = replace(order.manifest, job=order.by.job)
+        about_of(manifest)
+        self.obey(home, order.by)
+        if manifest.serial in self.store.of(manifest.job):
+            return
+        why_not = await self.why_not(manifest, home)
+        if home != context.me and (why := why_not or context.settings.guests_why_not):
+            raise Refused(f"It cannot go on on {context.info.name}: {why}.", "See: omview checkpoints")
+        async with self.filling(manifest.job, manifest.serial) as place:
+            need_room(place, manifest.size_bytes)
+            await self._fetch(order, place)
+            faults.point("checkpoint.fetched")
+            await self.finish(home, order.by, Entry(manifest, at, why_not))
+
+    async def _fetch(self, order: messages.KeepCheckpoint, place: Path) -> None:
+        context, source = self._context, order.source
+        ticket, host = new_ticket(), context.cluster.host_towards(source)
+        receiver = BulkReceiver(
+            place,
+            ticket,
+            order.manifest.size_bytes,
+            host,
+            move_ports(context.config),
+            fork_server=self._jobs.fork_server,
+            patience=context.patience(source),
+        )
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(receiver.close)
+            door = join_address(host, await receiver.start())
+            send = messages.SendCheckpoint(order.by, order.manifest.serial, door, ticket.transfer + ticket.key)
+            sending = context.spawn(self._have_sent(source, send))
+            stack.callback(sending.cancel)
+            await receiver.connected()
+            await receiver.sealed()
+
+    async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint) -> None:
+        with contextlib.suppress(OmError):  # the stream tells how it went
+            await ask_long(self._context, source, order, Manifest)
+
+    def entry(self, by: Authority, serial: Serial) -> Entry:
+        """Return a checkpoint to one who knows the job's token; raises `Refused`."""
+        entry, note = self.store.of(by.job).get(serial), self.known(by.job)
+        if entry is None or note is None or not hmac.compare_digest(note.token, by.token):
+            raise Refused(f"{self._context.info.name} does not keep that checkpoint.", "See: omview checkpoints")
+        return entry
+
+    async def _send(self, sender: NodeId, order: messages.SendCheckpoint) -> Manifest:
+        manifest = self.entry(order.by, order.serial).manifest
+        if not order.address:
+            return manifest
+        stream = BulkSender(
+            self.store.place(order.by.job, order.serial),
+            order.address,
+            Ticket(order.key[:16], order.key[16:]),
+            rate=self._context.config.move_rate,
+            fork_server=self._jobs.fork_server,
+            way=self._jobs.ways.to(sender),
+            patience=self._context.patience(sender),
+        )
+        try:
+            await stream.start()
+            await stream.go([ARCHIVE])
+            await stream.seal()
+            await stream.delivered()
+        finally:
+            await stream.close()
+        return manifest
+
+
+def about_of(manifest: Manifest) -> About:
+    """Return what the job of a checkpoint is; raises `RemoteProtocolError`."""
+    return checked_about(unpack(manifest.about, About))
+
+
+def holds_copy(held: LocalCopy | None) -> bool:
+    """Test if a copy of the job is here, or may be."""
+    return held is not None and not held.empty and (held.record is None or held.record.state is not CopyState.GONE)
+
+
+def _rules(sender: NodeId, by: Authority, known: Note) -> bool:
+    same = (by.generation, sender) == (known.generation, known.home)
+    return hmac.compare_digest(by.token, known.token) and (same or by.generation > known.generation)
+
+
+def _ended(by: Authority, known: Note) -> bool:
+    """The end of a copy of an earlier generation is not the job's."""
+    return known.status is not None and known.generation >= by.generation

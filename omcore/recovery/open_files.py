@@ -1,0 +1,190 @@
+"""Saves the files that a stopped job has open, so that `rollback.py` can make them fit its image again.  Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import hashlib
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from omcore.checkpoint.file_positions import position
+from omcore.errors import CheckpointFailed
+from omcore.files.volumes import identity
+from omcore.linux.proc import tree, visible_pids
+from omcore.protocol.codec import pack
+from omcore.shim.scratch_files import PLACES, RUN, place_of
+from omcore.text import clean, mib
+from omcore.types import replace
+
+LIST = "saved-files.img"
+COMPANIONS = ("-journal", "-wal", "-shm")
+"""SQLite applies these to the database beside them, so they must be of the same moment."""
+TAIL_BYTES = 65536
+_KERNEL = ("/proc/", "/sys/")
+_libc = ctypes.CDLL(None, use_errno=True)
+
+Use = Literal["reads", "appends", "writes", "absent"]
+
+
+class Saved(msgspec.Struct, frozen=True):
+    """One file at the cut."""
+
+    path: str
+    use: Use
+    size: int = 0
+    mode: int = 0
+    content: int | None = None  # see `content_of`; None: it was not copied
+    tail: bytes = b""  # see `tail_of`
+    common: bool = False  # programs outside the job write to it, too
+
+
+class SavedFiles(msgspec.Struct, frozen=True):
+    """What the image `LIST` holds."""
+
+    files: tuple[Saved, ...]
+    directories: dict[str, int]  # modes of those in which the job works, if a reboot may delete them
+
+
+def content_of(images: Path, number: int) -> Path:
+    """Return where the copy of a file lies."""
+    return images / f"saved-file-{number}.img"
+
+
+def tail_of(fd: int, size: int) -> bytes:
+    """Return a digest of what is just before `size`: it tells a log that has grown from one that was rotated."""
+    return hashlib.sha256(os.pread(fd, min(size, TAIL_BYTES), max(0, size - TAIL_BYTES))).digest()
+
+
+def copy(source: int, to: int, start: int, end: int) -> None:
+    """Copy a range of one file to where the other one stands; raises OSError."""
+    while start < end:
+        if not (count := os.sendfile(to, source, start, end - start)):
+            raise OSError(5, "a file became shorter while it was copied")
+        start += count
+
+
+class OpenFiles(contextlib.ExitStack):
+    """The files of one checkpoint: `save` while the job stands still, `finish` when it runs again."""
+
+    def __init__(self, pid: int, apart: tuple[str, ...], images: Path, most_bytes: int) -> None:
+        super().__init__()
+        self._pid = pid
+        self._root = f"/proc/{pid}/root"
+        self._in_image = (*apart, RUN)
+        self._images = images
+        self._most_bytes = self._room = most_bytes
+        self._saved: list[Saved] = []
+        self._modes: dict[str, int] = {}
+        self._disks: dict[int, int] = {}  # a descriptor on each file system that the job writes to
+        self.read: set[str] = set()  # paths that must stay as they are
+        self.volumes: dict[str, str] = {}
+        self.working: dict[str, str] = {}
+
+    def save(self) -> None:
+        """Raises OSError or CheckpointFailed."""
+        pids = tree(self._pid)
+        uses: dict[str, Use] = {}
+        for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
+            if self._counts(path):
+                # CRIU insists on the size of a log that is also open for reading; cutting it back sees to that.
+                uses[path] = max(use, uses.get(path, use), key=("reads", "appends", "writes").index)
+        for path in [path for path, use in uses.items() if use == "writes" and not path.endswith(COMPANIONS)]:
+            for other in (path + ending for ending in COMPANIONS):
+                uses[other] = "writes" if os.path.isfile(self._root + other) else "absent"
+        for path, use in sorted(uses.items(), key=lambda item: item[1] != "writes"):
+            self._save(path, use)
+        for pid in pids:
+            with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
+                if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image:
+                    self._note_directory(self.working, path)
+                    if place_of(path):
+                        self._modes[path] = os.stat(self._root + path).st_mode
+
+    def _counts(self, path: str) -> bool:
+        outside = path.startswith(_KERNEL) or place_of(path) in self._in_image
+        return not outside and os.path.isfile(self._root + path)  # what was deleted is in CRIU's images
+
+    def _save(self, path: str, use: Use) -> None:
+        fleeting = place_of(path) in PLACES  # a reboot may empty these
+        if use == "absent":
+            self._saved.append(Saved(path, use))
+            return
+        info = os.stat(self._root + path)
+        size, content = info.st_size, None
+        if use == "writes" and size > self._room:
+            text = f"it has more than {mib(self._most_bytes)} open for writing, {mib(size)} in {clean(path, 200)}"
+            raise CheckpointFailed(text, "Let it append (>>), or raise checkpoint_files in config.toml.")
+        copied = use == "writes" or (fleeting and size <= self._room)
+        if use == "reads" and not copied:
+            self.read.add(path)
+            return
+        with open(self._root + path, "rb") as file:
+            if copied:
+                content, self._room = len(self._saved), self._room - size
+                with open(content_of(self._images, content), "xb") as to:
+                    copy(file.fileno(), to.fileno(), 0, size)
+            self._saved.append(Saved(path, use, size, info.st_mode & 0o777, content, tail_of(file.fileno(), size)))
+        if not (fleeting and copied):
+            self._note_directory(self.volumes, os.path.dirname(path))
+
+    def _note_directory(self, known: dict[str, str], path: str) -> None:
+        if path not in known:
+            known[path] = identity(self._root + path)
+            if (device := os.stat(self._root + path).st_dev) not in self._disks:
+                self._disks[device] = os.open(self._root + path, os.O_RDONLY | os.O_CLOEXEC)
+                self.callback(os.close, self._disks[device])
+
+    def finish(self) -> None:
+        """Write the list, and wait until the disks have what the job wrote, closed files too.  Raises OSError."""
+        logs = [one.path for one in self._saved if one.use == "appends"]
+        common = writers(logs, beside=self._pid)
+        files = tuple(replace(one, common=one.path in common) for one in self._saved)
+        (self._images / LIST).write_bytes(pack(SavedFiles(files, self._modes)))
+        for fd in self._disks.values():
+            if _libc.syncfs(fd):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def writers(paths: Iterable[str], beside: int = 0) -> dict[str, int]:
+    """Return those of the files that a process of this node has open for writing, outside the pod of `beside`."""
+    wanted, found = set(paths), {}
+    pod = os.readlink(f"/proc/{beside}/ns/pid") if beside and wanted else ""
+    for pid in visible_pids() if wanted else ():
+        with contextlib.suppress(OSError):  # it has ended, or is another user's
+            if os.readlink(f"/proc/{pid}/ns/pid") != pod:
+                found.update({path: pid for path, use in _descriptors(pid, wanted) if use != "reads"})
+    return found
+
+
+def _descriptors(pid: int, only: set[str] | None = None) -> Iterator[tuple[str, Use]]:
+    if not os.path.exists(f"/proc/{pid}/exe") and _is_zombie(pid):
+        return
+    for name in os.listdir(f"/proc/{pid}/fd"):
+        with contextlib.suppress(FileNotFoundError):
+            path = os.readlink(f"/proc/{pid}/fd/{name}")
+            if path.startswith("/") and (only is None or path in only) and (at := position(pid, int(name), path)):
+                yield path, "reads" if at.reads else "appends" if at.appends else "writes"
+
+
+def _is_zombie(pid: int) -> bool:
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].startswith(b"Z")
+
+
+def _maps(pid: int) -> Iterator[tuple[str, Use]]:
+    for line in Path(f"/proc/{pid}/maps").read_bytes().splitlines():
+        fields = line.split(None, 5)
+        if len(fields) == 6 and fields[5].startswith(b"/"):
+            writes = fields[1].endswith(b"s") and _may_write(pid, fields[0])
+            yield os.fsdecode(fields[5].replace(b"\\012", b"\n")), "writes" if writes else "reads"
+
+
+def _may_write(pid: int, addresses: bytes) -> bool:
+    """The link's mode tells how the file was opened: a map that is read-only now may be written later."""
+    start, end = (int(word, 16) for word in addresses.split(b"-"))
+    return bool(os.lstat(f"/proc/{pid}/map_files/{start:x}-{end:x}").st_mode & stat.S_IWUSR)

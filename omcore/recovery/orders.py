@@ -1,0 +1,146 @@
+"""What people ask about checkpoints, at any node: it is carried to the job's home, or to a keeper if that is gone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+
+from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
+from omcore.handoff.records import How
+from omcore.jobs.checkpoint_options import refuse_system
+from omcore.jobs.home.lost_runner import until
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import valid_job_id
+from omcore.protocol import messages, requests
+from omcore.protocol.requests import CONTROL, Checkpoint, Restore
+from omcore.recovery import verdict
+from omcore.recovery.calls import ASK_S, Once, ask_long
+from omcore.recovery.protected import Protected
+from omcore.recovery.restart import choose
+from omcore.recovery.supervisor import Supervisor
+from omcore.runtime.handlers import Caller, Handlers
+from omcore.text import clean
+from omcore.types import CheckpointView, JobId, NodeId, RestorePlan
+
+
+class Orders:
+    """Answers `omview checkpoint`, `checkpoints` and `restore`."""
+
+    def __init__(self, jobs: Jobs, supervisor: Supervisor) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._supervisor = supervisor
+        self._once = Once(jobs.context)
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={messages.CheckpointOrder: lambda _, order: self._once(order, lambda: self._obey(order))},
+            front_ends={Checkpoint: self._carry, Restore: self._carry, requests.ListCheckpoints: self._list},
+        )
+
+    async def _list(self, _: Caller, request: requests.ListCheckpoints) -> requests.Checkpoints:
+        refuse_system(self._jobs)
+        context = self._context
+        nodes = (context.me, *(() if request.here else context.others()))
+        answers = await context.ask_all(nodes, messages.AskStandings(), messages.Standings, ASK_S)
+        surveys: defaultdict[JobId, dict[NodeId, messages.Standing]] = defaultdict(dict)
+        for node, told in answers.told.items():
+            for standing in told.jobs:
+                surveys[standing.job][node] = standing
+        found = [view for survey in surveys.values() for view in self._views(survey)]
+        return requests.Checkpoints(tuple(sorted(found, key=lambda view: view.age_s)))
+
+    def _views(self, survey: verdict.Survey) -> list[CheckpointView]:
+        last, name = verdict.latest(survey), self._context.cluster.name
+        if last is None or last.status is not None:
+            return []
+        return [
+            CheckpointView(
+                job=last.job,
+                name=clean(last.name, 64),
+                number=serial[1],
+                age_s=min(kept.age_s for kept in keepers.values()),
+                size_bytes=max(kept.size_bytes for kept in keepers.values()),
+                freeze_s=max(kept.freeze_s for kept in keepers.values()),
+                kept_on=tuple(sorted(map(name, keepers))),
+                goes_on=tuple(sorted(name(node) for node, kept in keepers.items() if not kept.why_not)),
+                why_not=next((clean(kept.why_not, 400) for kept in keepers.values() if kept.why_not), ""),
+            )
+            for serial, keepers in verdict.keepers(survey).items()
+        ]
+
+    async def _carry(self, _: Caller, request: Checkpoint | Restore) -> object:
+        self._check(request)
+        node = self._context.me if self._at_home(request.job) else await self._who(request)
+        order = messages.CheckpointOrder(CONTROL.encode(request))
+        if node == self._context.me:
+            answer = await self._once(order, lambda: self._obey(order))
+        else:
+            answer = await ask_long(self._context, node, order, messages.Forwarded)
+        return CONTROL.decode(answer.answer)
+
+    def _check(self, request: Checkpoint | Restore) -> None:
+        refuse_system(self._jobs)
+        if not valid_job_id(request.job):
+            raise UsageError("There is no such job.", "See: omview jobs")
+
+    def _at_home(self, job: JobId) -> bool:
+        home = self._jobs.homes.get(job)
+        return home is not None and (home.end is None or home.end.how is not How.SUPERSEDED)
+
+    async def _who(self, request: Checkpoint | Restore) -> NodeId:
+        """Return the job's home; where that is silent, the keeper that would become it."""
+        context = self._context
+        survey = await self._supervisor.keeper.survey(request.job, (context.me, *context.others()))
+        if (last := verdict.latest(survey)) is None:
+            raise UsageError("No node that answers knows that job.", "See: omview checkpoints")
+        if last.status is not None:
+            raise UsageError("That job has ended, and is not begun again.", "See: omview jobs --all")
+        if last.home in survey:
+            return last.home
+        if isinstance(request, Checkpoint):
+            raise PeerUnreachable(f"Its home {context.cluster.name(last.home)} does not answer.", "See: omview jobs")
+        keepers = choose(verdict.keepers(survey), request.number).keepers
+        return context.me if context.me in keepers else next(iter(keepers))
+
+    async def _obey(self, order: messages.CheckpointOrder) -> messages.Forwarded:
+        request = CONTROL.decode(order.request)
+        if not isinstance(request, Checkpoint | Restore):
+            raise RemoteProtocolError("that is no request about checkpoints")
+        self._check(request)
+        answer = await (self._restore(request) if isinstance(request, Restore) else self._take(request.job))
+        return messages.Forwarded(CONTROL.encode(answer))
+
+    def _protected(self, job: JobId) -> Protected:
+        home = self._jobs.home_of(job)
+        if (found := self._supervisor.of(home)) is None:
+            text = f"{home.meta.name} has no checkpoints."
+            raise UsageError(text, "A job gets them when it starts: omview run --checkpoint 10m -- COMMAND")
+        return found
+
+    async def _take(self, name: JobId) -> requests.Text:
+        job, taker = self._protected(name), self._supervisor.taker
+        await until(self._context, lambda: job.home.end is not None or not taker.obstacle(job), ASK_S)
+        while job.taking is not None:  # that one is of an earlier moment
+            await asyncio.wait({job.taking})
+        if obstacle := taker.obstacle(job):
+            raise Refused(f"{job.home.meta.name} {obstacle}.", "See: omview jobs")
+        task = taker.begin(job)
+        await asyncio.wait({task})
+        if task.cancelled():
+            raise Refused(f"{job.home.meta.name} has ended or was lost meanwhile.", "See: omview jobs --all")
+        await job.tell()
+        return requests.Text(task.result())
+
+    async def _restore(self, wish: Restore) -> RestorePlan:
+        if wish.on not in ("", "home"):
+            self._context.cluster.find(wish.on)
+        if not self._at_home(wish.job):
+            plan = await self._supervisor.heir.inherit(wish)
+            if wish.dry:
+                return plan
+        job = self._protected(wish.job)
+        if job.restarting:  # an attempt by itself, which may only be waiting for a silent node
+            job.retry_at = self._context.now() + 2 * ASK_S
+            await until(self._context, lambda: not job.restarting, 2 * ASK_S)
+        return await self._supervisor.restarter.restart(job, wish)

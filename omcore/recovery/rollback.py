@@ -1,0 +1,172 @@
+"""Puts a job's files back to the moment of a checkpoint.  Blocking.
+
+Whatever is cut off, replaced or removed is first copied aside and synced.  Nothing here deletes those copies, except
+after it has put them back itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import filecmp
+import os
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from omcore.errors import Refused
+from omcore.protocol.codec import unpack
+from omcore.recovery.open_files import LIST, Saved, SavedFiles, content_of, copy, tail_of, writers
+from omcore.recovery.store import sync_path
+from omcore.shim.scratch_files import PLACES, place_of
+from omcore.text import clean
+
+Deed = Literal["create", "cut", "replace", "remove"]
+
+
+class Step(NamedTuple):
+    """What is done to one file."""
+
+    deed: Deed
+    file: Saved
+
+    @property
+    def start(self) -> int:
+        """The bytes before this offset stay as they are."""
+        return self.file.size if self.deed == "cut" else 0
+
+
+class Rollback:
+    """The files of one restart; all methods raise OSError or `OmError`."""
+
+    def __init__(self, images: Path, hidden: tuple[str, ...], own_scratch: bool, as_is: bool) -> None:
+        """`hidden`: directories that no job may touch.  `own_scratch`: /tmp and its like are those that the job saw."""
+        self._images = images
+        self._hidden = tuple(os.path.realpath(path) + "/" for path in hidden)
+        self._own_scratch = own_scratch
+        self._as_is = as_is
+        self._saved = unpack((images / LIST).read_bytes(), SavedFiles)
+        self._done: list[tuple[Step, Path]] = []
+
+    def plan(self) -> list[Step]:
+        """Return what must be done, and touch nothing."""
+        for path in (*(file.path for file in self._saved.files), *self._saved.directories):
+            if "\0" in path or os.path.realpath(path) != path or (path + "/").startswith(self._hidden):
+                raise Refused(f"{clean(path, 200)} leads elsewhere than at the checkpoint.", "Is there a new link?")
+        busy = writers(file.path for file in self._saved.files if file.use != "reads")
+        steps = [Step(deed, file) for file in self._saved.files if (deed := self._deed(file, file.path in busy))]
+        for deed, file in steps:
+            name = clean(file.path, 200)
+            if file.path in busy:
+                raise Refused(f"Process {busy[file.path]} has {name} open for writing.", "End that process first.")
+            if deed != "create" and not self._own_scratch and place_of(file.path) and file.content is not None:
+                raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
+        return steps
+
+    def _deed(self, file: Saved, busy: bool) -> Deed | None:
+        there = os.path.lexists(file.path)
+        if there and not os.path.isfile(file.path):
+            raise Refused(f"{clean(file.path, 200)} is no plain file any more.", "Move it away.")
+        if file.use == "absent":
+            return "remove" if there else None
+        if file.content is not None and not there:
+            return "create"
+        if file.use == "reads" or (file.use == "appends" and there and (file.common or busy)):
+            return None
+        if file.use == "appends" and there:
+            with open(file.path, "rb") as log:
+                if tail_of(log.fileno(), file.size) == file.tail:
+                    return "cut"
+        if file.content is not None:
+            return "replace"
+        if not self._as_is:
+            text = f"{clean(file.path, 200)} no longer holds what the job had written at the checkpoint."
+            raise Refused(text, "Put it back; or, if it was rotated: omview restore JOB --as-is")
+        return None if there else "create"
+
+    def carry_out(self, aside: Path, fence: bool) -> bool:
+        """Put the files back; True if something lies in `aside` now, under its own path.
+
+        `fence`: each file gets a new inode, so that an old copy of the job that still runs cannot write to it.
+        """
+        steps = [(step, aside / step.file.path.lstrip("/")) for step in self.plan()]
+        if fence:  # first: then nothing can grow between the copy aside and the cut
+            for step, _ in steps:
+                if step.deed in ("cut", "replace"):
+                    _renew(step.file.path)
+        changing = [(step, kept) for step, kept in steps if not self._fits(step)]
+        for step, kept in changing:
+            if step.deed != "create":
+                _set_aside(step, kept, aside)
+        for path, mode in sorted(self._saved.directories.items()):
+            if place_of(path) in PLACES and not os.path.isdir(path):
+                os.makedirs(path, 0o700)
+                os.chmod(path, mode & 0o7777)
+        for step, kept in changing:
+            self._done.append((step, kept))
+            self._do(step)
+        return aside.exists()
+
+    def _fits(self, step: Step) -> bool:
+        if step.deed == "replace" and step.file.content is not None:
+            return filecmp.cmp(content_of(self._images, step.file.content), step.file.path, shallow=False)
+        return step.deed == "cut" and os.path.getsize(step.file.path) == step.file.size
+
+    def _do(self, step: Step) -> None:
+        file = step.file
+        if step.deed == "remove":
+            os.unlink(file.path)
+            return
+        if step.deed == "create":
+            os.makedirs(os.path.dirname(file.path), 0o700, exist_ok=True)
+        content = None if step.deed == "cut" or file.content is None else content_of(self._images, file.content)
+        _write(file.path, step.start, content)
+        if step.deed == "create":
+            os.chmod(file.path, file.mode & 0o777)
+
+    def take_back(self) -> None:
+        """The job did not run: leave the files as they were found."""
+        while self._done:
+            step, kept = self._done.pop()
+            if step.deed == "create":
+                Path(step.file.path).unlink(missing_ok=True)
+                continue
+            _write(step.file.path, step.start, kept)
+            if step.deed == "remove":
+                shutil.copymode(kept, step.file.path)
+            kept.unlink()
+            with contextlib.suppress(OSError):  # others lie there still
+                os.removedirs(kept.parent)
+
+
+def _write(path: str, start: int, content: Path | None) -> None:
+    """Make `content` all that the file has from `start` on."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600), "wb", buffering=0) as file:
+        file.seek(start)
+        if content is not None:
+            with open(content, "rb") as source:
+                copy(source.fileno(), file.fileno(), 0, content.stat().st_size)
+        file.truncate()
+        os.fsync(file.fileno())
+
+
+def _set_aside(step: Step, kept: Path, aside: Path) -> None:
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    with open(step.file.path, "rb") as source, open(kept, "xb") as to:
+        copy(source.fileno(), to.fileno(), step.start, os.fstat(source.fileno()).st_size)
+    shutil.copymode(step.file.path, kept)
+    for path in (kept, *kept.parents):
+        if path.is_relative_to(aside.parent.parent):
+            sync_path(path)
+
+
+def _renew(path: str) -> None:
+    """Replace a file by a copy of itself, unless it would lose another name, or its owner."""
+    info = os.stat(path)
+    if info.st_nlink > 1:
+        return
+    with contextlib.suppress(PermissionError), tempfile.TemporaryDirectory(".omview", ".", os.path.dirname(path)) as to:
+        new = shutil.copy2(path, to)
+        os.chown(new, info.st_uid, info.st_gid)
+        sync_path(Path(new))
+        os.replace(new, path)

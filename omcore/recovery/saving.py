@@ -1,0 +1,153 @@
+"""Takes a checkpoint on the job's runner: a dump that is taken back at once, packed while the job runs again."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+import tempfile
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from omcore import faults
+from omcore.checkpoint.findings import read_sockets
+from omcore.checkpoint.needs import Needs
+from omcore.checkpoint.preflight import fate_of_connections
+from omcore.errors import CheckpointFailed, NotMovable
+from omcore.files import scratch
+from omcore.jobs.image_cleanup import size_of
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.source import DUMP_S
+from omcore.migration.preflight import Preflight
+from omcore.pod.pod import Pod, Scratch
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import Examine, Manifest, TakeCheckpoint
+from omcore.recovery import archive
+from omcore.recovery.calls import Once
+from omcore.recovery.keeper import Keeper, about_of
+from omcore.recovery.open_files import OpenFiles
+from omcore.recovery.store import Entry
+from omcore.runtime.handlers import Handlers
+from omcore.shim.scratch_files import RUN, place_of
+from omcore.transfer import compression
+from omcore.types import JobId, NodeId, replace
+
+MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
+
+
+class Cut(NamedTuple):
+    """The moment of a checkpoint; see `Manifest`."""
+
+    at: float
+    freeze_s: float
+    taken: int
+    acked: tuple[int, int, int]
+
+
+def new_images(jobs: Jobs) -> Path:
+    """Make a directory in memory; by its name a starting engine deletes it."""
+    return Path(tempfile.mkdtemp(prefix="checkpoint-", dir=jobs.images))
+
+
+class Saver:
+    """Saves the jobs that run here, when their homes ask."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight, keeper: Keeper) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+        self._keeper = keeper
+        self._once = Once(jobs.context)
+        self._turn = asyncio.Lock()  # the images of one job at a time lie in memory
+        self.closed = False
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={TakeCheckpoint: lambda home, order: self._once(order, lambda: self._take(home, order))})
+
+    async def _take(self, home: NodeId, order: TakeCheckpoint) -> Manifest:
+        job, serial = order.by.job, (order.by.generation, order.number)
+        self._running(job, home)
+        self._keeper.obey(home, order.by)
+        if (entry := self._keeper.store.of(job).get(serial)) is not None:
+            return entry.manifest
+        async with self._turn, self._keeper.filling(job, serial) as place:
+            archive.need_room(place, 0)
+            images = new_images(self._jobs)
+            try:
+                manifest, at = await self._save(home, order, images)
+                about_of(manifest)
+                size = await asyncio.to_thread(archive.write, images, place, manifest)
+            finally:
+                await asyncio.to_thread(shutil.rmtree, images, True)
+            faults.point("checkpoint.packed")
+            entry = Entry(replace(manifest, size_bytes=size), at, await self._keeper.why_not(manifest, home))
+            await self._keeper.finish(home, order.by, entry)
+        return entry.manifest
+
+    def _running(self, job: JobId, home: NodeId) -> tuple[LocalCopy, Pod]:
+        held, pod = self._jobs.held.get(job), self._jobs.running_pod(job)
+        if self.closed or not (held and pod and held.record and held.record.resumed and held.home() == home):
+            raise NotMovable(f"It does not run on {self._context.info.name} just now.", "See: omview jobs")
+        return held, pod
+
+    async def _save(self, home: NodeId, order: TakeCheckpoint, images: Path) -> tuple[Manifest, float]:
+        job, records = order.by.job, self._jobs.records
+        examined = await self._examining.examine(Examine(job, "close"), home)
+        if fatal := next((check for check in examined.checks if check.fatal), None):
+            raise NotMovable(f"{fatal.text}.", fatal.hint)
+        sockets = await asyncio.to_thread(read_sockets, self._running(job, home)[1].root_pid)
+        held, pod = self._running(job, home)
+        ties, seen = records.ties(job), records.files(job)
+        # "close" leaves the connections of the running job whole: only a restarted copy finds them closed.
+        tcp = "keep" if ties.own_net else fate_of_connections(*sockets, "close")
+        with OpenFiles(pod.root_pid, seen.apart, images, self._context.config.checkpoint_files) as files:
+            # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
+            freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, images, tcp, files))
+            cut = await asyncio.shield(freezing)
+            await asyncio.to_thread(files.finish)
+        manifest = Manifest(
+            job=job,
+            serial=(order.by.generation, order.number),
+            key=secrets.token_bytes(32),
+            zstd=order.zstd and compression.known(),
+            size_bytes=0,
+            image_bytes=size_of(images),
+            freeze_s=cut.freeze_s,
+            about=order.about,
+            ties=pack(ties),
+            needs=pack(_lasting(scratch.elsewhere(unpack(examined.needs, Needs), (*seen.apart, RUN)), files)),
+            disk=home if seen.home else self._context.me,
+            volumes=files.volumes | ({"/": ""} if seen.home else {}),
+            working=files.working,
+            apart=seen.apart,
+            taken=cut.taken,
+            acked=cut.acked,
+        )
+        return manifest, cut.at
+
+    async def _freeze(self, held: LocalCopy, pod: Pod, images: Path, tcp: str, files: OpenFiles) -> Cut:
+        record, at, began = held.machine.held, time.time(), self._context.now()
+        try:
+            await pod.dump(images, DUMP_S * self._context.patience(), tcp, scratch=Scratch())
+            faults.point("checkpoint.frozen")
+            taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
+            await asyncio.to_thread(files.save)
+            if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
+                raise CheckpointFailed("A move that was taken back let it go on too early.", "Try again.")
+        except CheckpointFailed as error:
+            self._jobs.criu_logs.note(held.id, held.home(), error)
+            raise
+        finally:
+            if held.pod is pod:
+                await held.let_go(record.pod, "frozen")
+        return Cut(at, self._context.now() - began, taken, (out, err, tty))
+
+
+def _lasting(needs: Needs, files: OpenFiles) -> Needs:
+    """Reduce needs from just before the cut to what the job had at the cut, and a restart does not put back."""
+    needed = tuple(file for file in needs.files if file.path in files.read)
+    directories = tuple(path for path in files.working if not place_of(path))
+    return replace(needs, files=needed[:MOST_NEEDED], directories=directories)

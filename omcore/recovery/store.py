@@ -1,0 +1,129 @@
+"""The checkpoints on this node's disk, and what it has last heard of their jobs.
+
+checkpoints/JOB/note                 the job's home and generation; outlives the job, so that it never begins again
+checkpoints/JOB/G.N/archive.img      see `archive.py`
+checkpoints/JOB/G.N/entry            has the archive's key, under this node's vault key; written last
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import time
+from pathlib import Path
+
+import msgspec
+
+from omcore.errors import OmError
+from omcore.jobs.store import replace_file
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Manifest, Serial
+from omcore.recovery.archive import ARCHIVE
+from omcore.trust.vault import seal, unseal, vault_key
+from omcore.types import JobId, NodeId
+
+log = logging.getLogger(__name__)
+
+NOTE, ENTRY = "note", "entry"
+NOTE_S = 366 * 86400.0
+"""A note without checkpoints is kept so long, for a former home that comes back."""
+
+
+class Note(msgspec.Struct, frozen=True):
+    """Who is a job's home, as far as this node knows."""
+
+    token: bytes
+    generation: int
+    home: NodeId
+    status: int | None = None  # it has ended so
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """One whole checkpoint."""
+
+    manifest: Manifest
+    at: float  # seconds since 1970, by this node's clock
+    why_not: str = ""  # the job could not go on here
+
+    @property
+    def age_s(self) -> float:
+        return min(max(0.0, time.time() - self.at), 1e9)
+
+
+class Store:
+    """The directory `checkpoints` of a node's state; it is made with the first one."""
+
+    def __init__(self, state: Path) -> None:
+        self._state = state
+        self._root = state / "checkpoints"
+        self.entries: dict[JobId, dict[Serial, Entry]] = {}
+
+    def load(self) -> None:
+        """Read what is whole, and delete what was never finished.  Blocking."""
+        for place in tuple(self._root.glob("*/*.*/")):
+            try:
+                entry = unpack(unseal((place / ENTRY).read_bytes(), vault_key(self._state)), Entry)
+            except FileNotFoundError:
+                shutil.rmtree(place, ignore_errors=True)
+            except (OSError, OmError) as error:
+                log.error("checkpoint unreadable place=%s error=%s", place, error)
+            else:
+                self.add(entry)
+        for note in tuple(self._root.glob(f"*/{NOTE}")):
+            if note.parent.name not in self.entries and note.stat().st_mtime < time.time() - NOTE_S:
+                shutil.rmtree(note.parent, ignore_errors=True)
+
+    def note(self, job: JobId) -> Note | None:
+        """Raises OSError or OmError where there is one that cannot be read: it may tell of an end."""
+        try:
+            return unpack((self._root / job / NOTE).read_bytes(), Note)
+        except FileNotFoundError:
+            return None
+
+    def write_note(self, job: JobId, note: Note) -> None:
+        """Synced; raises OSError."""
+        for directory in (self._root, self._root / job):
+            if not directory.is_dir():
+                directory.mkdir(mode=0o700)
+                sync_path(directory.parent)
+        write_synced(self._root / job / NOTE, pack(note))
+
+    def of(self, job: JobId) -> dict[Serial, Entry]:
+        return self.entries.get(job, {})
+
+    def place(self, job: JobId, serial: Serial) -> Path:
+        return self._root / job / f"{serial[0]}.{serial[1]}"
+
+    def finish(self, entry: Entry) -> None:
+        """Make a checkpoint whole whose archive is in its place.  Blocking; raises OSError, OmError."""
+        place = self.place(entry.manifest.job, entry.manifest.serial)
+        sync_path(place / ARCHIVE)
+        write_synced(place / ENTRY, seal(pack(entry), vault_key(self._state)))
+        sync_path(place.parent)
+
+    def add(self, entry: Entry) -> None:
+        self.entries.setdefault(entry.manifest.job, {})[entry.manifest.serial] = entry
+
+    def remove(self, job: JobId, serial: Serial) -> Path:
+        """Forget a checkpoint; the caller deletes the directory that is returned."""
+        self.of(job).pop(serial, None)
+        if not self.of(job):
+            self.entries.pop(job, None)
+        (self.place(job, serial) / ENTRY).unlink(missing_ok=True)
+        return self.place(job, serial)
+
+
+def write_synced(path: Path, data: bytes) -> None:
+    """Replace a private file so that it outlives a power failure; raises OSError."""
+    replace_file(path, data, sync=True)
+    sync_path(path.parent)
+
+
+def sync_path(path: Path) -> None:
+    """Wait until the disk has a file or directory; raises OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)

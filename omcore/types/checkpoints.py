@@ -1,0 +1,48 @@
+"""Checkpoints: images of a running job from which it can go on when its machine is gone."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from omcore.types.ids import JobId
+
+Restart = Literal["auto", "ask"]
+
+
+class CheckpointPolicy(msgspec.Struct, frozen=True):
+    """What `omview run --checkpoint` asks for."""
+
+    every_s: float
+    restart: Restart = "auto"  # "auto": by itself, where the old copy is proven gone
+    keep: int = 2
+
+
+class Protection(msgspec.Struct, frozen=True):
+    """How well checkpoints protect a job, as its home tells."""
+
+    policy: CheckpointPolicy
+    age_s: float | None = None  # of the newest checkpoint; None: there is none
+    failed: bool = False  # the last attempt at one; the job's note says why
+
+
+class CheckpointView(msgspec.Struct, frozen=True):
+    """One checkpoint, as the nodes tell that keep it and answer."""
+
+    job: JobId
+    name: str
+    number: int
+    age_s: float
+    size_bytes: int  # on each disk
+    freeze_s: float
+    kept_on: tuple[str, ...]
+    goes_on: tuple[str, ...]  # those of them that could run the job when they got it
+    why_not: str = ""  # of one that could not
+
+
+class RestorePlan(msgspec.Struct, frozen=True):
+    """What `omview restore` does, or would do, in sentences."""
+
+    text: str
+    risk: str = ""  # what a person must vouch for; "": the old copy is proven gone

@@ -1,0 +1,142 @@
+"""`omview checkpoint`, `checkpoints` and `restore`: save a running job, list what is kept, let a lost job go on."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+import click
+
+from omcore.client import Client
+from omcore.errors import UsageError
+from omcore.protocol.requests import Restore
+from omcore.text import clean
+from omcore.types import CheckpointView, ClusterView, JobState, JobView, replace
+from omview.cli.connect import first_view, with_client
+from omview.cli.doubts import cut_time
+from omview.cli.find import find_job
+from omview.cli.listing import as_json
+from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.resolve import ask
+from omview.format import age, freeze, size
+from omview.json_text import Json
+
+COLUMNS = (
+    Column("JOB", cut=True),
+    Column("NO", "right"),
+    Column("WHEN"),
+    Column("AGE", "right", keep=2),
+    Column("SIZE", "right", keep=1),
+    Column("FROZEN", "right", keep=3),
+    Column("KEPT ON", cut=True),
+    Column("CAN GO ON ON", cut=True),
+)
+
+
+@click.command()
+@click.argument("job")
+def checkpoint(job: str) -> None:
+    """Take a checkpoint of JOB now, and wait until it is kept.  JOB was started with `omview run --checkpoint`."""
+
+    async def session(client: Client) -> str:
+        return await client.checkpoint(find_job(await first_view(client), job).id)
+
+    click.echo(clean(with_client(session), 1000))
+
+
+@click.command()
+@click.argument("job", required=False)
+@as_json
+def checkpoints(job: str | None, as_json: bool) -> None:
+    """List the checkpoints of JOB, or of all jobs, on the nodes that answer; the newest first."""
+
+    async def session(client: Client) -> list[CheckpointView]:
+        kept = await client.checkpoints()
+        wanted = _find(await first_view(client), kept, job).id if job else None
+        return [one for one in kept if wanted in (None, one.job)]
+
+    found = with_client(session)
+    if as_json:
+        print_json([_fields(one) for one in found])
+    elif not found:
+        click.echo("No checkpoints. A job gets them with: omview run --checkpoint 10m -- COMMAND")
+    else:
+        print_table(COLUMNS, [_row(one) for one in found])
+        for line in dict.fromkeys(f"{one.name}: {one.why_not}." for one in found if one.why_not):
+            click.echo(clean(line, 1000))
+
+
+@click.command()
+@click.argument("job")
+@click.option("--at", default="", metavar="NO|TIME", help="From this checkpoint, or the last one up to 12:40.")
+@click.option("--on", default="", metavar="NODE", help="On this node; else where it ran, at home, or on a keeper.")
+@click.option("--as-is", is_flag=True, help="Go on although a log that it appends to was rotated or deleted since.")
+@click.option("--dry-run", is_flag=True, help="Only say what it would cost; nothing is changed.")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask.")
+def restore(job: str, at: str, on: str, as_is: bool, dry_run: bool, yes: bool) -> None:
+    """Let the lost JOB go on from its last checkpoint, with its files and output put back to that moment.
+
+    It asks where a silent node may still run the job. If the job's home is gone, a node that keeps the checkpoint
+    becomes its home. A job that runs, or has ended, is refused.
+    """
+
+    async def session(client: Client) -> str:
+        kept = await client.checkpoints()
+        found = _find(await first_view(client), kept, job)
+        number = number_at([one for one in kept if one.job == found.id], at, time.time()) if at else 0
+        wish = Restore(found.id, number, on, yes, as_is)
+        if dry_run or not yes:
+            plan = await client.restore(replace(wish, dry=True))
+            told = clean(f"{plan.text} {plan.risk}".rstrip(), 2000)
+            if dry_run:
+                return f"Nothing was changed. Without --dry-run: {told}"
+            if plan.risk:
+                ask(told)
+                wish = replace(wish, sure=True)
+        return (await client.restore(wish)).text
+
+    click.echo(clean(with_client(session), 2000))
+
+
+def number_at(kept: Sequence[CheckpointView], word: str, now: float) -> int:
+    """Return the checkpoint that --at means: a number, or the last one up to a time of the past 24 hours."""
+    if word.isdecimal():
+        found = [one for one in kept if str(one.number) == word]
+    else:
+        form, span_s = ("%H:%M:%S", 1) if word.count(":") == 2 else ("%H:%M", 60)
+        try:
+            wanted, clock = time.strptime(word, form), time.localtime(now)
+        except ValueError:
+            raise UsageError(f"--at {ascii(word[:40])} is no number and no time.", "Such are 7 and 12:40.") from None
+        ago_s = sum(unit * (clock[at] - wanted[at]) for at, unit in ((3, 3600), (4, 60), (5, 1))) % 86400 + now % 1
+        found = [one for one in kept if one.age_s > ago_s - span_s]
+    if not found:
+        raise UsageError(f"No checkpoint fits --at {word[:40]}.", "See: omview checkpoints")
+    return found[0].number
+
+
+def _find(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobView:
+    """Find a job also by its checkpoints: nobody lists one whose home is gone."""
+    known = {one.job: JobView(one.job, one.name, (), "", 0, 0, 0, JobState.LOST) for one in kept}
+    known |= {job.id: job for job in view.jobs}
+    return find_job(replace(view, jobs=tuple(known.values())), word)
+
+
+def _row(one: CheckpointView) -> list[Cell | str]:
+    when = cut_time(one.age_s), age(one.age_s)
+    where = ", ".join(one.kept_on), ", ".join(one.goes_on) or "none of them"
+    return [Cell(one.name, "bold"), str(one.number), *when, size(one.size_bytes), freeze(one.freeze_s), *where]
+
+
+def _fields(one: CheckpointView) -> Json:
+    return {
+        "job": one.job,
+        "name": one.name,
+        "number": one.number,
+        "age_s": round(one.age_s, 3),
+        "size_bytes": one.size_bytes,
+        "freeze_s": round(one.freeze_s, 3),
+        "kept_on": list(one.kept_on),
+        "goes_on": list(one.goes_on),
+        "why_not": one.why_not or None,
+    }

@@ -1,0 +1,98 @@
+"""What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to go on after a reboot."""
+
+from __future__ import annotations
+
+import json
+import os
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+
+LAB, ROUNDS = "bench-checkpoint", 3
+PYTHON_MIB = 8
+
+
+@contextmanager
+def ticking(made: Hosts, mib: int, on: str = "node1") -> Iterator[str]:
+    """Run a job of this size, all of it random bytes, with a first checkpoint; yield its name."""
+    name, ticker = f"{on}-{mib}", (PYTHON, str(HERE / "ticker.py"), str(mib - PYTHON_MIB), "0.1")
+    made.on("node1", OMVIEW, "run", "-d", "--name", name, "--on", on, "--checkpoint", "1h", "--keep", "1", *ticker)
+    wait_for(lambda: "READY" in made.on("node1", OMVIEW, "logs", name), 120)
+    made.on("node1", OMVIEW, "checkpoint", name)
+    yield name
+    made.on("node1", OMVIEW, "kill", name)
+    wait_for(lambda: made.on("node1", OMVIEW, "checkpoints", "--json").strip() == "[]")
+
+
+def freeze(made: Hosts, mib: int, most_s: float) -> Number:
+    """From the order to dump until the job runs again; it still runs while CRIU starts."""
+    times = []
+    with ticking(made, mib) as name:
+        for _ in range(ROUNDS):
+            made.on("node1", OMVIEW, "checkpoint", name)
+            times.append(json.loads(made.on("node1", OMVIEW, "checkpoints", name, "--json"))[0]["freeze_s"])
+    return Number(f"{mib} MiB stand still", statistics.median(times), most_s, "s", f"longest {max(times):.3f}")
+
+
+def busy_s() -> float:
+    """Return the CPU time of this whole machine so far."""
+    user, nice, system, _, _, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
+
+
+def cost(made: Hosts) -> Number:
+    """All that this machine does for one checkpoint: the runner, two keepers and the command."""
+    used = []
+    with ticking(made, 400) as name:
+        for _ in range(ROUNDS):
+            before = busy_s()
+            made.on("node1", OMVIEW, "checkpoint", name)
+            used.append(busy_s() - before)
+    middle = statistics.median(used)
+    return Number("400 MiB each 10 minutes", middle / 6, 0.5, "% of a core", f"{middle:.2f} s on three nodes together")
+
+
+def comeback(made: Hosts, node: str, what: str) -> Number:
+    """From the rebooted node's engine answering until the job runs."""
+
+    def restored() -> int:
+        return made.on("node1", OMVIEW, "audit", "--json").count('"restored"')
+
+    with ticking(made, 16, node):
+        before = restored()
+        subprocess.run([OMVIEW, "lab", "off", "--name", LAB, node], check=True)
+        wait_for(lambda: '"lost"' in made.on("node3", OMVIEW, "nodes", "--json"))
+        made.on(node, OMVIEW, "serve", "--daemon")
+        began = time.monotonic()
+        wait_for(lambda: restored() > before, 60)
+        return Number(f"goes on after a reboot of {what}", time.monotonic() - began, 5.0, "s", "16 MiB")
+
+
+def numbers(made: Hosts) -> Iterator[Number]:
+    """Measure all of them."""
+    for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
+        yield freeze(made, mib, most_s)
+    yield cost(made)
+    yield comeback(made, "node2", "runner")
+    yield comeback(made, "node1", "home")
+
+
+def main() -> int:
+    """Print each figure beside its limit; 1 if one is over."""
+    compile_all()
+    kept = True
+    with hosts(LAB, 3) as made:
+        for number in numbers(made):
+            print(number, flush=True)
+            kept &= number.kept
+    return int(not kept)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
