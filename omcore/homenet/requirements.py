@@ -47,7 +47,11 @@ def _programs(private: Path, criu: Criu | None) -> Iterator[Program]:
 def _version(command: tuple[str, ...]) -> str:
     """Return the date in passt's version, which distributions write as 20250503 or 2025_05_03; "" if there is none."""
     try:
-        said = subprocess.run([*command, "--version"], capture_output=True, timeout=20, check=False).stdout
+        ours, theirs = os.openpty()  # Debian 13's does not flush what it writes to a pipe
+        with open(ours, "rb", buffering=0) as terminal:
+            with open(theirs, "wb") as output:
+                subprocess.run([*command, "--version"], stdout=output, stderr=subprocess.DEVNULL, timeout=20)
+            said = terminal.readline()
     except (OSError, subprocess.TimeoutExpired):
         return ""
     found = re.search(rb"(20\d\d)[_.]?(\d\d)[_.]?(\d\d)", said)

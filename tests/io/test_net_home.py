@@ -79,6 +79,20 @@ async def opens(door: HomeDoor) -> bool:
     return True
 
 
+@pytest.mark.parametrize(
+    ("version", "date"),
+    [("0.0~git20250503.5", "2025-05-03"), ("2026_01_20.3", "2026-01-20"), ("0.0~git20230309.7", None)],
+)
+def test_an_installed_passt_counts_if_it_is_new_enough(
+    version: str, date: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "passt").write_text(f"#!/bin/sh\n[ -t 1 ] && echo 'passt {version}'\n")
+    (tmp_path / "passt").chmod(0o755)
+    monkeypatch.setattr("omcore.homenet.requirements._PATH", str(tmp_path))
+    found = find_passt(tmp_path)
+    assert (found and found.version) == date
+
+
 async def test_only_the_node_that_runs_a_job_gets_into_its_network(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     async with echo(ash.client) as talk:
