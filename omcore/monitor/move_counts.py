@@ -15,7 +15,7 @@ from omcore.migration.migrate import Migrator
 from omcore.protocol import messages, requests
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.text import clean
-from omcore.types import MoveView, Step, replace
+from omcore.types import KNOWS_NEWS, MoveView, Step, replace
 from omcore.users.visibility import Sight
 
 log = logging.getLogger(__name__)
@@ -95,10 +95,12 @@ class MoveCounts:
     async def _of_all(self, caller: Caller, request: requests.AskMovesOf) -> requests.MovesCounted:
         context, sight = self._context, caller.sight
         question = messages.AskMoveCount(request.program[:64])
-        answers = await context.ask_all(() if sight.hides else context.others(), question, messages.MoveCount, ASK_S)
+        others = () if sight.hides else context.others()
+        able = [node for node in others if context.cluster.infos[node].knows >= KNOWS_NEWS]  # it came with those
+        answers = await context.ask_all(able, question, messages.MoveCount, ASK_S)
         told = [one if sight.whole else replace(one, reason="") for one in answers.told.values()]
         total = _sum([self._own(question.program, sight), *told])
-        return requests.MovesCounted(total.moved, total.failed, total.reason, len(answers.silent))
+        return requests.MovesCounted(total.moved, total.failed, total.reason, len(others) - len(told))
 
 
 def _sum(counts: Iterable[messages.MoveCount]) -> messages.MoveCount:

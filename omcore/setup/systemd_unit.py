@@ -25,6 +25,9 @@ ExecStart={command}
 Restart=on-failure
 RestartSec=2
 
+# The files of openMosix, in /run/omview/hpc.  "+": mounting takes a right that the engine has not.  "-": it may fail.
+ExecStartPost=-+{mount}
+
 # Where the machine goes down its jobs leave first; it says itself how much time it needs (shutdown_s).
 ExecStop={drain}
 NotifyAccess=exec
@@ -94,7 +97,8 @@ WantedBy=default.target
 def system_unit(python: str, capabilities: Iterable[str]) -> str:
     """Return the unit of an engine for all users.  `capabilities` are lower-case names without "cap_"."""
     names = " ".join(f"CAP_{name.upper()}" for name in capabilities)
-    return _SYSTEM.format(mark=MARK, capabilities=names, **_commands(python, system=True))
+    mount = _omview(python, True, "proc", "mount", "--system")
+    return _SYSTEM.format(mark=MARK, mount=mount, capabilities=names, **_commands(python, system=True))
 
 
 def user_unit(python: str) -> str:

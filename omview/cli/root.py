@@ -73,6 +73,7 @@ VERBS = {
     ),
     "decisions": Verb("omview.cli.decisions", "decisions", "Show what the balancers decided, and why"),
     "alerts": Verb("omview.cli.alerts", "alerts", "Show the alert rules and what they hold for, or try one"),
+    "metrics": Verb("omview.cli.metrics", "metrics", "Print the figures of the cluster as OpenMetrics"),
     "why": Verb("omview.cli.decisions", "why", "Explain why a job was moved by itself, or stayed"),
     "migrate": Verb("omview.cli.migrate", "migrate", "Move a running job to another node, or home", acts=True),
     "resolve": Verb("omview.cli.resolve", "resolve", "Decide what becomes of a job whose move is in doubt", acts=True),
@@ -99,6 +100,7 @@ VERBS = {
         "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
     ),
     "lab": Verb("omview.cli.lab", "lab", "A cluster of test hosts on this one machine", Reach.HERE),
+    "proc": Verb("omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True),
     "sim": Verb("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
     "record": Verb("omview.cli.record", "record", "Record what the jobs of the cluster do, for omview sim replay"),
     "key": Verb("omview.cli.key", "key", "Show keys and keyholders; export, import or share the cluster key"),

@@ -40,6 +40,7 @@ def no_engine(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monk
         ("mosrun -hlc ls", "--hint=cpu -- ls"),
         ("iojob -L -- -x", "--max-moves=0 --hint=io -- -x"),
         ("mosrun -b -m 100 ls", "--on=best --mem=100M -- ls"),
+        ("mosrun -A10 -N 3 ls", "--checkpoint=10m --keep=3 -- ls"),
         ("mosrun -12 -F ls", "--on=best -- ls"),
         ("mosrun -t 5 -d900 ls", "-- ls"),
     ],
@@ -57,11 +58,11 @@ def test_nonsense_gets_the_usage_and_todays_command(omview: Omview, name: str) -
     assert f"today: {COMMANDS[name].new}" in said.err
 
 
-@pytest.mark.parametrize("words", ["mosctl nomfs", "mosctl setdecay 20 975 926", "mosrun -A10 ls", "migrate 1 freeze"])
+@pytest.mark.parametrize("words", ["mosctl nomfs", "mosctl setdecay 20 975 926", "migrate 1 freeze"])
 def test_what_is_gone_is_not_pretended(omview: Omview, words: str) -> None:
     said = omview("classic", *words.split())
     assert said.code == 1
-    assert "Instead: omview" in said.err or "omview writes none" in said.err
+    assert "Instead: omview" in said.err
 
 
 def test_links_hide_no_program_and_only_they_are_removed(

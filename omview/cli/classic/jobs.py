@@ -15,7 +15,7 @@ from omview.cli.classic.words import Misuse, is_number, local, node_of, number, 
 from omview.cli.connect import with_client
 from omview.cli.find import SHORT_ID, find_job
 
-IMAGES = ("freeze", "continue", "checkpoint", "chkstop", "chkexit")
+GONE = ("freeze", "continue", "chkstop", "chkexit")
 WORTH = 1.05
 """`balance` moves a program to where it runs at least so many times as fast."""
 
@@ -24,9 +24,11 @@ def migrate(words: list[str]) -> int:
     """Move a process or a job, and wait until it has arrived."""
     if len(words) != 2:
         raise Misuse("a process and a place are needed")
-    if words[1] in IMAGES:
-        hint = "omview kill -s STOP JOB stops it in memory, -s CONT lets it go on."
-        raise Refused(f"{words[1]} needs a checkpoint on disk, and omview writes none.", hint)
+    if words[1] in GONE:
+        raise Refused(f"There is no {words[1]}. Instead: omview checkpoint JOB; omview kill -s STOP|CONT|TERM JOB")
+    if words[1] == "checkpoint":
+        job = jobs_by_pid(local(jobs=True)).get(int(words[0])) if is_number(words[0]) else None
+        return omview("checkpoint", "--", job.id if job else words[0].removeprefix("-j"))
 
     async def ask(client: Client) -> tuple[JobView | int, int | None]:
         here = await client.local(jobs=True)

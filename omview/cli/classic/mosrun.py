@@ -29,6 +29,8 @@ class Wanted(msgspec.Struct):
     lock: bool | None = None  # None: locked if a node is named
     hint: str = ""
     megabytes: int = 0
+    checkpoint: str = ""
+    keep: str = ""
     decay: bool = False
 
 
@@ -51,6 +53,8 @@ def mosrun(words: list[str]) -> int:
     given = {
         "--on": on,
         "--max-moves": "0" if locked else "",
+        "--checkpoint": wanted.checkpoint,
+        "--keep": wanted.keep,
         "--hint": wanted.hint,
         "--mem": f"{wanted.megabytes}M" if wanted.megabytes else "",
     }
@@ -79,7 +83,7 @@ def _parse(words: list[str]) -> tuple[Wanted, list[str]]:
         letter, value = word[1:2], word[2:]
         if letter.isdecimal():
             letter, value = "j", word[1:]
-        elif letter not in ("j", "m", "t", "d", "A"):
+        elif letter not in ("j", "m", "t", "d", "A", "N"):
             rest[:0] = [f"-{value}"] if value else []
         elif not value and not (value := rest.pop(0) if rest else ""):
             raise Misuse(f"-{letter} needs a value")
@@ -109,10 +113,9 @@ def _take(wanted: Wanted, letter: str, value: str) -> None:
         case "n" | "s" | "f":
             wanted.decay = True
         case "A":
-            raise Refused(
-                "-A asks for regular checkpoints, and omview writes none; nothing was started.",
-                "Leave -A out. Before a reboot, omview drain NODE moves the jobs away.",
-            )
+            wanted.checkpoint = f"{number(value, '-A', 1)}m"
+        case "N":
+            wanted.keep = str(number(value, "-N", 1))
         case _:
             raise Misuse(f"there is no option {'-' + letter!a}")
 

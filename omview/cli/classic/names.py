@@ -15,7 +15,7 @@ class Old(NamedTuple):
     before: tuple[str, ...] = ()
 
 
-_PLACE = "[-h|-ID|-jLIST|-b] [-F] [-l|-L|-k] [-c|-i] [-m MB] COMMAND..."
+_PLACE = "[-h|-ID|-jLIST|-b] [-F] [-l|-L|-k] [-c|-i] [-m MB] [-A MINUTES [-N COUNT]] COMMAND..."
 _VERBS = (
     "[no]stay | [no]lstay | [no]block | [no]quiet | expel | bring | gettune | getyard | setspeed N"
     " | {whois|getload|getspeed|getmem|getfree|getutil|status|isup} [ID]"
@@ -31,7 +31,7 @@ COMMANDS = {
     "nodecay": Old("mosrun.mosrun", "COMMAND...", "omview run", ("-n",)),
     "slowdecay": Old("mosrun.mosrun", "COMMAND...", "omview run", ("-s",)),
     "fastdecay": Old("mosrun.mosrun", "COMMAND...", "omview run", ("-f",)),
-    "migrate": Old("jobs.migrate", "PID|JOB ID|home|balance|out", "omview migrate"),
+    "migrate": Old("jobs.migrate", "PID|JOB ID|home|balance|out|checkpoint", "omview migrate"),
     "moskillall": Old("jobs.moskillall", "[-SIGNAL] [-JJOB]", "omview kill"),
     "mosbestnode": Old("jobs.mosbestnode", "[-n] [-m MB]", "omview best"),
     "mosctl": Old("mosctl.mosctl", _VERBS, "omview node"),
