@@ -146,6 +146,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Room for files that came with guests. With 0 none are taken."""
     keep_log_bytes: LogBytes = 1 * MIB
     """How much output of each job is kept for `omview logs`."""
+    keep_log_hours: Annotated[float, Meta(ge=0.01, le=87600)] = 24.0
+    """How long an ended job and its output are kept: each user's last 50 jobs, and 50 lines of `run --each`."""
     checkpoint_files: FileBytes = 256 * MIB
     """How much of the files that a job has open for writing a checkpoint copies; with more there is none."""
     users: Users = ()
@@ -199,6 +201,7 @@ ALLOWED = {
     "views": '"full" or "names"',
     "keep_files_bytes": "a whole number of bytes from 0 up",
     "checkpoint_files": "a whole number of bytes from 0 up",
+    "keep_log_hours": "hours from 0.01 to 87600",
     "keep_log_bytes": f"a whole number of bytes from 4096 to {1024 * MIB}",
 }
 ALLOWED["gossip"] = "a table with some of the keys " + ", ".join(GossipSettings.__struct_fields__)

@@ -62,8 +62,7 @@ from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
 
-KEEP_ENDED = 50  # of each user
-KEEP_ENDED_S = 24 * 3600.0
+KEEP_ENDED = 50  # of each user, and as many of his lines of `run --each`
 FIND_S = 3.0
 """How long a starting engine waits for its pods before it answers faces and nodes."""
 FROM_OWNER = (StreamOut, Owner, NotOwner, Progressed)
@@ -207,11 +206,12 @@ class JobManager:
         ended = sorted(
             (j for j in self.homes.values() if j.ended.is_set() and j.listed), key=lambda job: job.meta.ended
         )
-        old = time.time() - KEEP_ENDED_S
-        newer = Counter(job.meta.uid for job in ended)
+        old = time.time() - self._context.config.keep_log_hours * 3600
+        newer = Counter((job.meta.uid, job.meta.batch) for job in ended)
         for job in ended:
-            newer[job.meta.uid] -= 1
-            if (newer[job.meta.uid] >= KEEP_ENDED or job.meta.ended < old) and not job.needed:
+            whose = job.meta.uid, job.meta.batch
+            newer[whose] -= 1
+            if (newer[whose] >= KEEP_ENDED or job.meta.ended < old) and not job.needed:
                 self.jobs.forget_home(job)
 
     # -- messages

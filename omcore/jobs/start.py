@@ -100,6 +100,7 @@ class JobStarter:
             ties=ties,
             files=spec.files,
             wishes=wishes,
+            batch=spec.batch,
             gid=account.gid if account else -1,
             checkpoints=spec.checkpoints,
         )

@@ -71,6 +71,7 @@ class Meta(msgspec.Struct, frozen=True):
     lent: tuple[str, int] = ("", 0)  # the node that sent it away as it was emptied, and `moves` just after that
     deputy: int = 0  # of a part: that PID
     checkpoints: CheckpointPolicy | None = None
+    batch: bool = False  # a line of `omview run --each`
 
 
 class PodFiles(msgspec.Struct, frozen=True):

@@ -176,3 +176,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     ports: tuple[str, ...] = ()  # with the net "home": words of `omcore.language.ports`
     home_ports: tuple[int, ...] = ()
     checkpoints: CheckpointPolicy | None = None
+    batch: bool = False  # one of many: their kept output does not push that of other jobs out

@@ -21,7 +21,7 @@ from omcore.client import SocketClient, Stream
 from omcore.errors import EngineUnreachable, OmError, UsageError
 from omcore.protocol import requests
 from omcore.text import NotText, clean, decode, lines_of
-from omcore.types import NodeState, RunSpec
+from omcore.types import NodeState, RunSpec, replace
 from omview import format as fmt
 from omview.cli.errors import INTERRUPTED
 
@@ -164,7 +164,7 @@ class Each:
 
     async def _one(self, client: SocketClient, line: str) -> str:
         """Run one command; return why it failed, or ""."""
-        stream = client.run(self._make(line))
+        stream = client.run(replace(self._make(line), batch=True))
         lines = _Lines(self._write)
         self._streams.add(stream)
         try:

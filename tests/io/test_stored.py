@@ -14,13 +14,13 @@ import pytest
 from omcore import stored
 from omcore.errors import ConfigError, OmError, UsageError
 from omcore.monitor.history import FILE, Figures, Past
-from omcore.types import JobId, JobState
+from omcore.types import JobId, JobState, replace
 from omview.saved_layouts import Memory, View
 from tests.io.enginekit import Engine, ash, attached, birch, ended, meet, root, spec, until  # noqa: F401
 
 
-async def finished(engine: Engine) -> JobId:
-    stream = engine.client.run(spec("true"))
+async def finished(engine: Engine, batch: bool = False) -> JobId:
+    stream = engine.client.run(replace(spec("true"), batch=batch))
     job = await attached(stream)
     assert await ended(stream) == 0
     return job
@@ -54,6 +54,16 @@ async def test_a_job_whose_record_cannot_be_read_is_listed(ash: Engine) -> None:
         await ash.client.lock(cut, True)
     shutil.rmtree(jobs / cut)
     assert [job.id for job in (await ash.client.snapshot()).jobs] == [newer]
+
+
+async def test_a_batch_does_not_push_other_output_out(ash: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("omcore.engine.job_manager.KEEP_ENDED", 1)
+    jobs = [await finished(ash, batch) for batch in (False, True, True)]
+    await ash.again()
+    assert set(ash.node.jobs.homes) == {jobs[0], jobs[2]}
+    ash.config = replace(ash.config, keep_log_hours=1e-9)
+    await ash.again()
+    assert not ash.node.jobs.homes
 
 
 @pytest.mark.parametrize(
@@ -94,6 +104,12 @@ async def test_a_lock_that_cannot_be_written_does_not_hold(ash: Engine) -> None:
     with pytest.raises(UsageError, match="No space left"):
         await ash.client.lock(job, True)
     assert not (await ash.client.snapshot()).jobs[0].locked
+
+
+async def test_a_program_that_is_not_there_was_not_killed(ash: Engine) -> None:
+    with pytest.raises(OmError, match="not found"):
+        await ash.client.start(spec("no-such-program", detach=True))
+    assert "SIGKILL" not in str((await ash.client.snapshot()).events)
 
 
 async def test_a_clone_is_told_that_it_is_one(root: Path, ash: Engine, birch: Engine) -> None:

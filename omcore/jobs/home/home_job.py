@@ -387,6 +387,8 @@ class HomeJob(HomeBook):
         elif end.how is How.SUPERSEDED:
             self.note = self.farewell
             self.context.cluster.event("home", self.meta.name, self.note)
+        elif self.launching and end.status == -signal.SIGKILL and not self.meta.part_of:  # its empty pod was removed
+            self.context.cluster.event("ended", self.meta.name, "did not start")
         elif not self.meta.part_of:
             self.note = end.text
             self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {end.text}" if end.text else ""))
