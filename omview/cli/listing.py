@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import shutil
 import signal
@@ -30,6 +31,7 @@ PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as mis
 SILENT_S = 1.0
 """The same for a node that has said nothing so long after the last of the others: live ones begin within 0.1 s."""
 WHERE_USED = ("disk_bps", "net_bps", "gpu_percent", "gpu_bytes", "container")  # fields that idle processes lack
+RATES = re.compile(r"\b(?:disk|net|gpu)[<>=!]", re.IGNORECASE)  # filters by what a first list cannot know
 SORTS = {
     "cpu": lambda row: -row.cpu_percent,
     "mem": lambda row: -row.rss_bytes,
@@ -120,7 +122,7 @@ def ps(
         wanted = {find_node(view, word).number for word in only}
         if not wanted:
             wanted = {node.number for node in view.nodes if node.state is not NodeState.LOST}
-        return view, *await gather_processes(client, wanted)
+        return view, *await gather_processes(client, wanted, rates=bool(RATES.search(" ".join(words))))
 
     view, found, missing = with_client(look)
     chosen = [row for row in found if (row.job or not only_jobs) and not is_deputy(row)]
@@ -144,11 +146,11 @@ def _seen(view: ClusterView, row: ProcView, job: JobView | None) -> Seen:
     return Seen(row, job, node_name(view, row.key.node), node_name(view, job.home) if job else "")
 
 
-async def gather_processes(client: Client, wanted: set[int]) -> tuple[list[ProcView], set[int]]:
+async def gather_processes(client: Client, wanted: set[int], rates: bool = False) -> tuple[list[ProcView], set[int]]:
     """The process lists of these nodes, and the nodes that did not answer in time.
 
     CPU shares need two looks of the node at its processes: one more round is awaited where a list that is the
-    first one has none yet.
+    first one has none yet.  With `rates` all the time is used, because traffic is read every few seconds only.
     """
     rows: dict[ProcKey, ProcView] = {}
     rounds = dict.fromkeys(wanted, 0)
@@ -159,7 +161,7 @@ async def gather_processes(client: Client, wanted: set[int]) -> tuple[list[ProcV
 
     def complete(heard: dict[int, int]) -> bool:
         busy = {row.key.node for row in rows.values() if row.cpu_percent > 0}
-        return all(node in missing or n > 1 or (n == 1 and node in busy) for node, n in heard.items())
+        return not rates and all(node in missing or n > 1 or (n == 1 and node in busy) for node, n in heard.items())
 
     try:
         async with asyncio.timeout(PROCESSES_WITHIN_S) as patience:

@@ -77,5 +77,13 @@ class RowQuestions:
         return self._tail[1].lines() if self._tail else []
 
     async def _follow(self, job: JobId, printed: Printed) -> None:
+        first = True
+
+        def changed() -> None:
+            nonlocal first
+            if first:  # later lines wait for the next second
+                first = False
+                self._screen.redraw()
+
         with suppress(OmError):  # then none is shown, and `L` says why
-            await self._screen.om.feed.output(job, printed, TAIL_BYTES, TAIL_S)
+            await self._screen.om.feed.output(job, printed, TAIL_BYTES, TAIL_S, changed)

@@ -149,6 +149,8 @@ def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
         if job.home != job.node:
             home += [(", runs on ", "faint"), (node_name(look.view, job.node), "guest")]
         facts.append(("home", home))
+        if job.ports:
+            facts.append(("ports", [(fmt.cut(" ".join(port.word for port in job.ports), 40), "text")]))
         families = Families(look.view)
         if parts := families.parts_of(job):
             whole, nodes = families.summed(job), sorted({node_name(look.view, part.node) for part in parts})

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from omcore.types import AlertView, JobId, PastAlert, ProcDelta, RuleView, replace
+from omcore.types import AlertView, Gauges, GpuView, JobId, PastAlert, ProcDelta, RuleView, replace
 from omview.cli import listing, output
 from omview.cli.listing import ending, gather_processes
 from tests.cli.fake import OVER, WORKER, FakeClient, Omview, proc
@@ -206,3 +206,15 @@ def test_alerts_lists_rules_and_tries_one(client: FakeClient, omview: Omview) ->
     assert (row["acts"], row["holds"][0]["name"], row["past"]) == (False, "ash", [])
     client.ruled = (replace(client.ruled[0], past=(PastAlert(1, 0.0, 120.0),), past_s=86400.0),)
     assert ": ash, true for 2 min more" in omview("alerts", "load>1 -> lock").out
+
+
+def test_gpus_are_listed_filtered_by_and_among_the_metrics(client: FakeClient, omview: Omview) -> None:
+    assert "GPU" not in omview("nodes").out
+    ash, *others = client.view.nodes
+    gauges = Gauges((GpuView("A100", 71.0, 31 << 30, 40 << 30),))
+    client.view = replace(client.view, nodes=(replace(ash, gauges=gauges), *others))
+    assert "31G/40G" in omview("nodes").out
+    assert [row["gpus"][0]["name"] for row in json.loads(omview("nodes", "--json", "gpu>50").out)] == ["A100"]
+    told = omview("metrics", "--node", "ash").out
+    assert 'omview_gpu_busy_ratio{gpu="0",model="A100",node="ash"} 0.71' in told
+    assert (told.endswith("# EOF\n"), "birch" in told) == (True, False)

@@ -94,6 +94,10 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
                 isinstance(app.screen, ProcessScreen) and app.screen.list.rows() and "ffmpeg" in drawn()
             ):
                 await pilot.pause()
+            while (key == "3" and size == LARGE and "frame 200" not in drawn()) or (
+                key == "4" and "alone" not in drawn()
+            ):
+                await pilot.pause()
         wanted = {
             "m": "Where to?",
             "K": "Send a signal",
@@ -104,7 +108,9 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
         }.get(keys[-1] if keys else "")
         while wanted and wanted not in drawn():
             await pilot.pause()
-        while any(worker.group in {"forecast", "recall", "verbs"} and worker.is_running for worker in app.workers):
+        while any(
+            worker.group in {"forecast", "recall", "adoptable", "verbs"} and worker.is_running for worker in app.workers
+        ):
             await pilot.pause()
         app.redraw()
         await pilot.pause()

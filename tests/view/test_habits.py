@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from omcore.errors import UsageError
-from omcore.types import Check, JobOutput, Movable, NodeSettings, ProcDelta, ProcKey, replace
+from omcore.types import Check, JobOutput, Movable, NodeSettings, PastEvent, PastView, ProcDelta, ProcKey, replace
 from omview.app import OmView
 from omview.commands import COMMANDS, NO_KEY, Situation
 from omview.keymap import remapped
@@ -187,6 +187,20 @@ async def test_moves_has_what_was_left_alone_and_the_reason_of_a_move() -> None:
     async with running(demo.DemoClient(STILL), "4", size=(80, 24)) as (app, pilot):
         await shows(app, pilot, "left alone on atlas: it rests")
         await shows(app, pilot, "Why did povray go to birch?")
+
+
+async def test_history_has_gpus_and_the_events_of_a_moment_that_many_newer_ones_follow() -> None:
+    def recorded(span_s: float, columns: int) -> PastView:
+        past = demo.recorded(span_s, columns)
+        newer = tuple(PastEvent(demo.NOW - age, "started", "cc", "") for age in range(500))
+        events = newer if columns > 1 else (PastEvent(demo.NOW - 7200, "lost", "at-night", ""),)
+        return replace(past, events=events, nodes=(replace(past.nodes[0], gpu_percent=(33.0,) * columns),))
+
+    client = demo.DemoClient()
+    client.recorded = recorded
+    async with running(client, "at", "2", "h", "enter", size=SIZE) as (app, pilot):
+        await shows(app, pilot, "at-night")
+        assert re.search(r"gpu .* 33% +71%", text(app))
 
 
 # ---- words
