@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Iterable
 
 from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.handoff.records import Duty, End, Epoch, How, Journal, Leftover
@@ -58,7 +59,7 @@ class Heir:
             with contextlib.suppress(PeerUnreachable):  # it may be back before the gossip says so
                 await context.ask(note.home, AskStandings(job), Standings, ASK_S / 2)
                 raise Refused(f"Its home {context.cluster.name(note.home)} is back.", "See: omview jobs")
-        survey = await self._keeper.survey(job, (context.me, *context.others()))
+        survey = await self._keeper.survey(job, self._keeper.workers())
         entries, note, ours = self._keeper.store.of(job), self._keeper.known(job), survey.get(context.me)
         if not entries or note is None or ours is None:
             raise Refused(f"{context.info.name} keeps no checkpoint of that job.", "See: omview checkpoints")
@@ -69,20 +70,21 @@ class Heir:
         if not wish.on and all(kept.why_not for kept in choice.keepers.values()):
             why = next(iter(choice.keepers.values())).why_not
             raise Refused(f"No keeper can run {ours.name}: {why}.", "It goes on when its home is back.")
-        idle_s = context.gossip.board.age(context.cluster.number(last.home), context.now()) or 0.0
+        ages = (context.gossip.board.age(context.cluster.number(node), context.now()) or 0.0 for node in silent)
+        idle_s = min(ages, default=0.0)
         text = f"{context.info.name} becomes the home of {ours.name}, which goes on from {choice.cost(idle_s)}."
         plan = RestorePlan(f"{text} Its earlier output stays at its old home.", risk_of(context, silent))
         if not wish.dry:
             if not wish.sure:
                 raise Refused(f"The home of {ours.name} does not answer.", f"If it is off: omview restore {ours.name}")
             meta = self._meta(entries.get(choice.serial) or entries[min(entries)])
-            self._become(meta, note.token, last, ledger_of(survey, last.home, silent))
+            self._become(meta, note.token, last, replace(ledger_of(survey, silent), suspects=frozenset(silent)))
         return plan
 
     def _judge(self, survey: verdict.Survey, last: Standing, name: str) -> tuple[NodeId, ...]:
         """Return the nodes for which a person must vouch: the job may have moved to any since its checkpoint."""
         context = self._context
-        found = verdict.judge(survey, last.generation, (last.home, *context.others()))
+        found = verdict.judge(survey, last.generation, (last.home, *self._keeper.workers()))
         if found.status is not None:
             raise UsageError(f"{name} has ended, and is not begun again.", "See: omview jobs --all")
         if found.holder is not None:
@@ -102,7 +104,7 @@ class Heir:
 
     def _become(self, meta: Meta, token: bytes, last: Standing, ledger: Ledger) -> None:
         context, jobs = self._context, self._jobs
-        generation = last.generation + LEAP + context.info.number
+        generation = last.generation + LEAP + context.info.number % 1024
         before = () if last.home == context.me else (last.home,)
         depose = tuple(Leftover(Epoch(generation, 0), node, Duty.DEPOSE) for node in before)
         end = End(How.LOST, text=f"a person says that {context.cluster.name(last.home)} is off")
@@ -116,11 +118,11 @@ class Heir:
         context.audit.note("taken over", job=meta.id, home=context.cluster.name(last.home), generation=generation)
 
 
-def ledger_of(survey: verdict.Survey, old_home: NodeId, suspects: tuple[NodeId, ...] = ()) -> Ledger:
-    """Return the first ledger of a new home, from what the keepers say."""
+def ledger_of(survey: verdict.Survey, silent: Iterable[NodeId]) -> Ledger:
+    """Return the first ledger of a new home, from what the keepers say.  Any `silent` node may be one, too."""
     counted = tuple(
         Counted(serial, time.time() - min(kept.age_s for kept in keepers.values()), tuple(keepers))
         for serial, keepers in verdict.keepers(survey).items()
     )
-    keepers = frozenset(node for one in counted for node in one.keepers) | {old_home}
-    return Ledger(max((one.serial[1] for one in counted), default=0), counted, keepers, frozenset(suspects))
+    keepers = frozenset(node for one in counted for node in one.keepers) | set(silent)
+    return Ledger(max((one.serial[1] for one in counted), default=0), counted, keepers)

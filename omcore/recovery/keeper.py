@@ -30,6 +30,7 @@ from omcore.runtime.handlers import Handlers
 from omcore.text import clean
 from omcore.transfer import compression
 from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
+from omcore.trust.passes import Role
 from omcore.trust.tokens import join_address
 from omcore.types import JobId, NodeId, replace
 
@@ -106,6 +107,11 @@ class Keeper:
         name = about_of(entries[max(entries)].manifest).name if entries else ""
         holds = job in self.claiming or holds_copy(self._jobs.held.get(job))
         return Standing(job, note.generation, note.home, name, kept, note.status, holds)
+
+    def workers(self) -> list[NodeId]:
+        """Return the nodes that could run a job, this one first."""
+        context = self._context
+        return [context.me, *(node for node in context.others() if context.role(node) is not Role.LOOK)]
 
     async def survey(self, job: JobId, nodes: Iterable[NodeId]) -> dict[NodeId, Standing | None]:
         """Return what those of the nodes say that answer; None: it knows nothing of the job."""
@@ -236,6 +242,7 @@ class Keeper:
             sending = context.spawn(self._have_sent(source, send))
             stack.callback(sending.cancel)
             await receiver.connected()
+            faults.point("checkpoint.fetching")
             await receiver.sealed()
 
     async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint) -> None:

@@ -49,6 +49,7 @@ class SavedFiles(msgspec.Struct, frozen=True):
 
     files: tuple[Saved, ...]
     directories: dict[str, int]  # modes of those in which the job works, if a reboot may delete them
+    mounts: frozenset[str] = frozenset()  # on which it works or writes
 
 
 def content_of(images: Path, number: int) -> Path:
@@ -140,15 +141,23 @@ class OpenFiles(contextlib.ExitStack):
                 self._disks[device] = os.open(self._root + path, os.O_RDONLY | os.O_CLOEXEC)
                 self.callback(os.close, self._disks[device])
 
-    def finish(self) -> None:
-        """Write the list, and wait until the disks have what the job wrote, closed files too.  Raises OSError."""
+    def finish(self, own_root: bool) -> None:
+        """Write the list, and wait until the disks have what the job wrote, closed files too.  Raises OSError.
+
+        `own_root`: the job sees the files of this node, not those of its home.
+        """
         logs = [one.path for one in self._saved if one.use == "appends"]
         common = writers(logs, beside=self._pid)
         files = tuple(replace(one, common=one.path in common) for one in self._saved)
-        (self._images / LIST).write_bytes(pack(SavedFiles(files, self._modes)))
+        mounts = frozenset(_mount_of(path) for path in (*self.volumes, *self.working) if own_root)
+        (self._images / LIST).write_bytes(pack(SavedFiles(files, self._modes, mounts)))
         for fd in self._disks.values():
             if _libc.syncfs(fd):
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _mount_of(path: str) -> str:
+    return next(str(one) for one in (Path(path), *Path(path).parents) if os.path.ismount(one))
 
 
 def writers(paths: Iterable[str], beside: int = 0) -> dict[str, int]:

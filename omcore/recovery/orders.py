@@ -41,7 +41,7 @@ class Orders:
     async def _list(self, _: Caller, request: requests.ListCheckpoints) -> requests.Checkpoints:
         refuse_system(self._jobs)
         context = self._context
-        nodes = (context.me, *(() if request.here else context.others()))
+        nodes = [context.me] if request.here else self._supervisor.keeper.workers()
         answers = await context.ask_all(nodes, messages.AskStandings(), messages.Standings, ASK_S)
         surveys: defaultdict[JobId, dict[NodeId, messages.Standing]] = defaultdict(dict)
         for node, told in answers.told.items():
@@ -91,7 +91,7 @@ class Orders:
     async def _who(self, request: Checkpoint | Restore) -> NodeId:
         """Return the job's home; where that is silent, the keeper that would become it."""
         context = self._context
-        survey = await self._supervisor.keeper.survey(request.job, (context.me, *context.others()))
+        survey = await self._supervisor.keeper.survey(request.job, self._supervisor.keeper.workers())
         if (last := verdict.latest(survey)) is None:
             raise UsageError("No node that answers knows that job.", "See: omview checkpoints")
         if last.status is not None:

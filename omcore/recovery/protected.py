@@ -183,7 +183,8 @@ class Protected:
             if told is not None and told.generation > self.by.generation:
                 self.give_way(told)
                 return
-            self.confirmed.add(node)
+            if node == self.home.owner or not (told and told.holds):  # else it may be taking the job over just now
+                self.confirmed.add(node)
             if news == self._news():
                 empty = {node} if not (self.taking or self.restarting or (told and told.kept)) else set()
                 suspects = self.ledger.suspects - (set() if self.restarting else {node})

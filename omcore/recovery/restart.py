@@ -43,9 +43,11 @@ class Choice(NamedTuple):
         return min(kept.age_s for kept in self.keepers.values())
 
     def cost(self, idle_s: float) -> str:
-        """`idle_s`: for so long the job is known not to have run."""
-        again = lasting(max(1.0, self.age_s - idle_s))
-        return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: up to {again} of work happen again"
+        """`idle_s`: for so long the job is known not to have run; 0: nobody knows."""
+        again = (
+            f"up to {lasting(max(1.0, self.age_s - idle_s))} of work happen" if idle_s else "what it did since happens"
+        )
+        return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: {again} again"
 
 
 def choose(found: dict[Serial, dict[NodeId, Kept]], number: int) -> Choice:
@@ -95,7 +97,7 @@ class Restarter:
         survey, silent = await self._survey(job, unasked)
         counted = {one.serial for one in job.ledger.counted}
         choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, wish.number)
-        idle_s = max(0.0, context.now() - home.streams.heard - ASK_OWNER_S) if home.streams.heard else 0.0
+        idle_s = max(1.0, context.now() - home.streams.heard - ASK_OWNER_S) if home.streams.heard else 0.0
         cost, risk = choice.cost(idle_s), risk_of(context, silent)
         source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
         manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
@@ -132,7 +134,7 @@ class Restarter:
         must_answer = {context.me, home.owner} | (keepers - job.confirmed)
         if home.hopeful:  # the journal does not keep of which node a person said that it is off
             must_answer |= context.lost()
-        asked = must_answer | keepers | job.ledger.suspects | set(() if unasked else context.others())
+        asked = must_answer | keepers | job.ledger.suspects | set(() if unasked else self._keeper.workers())
         survey = await self._keeper.survey(home.id, asked)
         found = verdict.judge(survey, job.by.generation, must_answer)
         if found.later is not None:

@@ -39,11 +39,11 @@ class Step(NamedTuple):
 class Rollback:
     """The files of one restart; all methods raise OSError or `OmError`."""
 
-    def __init__(self, images: Path, hidden: tuple[str, ...], own_scratch: bool, as_is: bool) -> None:
-        """`hidden`: directories that no job may touch.  `own_scratch`: /tmp and its like are those that the job saw."""
+    def __init__(self, images: Path, hidden: tuple[str, ...], same_node: bool, as_is: bool) -> None:
+        """`hidden`: directories that no job may touch.  `same_node`: the job saw these mounts and this /tmp."""
         self._images = images
         self._hidden = tuple(os.path.realpath(path) + "/" for path in hidden)
-        self._own_scratch = own_scratch
+        self._same_node = same_node
         self._as_is = as_is
         self._saved = unpack((images / LIST).read_bytes(), SavedFiles)
         self._done: list[tuple[Step, Path]] = []
@@ -53,13 +53,17 @@ class Rollback:
         for path in (*(file.path for file in self._saved.files), *self._saved.directories):
             if "\0" in path or os.path.realpath(path) != path or (path + "/").startswith(self._hidden):
                 raise Refused(f"{clean(path, 200)} leads elsewhere than at the checkpoint.", "Is there a new link?")
+        for mount in self._saved.mounts if self._same_node else ():
+            if not (os.path.isdir(mount + "/.") and os.path.ismount(mount)):  # the dot wakes an automounter
+                raise Refused(f"{clean(mount, 200)} is not mounted.", "Mount it.")
         busy = writers(file.path for file in self._saved.files if file.use != "reads")
         steps = [Step(deed, file) for file in self._saved.files if (deed := self._deed(file, file.path in busy))]
         for deed, file in steps:
             name = clean(file.path, 200)
             if file.path in busy:
                 raise Refused(f"Process {busy[file.path]} has {name} open for writing.", "End that process first.")
-            if deed != "create" and not self._own_scratch and place_of(file.path) and file.content is not None:
+            foreign = not self._same_node and place_of(file.path) and file.content is not None
+            if foreign and deed != "create" and not self._fits(Step(deed, file)):
                 raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
         return steps
 

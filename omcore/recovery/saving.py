@@ -107,7 +107,7 @@ class Saver:
             # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
             freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, images, tcp, files))
             cut = await asyncio.shield(freezing)
-            await asyncio.to_thread(files.finish)
+            await asyncio.to_thread(files.finish, seen.home is None)
         manifest = Manifest(
             job=job,
             serial=(order.by.generation, order.number),

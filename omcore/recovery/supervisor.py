@@ -14,9 +14,10 @@ from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
 from omcore.migration.preflight import Preflight
 from omcore.protocol.requests import Restore
+from omcore.recovery.calls import ASK_S
 from omcore.recovery.inherit import Heir, ledger_of
 from omcore.recovery.keeper import Keeper
-from omcore.recovery.protected import FIRST_S, Protected
+from omcore.recovery.protected import FIRST_S, QUIET_S, Protected
 from omcore.recovery.restart import Restarter
 from omcore.recovery.restoring import Restorer
 from omcore.recovery.saving import Saver
@@ -99,12 +100,15 @@ class Supervisor:
             self._context.spawn(self._restart(job))
 
     async def _restart(self, job: Protected) -> None:
+        began = self._context.now()
         try:
             await self.restarter.restart(job, Restore(job.home.id), unasked=True)
         except OmError as error:
             now = self._context.now()
             if not isinstance(error, PeerUnreachable):  # such as a file system that is not mounted yet
                 job.retry_at = now + min(max(RETRY_S, now - job.lost_at), RETRY_MOST_S)
+            elif now - began >= ASK_S:  # a node is up and does not answer
+                job.retry_at = now + min(now - job.lost_at, QUIET_S)
             if job.lost:
                 job.fail("it does not go on yet", error)
 
@@ -134,8 +138,8 @@ class Supervisor:
         context = self._context
         try:
             self.keeper.obey(context.me, job.by)
-            survey = await self.keeper.survey(job.home.id, (context.me, *context.others()))
-            ledger = ledger_of(survey, job.home.machine.book.before[-1])
+            survey = await self.keeper.survey(job.home.id, self.keeper.workers())
+            ledger = ledger_of(survey, set(self.keeper.workers()) - survey.keys())
             job.write(replace(ledger, keepers=ledger.keepers | {context.me}))
         except (OSError, OmError) as error:
             log.warning("checkpoints not taken over job=%s error=%s", job.home.id[:8], error)

@@ -1,6 +1,6 @@
 """Power failures and killed engines at each step of a checkpoint and of a restart; part of `make chaos`.
 
-`python -m tests.chaos.power WORD...` runs only the cases that have all those words.  Each job has a checkpoint before
+`python -m tests.chaos.power WORD...` runs only the cases with one of those words.  Each job has a checkpoint before
 anything fails.  It must go on by itself, never run twice, and leave the output and files of an undisturbed run.
 """
 
@@ -39,9 +39,9 @@ os.unlink(sys.argv[1])
 sys.exit(7 if os.pread(scratch.fileno(), 1 << 20, 0) == open("log", "rb").read() else 1)
 """
 HOME, GUEST, KEEPER = "node1", "node2", "node3"
-TAKING = ("source.dump.start", "checkpoint.frozen", "checkpoint.packed", "dest.recv.half", "checkpoint.fetched")
+TAKING = ("source.dump.start", "checkpoint.frozen", "checkpoint.packed", "checkpoint.fetching", "checkpoint.fetched")
 RESTARTING = ("restart.prepared", "restart.committed", "restart.files_back", "dest.restore.start", "restart.restored")
-WAIT_S = 90.0
+WAIT_S = 60.0
 
 
 class Case(NamedTuple):
@@ -119,12 +119,17 @@ class PowerRun:
 
     async def _disturb(self) -> None:
         self.lab.on_hit = self._hit
+        slow = self.lab.hosts.values() if self.case.point == "checkpoint.fetching" else ()
+        for host in slow:  # or the archive would be there before the fault
+            host.slow("2mbit")
         if self.case.point in (*TAKING, "checkpoint.counted"):
             cause = asyncio.create_task(self._checkpoint())
         else:
             await self.lab.hosts[self.case.runner].do("reboot", IN_MEMORY)
             cause = asyncio.create_task(self.lab.hosts[self.case.runner].serve())
         await until("the point is reached", self.struck.is_set)
+        for host in slow:
+            host.slow("")
         await asyncio.gather(cause, *(self.lab.hosts[name].serve() for name in self.case.victims))
 
     async def _checkpoint(self) -> None:
@@ -158,11 +163,11 @@ class PowerRun:
         async with await self.home.ready() as client:
             view = await client.snapshot()
         jobs = [f"{job.state.value}: {job.note}" for job in view.jobs if job.id == self.job]
-        return "\n    ".join((*jobs, *(event.text for event in view.events[-8:])))
+        return "\n    ".join((*jobs, *(event.text for event in view.events[:8])))
 
 
 async def main(words: list[str]) -> int:
-    waiting = [case for case in CASES if all(word in str(case) for word in words)]
+    waiting = [case for case in CASES if not words or any(word in str(case) for word in words)]
     total, failed = len(waiting), 0
     while waiting:
         async with ChaosLab() as lab:

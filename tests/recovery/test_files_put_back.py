@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import CheckpointFailed, Refused
-from tests.io.enginekit import Engine, meet
+from tests.io.enginekit import Engine, meet, until
 from tests.recovery.kit import Job
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
@@ -114,6 +114,17 @@ async def test_what_stands_in_the_way_is_named_and_nothing_is_touched(ash: Engin
     await job.restore(as_is=True)
     await job.do("log.write(b'!')")
     assert (work / "log").read_text() == "rotated!"
+
+
+async def test_a_restart_waits_for_a_mount(ash: Engine, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = await Job.start(ash, root)
+    await job.checkpoint()
+    with monkeypatch.context() as patch:
+        patch.setattr("os.path.ismount", lambda path: str(path) == "/")
+        patch.setattr("omcore.recovery.supervisor.RETRY_MOST_S", 0)
+        await ash.reboot()
+        await until(lambda: "/dev/shm is not mounted" in job.home.view().note)
+    await job.back()
 
 
 async def test_a_log_that_others_write_to_is_not_cut(ash: Engine, work: Path) -> None:

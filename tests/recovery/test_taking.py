@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,8 @@ from omcore.errors import CheckpointFailed, OmError, Refused, UsageError
 from omcore.protocol import messages, requests
 from omcore.recovery import archive
 from omcore.recovery.open_files import OpenFiles
-from omcore.types import Actor, CheckpointPolicy, replace
+from omcore.types import Actor, CheckpointPolicy, CheckpointView, JobId, replace
+from omview.cli.checkpoints import number_at
 from tests.io.enginekit import Engine, meet, spec, until
 from tests.io.test_doubts import Reader
 from tests.recovery.kit import Job, found, power_off
@@ -48,6 +51,30 @@ async def test_three_nodes_keep_the_newest_encrypted_until_the_job_ends(
     await power_off(ash)
     with pytest.raises(UsageError, match="has ended"):
         await birch.client.restore(requests.Restore(job.id, sure=True))
+
+
+async def test_a_connection_stays_whole_and_a_restarted_copy_finds_it_closed(ash: Engine, work: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        setup = f"import socket; tcp = socket.create_connection({server.getsockname()})"
+        job = await Job.start(ash, work, setup, restart="ask")
+        with server.accept()[0] as ours:
+            await job.checkpoint()
+            ours.send(b"hello")
+            assert await job.do("tcp.recv(9)") == "b'hello'"
+            await ash.reboot()
+    await job.lost()
+    await job.restore()
+    assert await job.do("tcp.getsockopt(6, socket.TCP_INFO, 1)[0]") == "7"  # TCP_CLOSE
+
+
+@pytest.mark.parametrize(("word", "number"), [("2", 2), ("00:05", 3), ("23:55", 2), ("23:55:29", 1), ("23:54", 1)])
+def test_at_means_a_number_or_the_last_one_up_to_a_time(word: str, number: int) -> None:
+    now = time.mktime((2026, 1, 15, 0, 5, 30, 0, 0, -1))
+    kept = [CheckpointView(JobId(""), "", n, (3 - n) * 600, 0, 0, (), ()) for n in (3, 2, 1)]
+    assert number_at(kept, word, now) == number
+    for wrong in ("9", "noon", "23:00"):
+        with pytest.raises(UsageError):
+            number_at(kept, wrong, now)
 
 
 async def test_they_are_taken_by_the_clock(ash: Engine, work: Path) -> None:
