@@ -55,6 +55,9 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.undo", ("U",), "undo", "undo", "undo the last move", "job", ALL, when.undo, 7, "Undo the last move{undo}"),
     Command("job.cancel", ("x",), "cancel", "cancel move", "cancel its move", "job", LISTS, when.cancel, 1, "Cancel the move of {job}"),
     Command("job.decide", ("d",), "decide", "decide", "decide: a job in doubt", "job", LISTS, when.decide, 1, "Decide about a job in doubt"),
+    Command("job.checkpoint", ("C",), "checkpoint", "checkpoint", "take a checkpoint now", "job", ("processes",), when.checkpoint, 5, "Take a checkpoint of {job}", True),
+    Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes",), when.checkpoints, 0, "Checkpoints of {job}", True),
+    Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
     Command("node.there", ("enter",), "there", "open node", "open node; after m: there?", "node", ("migrations",), when.there, 1, "Open {node}"),

@@ -52,6 +52,7 @@ class Situation(msgspec.Struct, frozen=True):
     back: bool = False  # another screen has led here
     adoptable: bool = False  # the process is no job, and known to be able to move
     just_run: bool = False  # a note tells of a job that was started here
+    restorable: int = 0  # jobs that are lost, or may be, and have checkpoints
 
 
 When = Callable[[Situation], str]
@@ -115,6 +116,18 @@ def cancel(now: Situation) -> str:
 
 def decide(now: Situation) -> str:
     return live(now) if now.doubts else HIDDEN
+
+
+def checkpoint(now: Situation) -> str:
+    return checkpoints(now) or job(now)
+
+
+def checkpoints(now: Situation) -> str:
+    return live(now) if now.job is not None and now.job.checkpoints else HIDDEN
+
+
+def restore(now: Situation) -> str:
+    return live(now) if now.restorable else HIDDEN
 
 
 def home(now: Situation) -> str:

@@ -157,6 +157,9 @@ class Overview:
             return job
         name = self._context.cluster.name(job.home)
         silent_s = self._context.gossip.board.age(job.home, now) or 0.0
+        told_at = self._told_at.get(self._context.cluster.numbers.get(job.home, self._context.me), now)
+        if job.checkpoints and job.checkpoints.age_s is not None:
+            job = replace(job, checkpoints=replace(job.checkpoints, age_s=job.checkpoints.age_s + now - told_at))
         return replace(job, state=JobState.DOUBT, doubt=homeless_view(name, job.home, job.node, silent_s))
 
     def view(self) -> ClusterView:

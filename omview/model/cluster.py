@@ -217,6 +217,12 @@ def doubtful_jobs(view: ClusterView) -> tuple[JobView, ...]:
     return tuple(sorted(doubts, key=lambda job: job.doubt is not None and job.doubt.waits))
 
 
+def restorable_jobs(view: ClusterView) -> tuple[JobView, ...]:
+    """Return the jobs that are lost, or may be, and have a checkpoint."""
+    saved = (job for job in view.jobs if job.checkpoints and job.checkpoints.age_s is not None)
+    return tuple(job for job in saved if job.state is JobState.LOST or (job.doubt and job.doubt.unheard_s is not None))
+
+
 def doubt_word(doubt: DoubtView) -> str:
     """Return in two or three words what is the matter with a job."""
     return "in doubt" if doubt.unheard_s is None else "may be lost"

@@ -14,7 +14,7 @@ from omcore.language.query import Vocabulary, parse
 from omcore.types import ClusterView, JobId, JobState, ProcDelta, ProcKey, ProcView
 from omview import format as fmt
 from omview.commands import key_for
-from omview.model.cluster import doubt_word, job_label, job_sign, live_jobs, movable
+from omview.model.cluster import doubt_word, job_label, job_sign, live_jobs, movable, restorable_jobs
 from omview.model.parts import is_deputy
 from omview.model.recent_usage import Trails
 
@@ -92,10 +92,12 @@ def away_from(view: ClusterView, node: int) -> list[ProcView]:
 
 
 def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
-    """Return rows for jobs in doubt.  They run nowhere, and are listed where their stopped copy is."""
+    """Return rows for jobs in doubt, or lost with a checkpoint.  They run nowhere, and are listed where they were."""
+    saved = restorable_jobs(view)
+    decides, restores = f"{key_for('job.decide')} decides", f"{key_for('job.restore')} restores it"
     return [
         ProcView(
-            key=ProcKey(job.doubt.holder, 0, int(job.id[:12], 16)),
+            key=ProcKey(node, 0, int(job.id[:12], 16)),
             ppid=0,
             user=job.user,
             state="T",
@@ -104,12 +106,14 @@ def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
             cpu_time_s=0.0,
             threads=0,
             name=job_label(job),
-            command=f"{job_label(job)} {doubt_word(job.doubt)}: {key_for('job.decide')} decides",
+            command=f"{job_label(job)} {word}: {restores if job in saved else decides}",
             job=job.id,
             root=True,
         )
         for job in live_jobs(view)
-        if job.state is JobState.DOUBT and job.doubt is not None and only in (None, job.doubt.holder, job.home)
+        if job in saved or (job.state is JobState.DOUBT and job.doubt is not None)
+        for node, word in [(job.doubt.holder, doubt_word(job.doubt)) if job.doubt else (job.node, "is lost")]
+        if only in (None, node, job.home)
     ]
 
 

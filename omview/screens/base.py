@@ -8,7 +8,7 @@ from omcore.types import JobView, NodeView
 from omview import commands
 from omview.commands import MOVES
 from omview.dialogs import job_actions, node_actions
-from omview.model.cluster import doubtful_jobs, job_label, live_jobs
+from omview.model.cluster import doubtful_jobs, job_label, live_jobs, restorable_jobs
 from omview.model.parts import Families
 from omview.saved_layouts import View
 from omview.screens.pointing import PointingScreen
@@ -317,6 +317,28 @@ class OmScreen(PointingScreen):
         if self.may("decide") and self.om.view is not None:
             at, doubts = self.job_at_cursor(), doubtful_jobs(self.om.view)
             job_actions.ask_decision(self.om, next((job for job in doubts if at and job.id == at.id), doubts[0]))
+
+    def action_checkpoint(self) -> None:
+        """Take a checkpoint of the job."""
+        if self.may("checkpoint") and (job := self.job_at_cursor()):
+            from omview.screens.checkpoint_keys import take
+
+            self.om.ask(take(self.om, job), "checkpoint")
+
+    def action_checkpoints(self) -> None:
+        """List the checkpoints of the job."""
+        if self.may("checkpoints") and (job := self.job_at_cursor()):
+            from omview.screens.checkpoint_keys import show
+
+            self.om.ask(show(self.om, job), "checkpoints")
+
+    def action_restore(self) -> None:
+        """Restore the job under the cursor, or else the first one that is lost."""
+        if self.may("restore") and self.om.view is not None:
+            from omview.screens.checkpoint_keys import ask_restore
+
+            at, lost = self.job_at_cursor(), restorable_jobs(self.om.view)
+            self.om.ask(ask_restore(self.om, next((job for job in lost if at and job.id == at.id), lost[0])), "plan")
 
     def action_kill(self) -> None:
         """Choose a signal for the job."""

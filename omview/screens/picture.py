@@ -13,7 +13,7 @@ from omview import commands
 from omview import format as fmt
 from omview.commands import HIDDEN, Command, Situation
 from omview.context import AppContext, Undo
-from omview.model.cluster import doubtful_jobs, node_name, running_moves
+from omview.model.cluster import doubtful_jobs, node_name, restorable_jobs, running_moves
 from omview.model.parts import Families
 from omview.saved_layouts import State
 from omview.widgets import frame
@@ -111,6 +111,7 @@ class PictureScreen(Screen[None]):
             toasts=bool(self.om.toasts),
             moving=len(running_moves(view)) if view else 0,
             doubts=len(doubtful_jobs(view)) if view else 0,
+            restorable=len(restorable_jobs(view)) if view else 0,
             heard=job is None or job.node not in lost,
             settings=next((node.info.settings for node in view.nodes if node.number == number), NO_SETTINGS)
             if view

@@ -165,6 +165,9 @@ def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
                 [(fmt.age(job.age_s) + " ago", "text"), ("   moved ", "faint"), (fmt.count(job.moves, "time"), "text")],
             )
         )
+        if saved := job.checkpoints:
+            last = "no checkpoint yet" if saved.age_s is None else f"checkpoint {fmt.age(saved.age_s)} ago"
+            facts.append(("saved", [(last, "busy" if saved.failed else "text")]))
         if job.note:
             facts.append(("note", [(fmt.cut(job.note, 40), "muted")]))
     return facts
