@@ -243,6 +243,33 @@ def power(first: Machine, second: Machine) -> None:
     until("the job is lost", lambda: "rebooted" in ana.job("steady").get("note", ""))
 
 
+def connections(first: Machine, second: Machine) -> None:
+    """a job with --net home keeps its ssh connection over a move and back"""
+    ana = Cluster(first, second)
+    ana.say("run --detach --net home --name talks -- ssh m2 python3 steady.py")
+    try:
+        goes_on("talks", lambda: ana.counted("talks"))
+        for to in (second, first):
+            ana.hop("talks", to)
+    finally:
+        ana.say("kill talks")
+
+
+def checkpoint(first: Machine, second: Machine) -> None:
+    """m2 loses its power; its job with a checkpoint goes on by itself after the boot, each number once"""
+    ana = Cluster(first, second)
+    ana.say("run --detach --on m2 --checkpoint 1h --name kept -- python3 steady.py")
+    goes_on("kept", lambda: ana.counted("kept"))
+    ana.say("checkpoint kept")
+    second.cut()
+    second.start()
+    second.wait()
+    before = len(ana.counted("kept"))
+    second.run("~/.local/bin/omview serve --daemon")
+    until("it counts beyond the cut", lambda: len(ana.counted("kept")) > before)
+    ana.say("kill kept")
+
+
 def restarts(machine: Machine) -> None:
     """Say so to systemd, as people do, and wait until one can log in again."""
     boot = machine.run("cat /proc/sys/kernel/random/boot_id").strip()
@@ -265,4 +292,4 @@ def restart(first: Machine, second: Machine) -> None:
     ana.say("kill leaves")
 
 
-SCENES = (joins, doctor, clocks, logout, suspend, spreads, firewall, restart, power, boots)
+SCENES = (joins, doctor, clocks, logout, suspend, spreads, firewall, restart, power, connections, checkpoint, boots)

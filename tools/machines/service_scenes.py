@@ -61,6 +61,14 @@ def limits(first: Machine, second: Machine) -> None:
         assert "the one of all users" in (said := user.say("doctor")), said
 
 
+def classic(first: Machine, second: Machine) -> None:
+    """the service offers the files of openMosix, also after serve --restart"""
+    for _ in range(2):
+        until("ana reads them", lambda: first.tries("cat /run/omview/hpc/admin/mospe") == (0, "1\n"), 120)
+        users(first, second)[1].say("serve --system --restart")
+        first.run("systemctl is-active omview")
+
+
 def begin_typed(machine: Machine) -> str:
     """Have ana start the program in a shell, without omview, its output in a file; its PID."""
     line = f"sh -c 'echo $$ >typed.pid; exec python3 {FOLDER}/steady.py' | cat >typed.out"
@@ -143,4 +151,4 @@ def hour(first: Machine, second: Machine) -> None:
     print(f"      {moves} moves in {MINUTES:g} minutes", flush=True)
 
 
-SCENES = (service, limits, adopted, unasked, reboot, hour)
+SCENES = (service, classic, limits, adopted, unasked, reboot, hour)
