@@ -180,6 +180,6 @@ def ending(last: DrainView, what: str) -> str:
         first = last.unseen[0]
         return f"{name} is empty, but {first.name} may not run: {first.unseen}."
     if what == "undrain":
-        return f"{name} takes part again. {fmt.count(gone, 'job')} came back."
+        return f"{name} is no longer drained. {fmt.count(gone, 'job')} came back."
     left = f" {fmt.count(gone, 'job')} left it." if gone else ""
     return f"{name} is empty and safe to reboot.{left} {key_for('node.drain')} takes it back."

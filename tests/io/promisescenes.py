@@ -93,7 +93,8 @@ async def output_and_niceness_are_the_owners() -> None:
         job = await attached(ana.run(job_spec("echo mine; while :; do :; done", "spin", detach=True)))
         await ash.until(lambda view: "user='ana'" in str(view.nodes[0].gauges))
         assert "user='ana'" not in str((await bob.snapshot()).nodes)
-        assert "user='ana'" not in str((await birch.until(lambda view: bool(view.jobs and view.nodes[0].gauges))).nodes)
+        told = await birch.until(lambda view: bool(view.jobs and view.nodes[0].gauges))
+        assert "user='ana'" not in str(told.nodes[0])  # birch's own row has her: both engines share this machine
         await refused(bob.output(job), "not yours")
         await refused(far.output(job), "does not show the output")
         ash.node.permissions._config = replace(ash.config, may_host=("2",))

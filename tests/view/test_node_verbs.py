@@ -128,7 +128,7 @@ async def test_on_a_drained_node_the_same_key_asks_and_takes_it_back() -> None:
         await shows(app, pilot, "Undrain atlas?")
         assert not [call for call in client.calls if "undrain" in call]
         await pilot.press("y")
-        await shows(app, pilot, "takes part again")
+        await shows(app, pilot, "is no longer drained")
         assert ("drain", "1", "undrain", 0.0) in client.calls
 
 
