@@ -18,6 +18,7 @@ from omcore.balance import Candidate
 from omcore.errors import OmError, Refused
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
+from omcore.linux.proc import tree
 from omcore.linux.user_name import user_name
 from omcore.parts.runner import PartRunner
 from omcore.pod.part import inner_pid
@@ -32,6 +33,7 @@ LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
 CROWDED_BUSY_S, CROWDED_CPU_S = 6.0, 0.3
 """One that has waited so long for so little CPU gains even if it ends soon."""
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
+NEW_S = 3.0  # until the meters tell a new job's children apart
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
 UNKNOWN = "it has not been looked at yet"
@@ -62,6 +64,7 @@ class BusyProcesses:
         self._adoptions = adoptions
         self._forget = forget
         self._known: dict[tuple[int, int], Process] = {}  # by PID and start
+        self._seen: dict[JobId, float] = {}  # when each job was first seen
         self._one_look = asyncio.Lock()
         self._long_runners = LongRunners()
         self._outside: list[Unit] = []
@@ -85,6 +88,7 @@ class BusyProcesses:
             found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
             return replace(found, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
 
+        self._seen = {job.id: self._seen.get(job.id, now) for job in jobs}
         leaving = {one.id for one in self._known.values()}
         found = [candidate(unit, None) for unit in self._programs(now)]
         for job in (job for job in jobs if job.id not in leaving):
@@ -95,10 +99,14 @@ class BusyProcesses:
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
             rest = max(0.0, job.load - sum(one.load for one in able))
             found += [one if one in able else replace(one, load=0.0) for one in old]
-            found.append(replace(job, load=rest, scattered=bool(able) or growing))
+            found.append(replace(job, load=rest, scattered=bool(able) or growing or self._unfolds(job, now)))
         for key in before.keys() - self._known.keys():
             self._forget(before[key].id)
         return found
+
+    def _unfolds(self, job: Candidate, now: float) -> bool:
+        """Test if a job has children, and is too new to know whether they are busy."""
+        return now - self._seen[job.id] < NEW_S and len(tree(self._jobs.held[job.id].root_pid())) > 1
 
     def _units(self, job: Candidate) -> tuple[Unit, ...]:
         if self._context.settings.together or job.load < 1.0 or not self._jobs.settings.of(job.id).spreads:

@@ -163,6 +163,7 @@ def spread(ana: Cluster, admin: Cluster) -> None:
         until("no child is on its way", lambda: {part["state"] for part in parts()} == {"running"})
         ana.say("migrate four m2")
     finally:  # or it slows all later scenes
+        admin.say("node m1 balance off")
         ana.say("kill -s USR1 four")
     until("the script ends", lambda: ana.job("four")["state"] == "ended")
     said = ana.say(f"logs {ana.job('four')['id']}").split()
