@@ -46,6 +46,11 @@ class Gateway:
         self._closing: dict[Flow, Line] = {}  # connections that stay with an earlier pod: see `carrier.py`
         self._timer = self._loop.call_later(_UNUSED_S, self._close_unused)
 
+    @property
+    def connected(self) -> bool:
+        """True while some carrier has a line here."""
+        return bool(self._lines)
+
     # -- orders of the engine
 
     async def update(self, order: Open) -> None:

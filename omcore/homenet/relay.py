@@ -58,6 +58,9 @@ class Relay:
         accepting = asyncio.create_task(_accept(control, self._answer, at_work, sys.maxsize))
         while True:
             await asyncio.sleep(_IDLE_S)
+            if not os.fstat(sys.stderr.fileno()).st_nlink:  # log and socket are deleted: no engine will say `End`
+                for gateway in [gateway for gateway in self._gateways.values() if not gateway.connected]:
+                    gateway.close()
             if not (self._gateways or self._carriers or at_work):
                 accepting.cancel()
                 return

@@ -79,7 +79,7 @@ class HomeNetworks:
 
     async def _settle(self, home: HomeJob) -> None:
         async with self._turns[home.meta.uid]:
-            if home.moving:
+            if home.moving or home.end:
                 self._settled.discard(home.id)
                 return
             try:
