@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 BLOCK = random.Random(0).randbytes(256 * 1024 - 8)
 SECONDS = 120.0
@@ -126,12 +127,23 @@ def datagrams(host: str, port: str, stop: str) -> None:
                         pass
 
 
+def _fetch(host: str, port: str) -> None:
+    with socket.create_connection((host, int(port)), SECONDS) as sock, sock.makefile("rb") as stream:
+        sock.sendall(b"get 1\n")
+        assert stream.read() == block(0)
+
+
 def call(host: str, port: str, stop: str) -> None:
     """Fetch one block on each of many connections, which the server closes."""
     for _ in _rounds(stop, 0.003):
-        with socket.create_connection((host, int(port)), SECONDS) as sock, sock.makefile("rb") as stream:
-            sock.sendall(b"get 1\n")
-            assert stream.read() == block(0)
+        _fetch(host, port)
+
+
+def crowd(host: str, port: str, stop: str) -> None:
+    """Do as `call`, but let no caller wait for the one before him."""
+    with ThreadPoolExecutor(64) as pool:
+        for caller in [pool.submit(_fetch, host, port) for _ in _rounds(stop, 0.03)]:
+            caller.result()
 
 
 def get(host: str, port: str, stop: str) -> None:

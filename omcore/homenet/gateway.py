@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections import defaultdict
 from collections.abc import Callable
 
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.homenet import packets
+from omcore.homenet.callers import REPEATED_S, Callers
 from omcore.homenet.line import CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, Line
 from omcore.homenet.orders import Open
 from omcore.homenet.packets import TCP, UDP, Flow
@@ -21,7 +23,6 @@ from omcore.types import HomeDoor, NodeId, replace
 
 log = logging.getLogger(__name__)
 
-_MOST_CALLERS = 4096  # that are kept back during a move
 _MOST_LINES = 64
 _RESTART_S = 1.0
 _UNUSED_S = 120.0  # a gateway that nobody can reach closes; the engine opens it again if it is needed
@@ -41,8 +42,10 @@ class Gateway:
         self._failed = self._closed = False
         self._lines: dict[Line, HomeDoor | None] = {}  # with the door through which each came
         self._runner: Line | None = None
-        self._calm = self._held = False
-        self._owed: list[bytes] = []  # to the next runner: new callers, and what a broken line may have lost
+        self._held = False
+        self._callers = Callers()
+        self._late: asyncio.TimerHandle | None = None
+        self._owed: list[bytes] = []  # to the next runner: what a broken line may have lost
         self._closing: dict[Flow, Line] = {}  # connections that stay with an earlier pod: see `carrier.py`
         self._timer = self._loop.call_later(_UNUSED_S, self._close_unused)
 
@@ -129,7 +132,8 @@ class Gateway:
         elif kind not in (CALM, HOLD):
             raise RemoteProtocolError("a message that no carrier sends")
         elif line is self._runner:
-            self._calm, self._held = True, kind == HOLD
+            self._callers.close(self._loop.time())
+            self._held = kind == HOLD
         self.regulate()
         if kind != JOIN:
             line.send(DONE)
@@ -145,7 +149,8 @@ class Gateway:
     def lost(self, line: Line) -> None:
         self._lines.pop(line, None)
         if line is self._runner:
-            self._owed[:0] = line.unconfirmed()
+            self._callers.close(-math.inf)
+            self._owed = [b"".join(self._sort(memoryview(bytearray(old)))[line]) for old in line.unconfirmed()]
         self._release(line)
         self.regulate()
         if self.ended and not self._lines:
@@ -156,10 +161,17 @@ class Gateway:
             before.close()
             self.lost(before)
         self._release(line)
-        self._runner, self._calm, self._held = line, False, False
+        self._runner, self._held = line, False
         owed, self._owed = self._owed, []
-        for frames in owed:
-            line.send(FRAMES, frames)
+        self._deliver(owed + self._callers.open(self._loop.time(), self._passt.unread() if self._passt else 0))
+        if self._late is not None:
+            self._late.cancel()
+        self._late = self._loop.call_later(REPEATED_S, lambda: self._deliver(self._callers.rest()))
+
+    def _deliver(self, batches: list[bytes]) -> None:
+        if self._runner is not None:
+            for frames in batches:
+                self._runner.send(FRAMES, frames)
 
     def _release(self, line: Line) -> None:
         if line is self._runner:
@@ -193,32 +205,31 @@ class Gateway:
         return True
 
     def _from_passt(self, data: memoryview) -> None:
-        if self._runner is not None and not (self._calm or self._closing or self._rules.home_ports):
+        if self._runner is not None and not (self._callers.sifting or self._closing or self._rules.home_ports):
             self._runner.send(FRAMES, data)
         else:
-            batches: defaultdict[Line | None, list[memoryview]] = defaultdict(list)
-            for frame in packets.split(data):
-                batches[self._line_for(frame)].append(frame)
+            batches = self._sort(data)
             for line, frames in batches.items():
                 if line is not None:
                     line.send(FRAMES, data if len(batches) == 1 else b"".join(frames))
         self.regulate()
 
-    def _line_for(self, frame: memoryview) -> Line | None:
-        packet = packets.parse(frame)
-        if packet is None or packet.protocol not in (TCP, UDP):
-            return self._runner
-        source = packet.source
-        if source == HOME4 and packet.source_port in self._rules.home_ports:
-            source = frame[packets.SOURCE4] = LOOPBACK4
-        flow = packet.target_port, source, packet.source_port
-        if packet.opens:
-            self._closing.pop(flow, None)
-            if self._calm:
-                if len(self._owed) < _MOST_CALLERS:
-                    self._owed.append(bytes(frame))
-                return None
-        return self._closing.get(flow, self._runner) if packet.protocol == TCP else self._runner
+    def _sort(self, data: memoryview) -> defaultdict[Line | None, list[memoryview]]:
+        """Sort passt's frames by the line that gets them."""
+        batches: defaultdict[Line | None, list[memoryview]] = defaultdict(list)
+        for frame in packets.split(data):
+            line, opened = self._runner, None
+            if (packet := packets.parse(frame)) is not None and packet.protocol in (TCP, UDP):
+                source = packet.source
+                if source == HOME4 and packet.source_port in self._rules.home_ports:
+                    source = frame[packets.SOURCE4] = LOOPBACK4
+                flow = packet.target_port, source, packet.source_port
+                if packet.opens:
+                    self._closing.pop(opened := flow, None)
+                elif packet.protocol == TCP:
+                    line = self._closing.get(flow, line)
+            batches[line if self._callers.passes(frame, opened) else None].append(frame)
+        return batches
 
     # -- passt
 

@@ -85,6 +85,10 @@ class Passt:
         if len(self._stream.unsent) < _MOST_UNSENT:
             self._stream.write(frames)
 
+    def unread(self) -> int:
+        """Return how many bytes of frames wait to be read."""
+        return self._stream.unread()
+
     def regulate(self, runs: bool, heard: bool) -> None:
         """Say whether passt runs, and whether its frames are read.
 

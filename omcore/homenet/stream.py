@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import mmap
 import socket
+import sys
+import termios
 from collections.abc import Callable
 
 
@@ -40,6 +43,11 @@ class Stream:
                 self._loop.add_reader(self._sock, self._readable)
             else:
                 self._loop.remove_reader(self._sock)
+
+    def unread(self) -> int:
+        """Return how many bytes have come and are not used yet."""
+        waiting = b"" if self.closed else fcntl.ioctl(self._sock, termios.FIONREAD, bytes(4))
+        return self._end - self._start + int.from_bytes(waiting, sys.byteorder)
 
     def write(self, data: bytes | memoryview) -> None:
         """Send now, or keep a copy for later."""

@@ -14,6 +14,7 @@ from hypothesis.strategies import binary, sampled_from
 from omcore.config import parse_config
 from omcore.errors import ConfigError, RemoteProtocolError, UsageError
 from omcore.homenet import names, packets
+from omcore.homenet.callers import Callers
 from omcore.homenet.requirements import tun_checks
 from omcore.homenet.rules import Rules
 from omcore.jobs.network_options import ties_for
@@ -114,3 +115,17 @@ def test_a_missing_or_closed_tun_has_its_remedy(tmp_path: Path) -> None:
     assert "chmod" in tun_checks(user, str(tun))[0].hint
     tun.chmod(0o666)
     assert tun_checks(user, str(tun)) == ()
+
+
+def test_after_a_long_freeze_a_caller_arrives_once_by_his_newest_syn() -> None:
+    callers, (ana, ben) = Callers(), ((80, JOB4, port) for port in (1, 2))
+    callers.close(0.0)
+    assert not callers.passes(memoryview(b"ana"), ana)
+    assert callers.open(0.2, 0) == [b"ana"]
+    callers.close(1.0)
+    assert not callers.passes(memoryview(b"ana"), ana)
+    assert callers.open(3.0, unread=3) == []
+    assert not callers.passes(memoryview(b"ben"), ben)
+    assert callers.passes(memoryview(b"ana again"), ana)
+    assert callers.rest() == [b"ben"]
+    assert not callers.sifting

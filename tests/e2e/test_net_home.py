@@ -65,9 +65,9 @@ def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
 def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> None:
     omview = scene.cluster.omview
     scene.job("web", "--port", "8080:80", *TRAFFIC, "serve", "80")
-    callers = [scene.beside("node3", *TRAFFIC, role, HOME, "8080", scene.stop) for role in ("talk", "call")]
+    callers = [scene.beside("node3", *TRAFFIC, role, HOME, "8080", scene.stop) for role in ("talk", "crowd")]
     scene.tour("web")
-    scene.cluster.migrate("web", "node2")
+    assert omview("node1", "migrate", "web", "node2", "--limit", "8M").returncode == 0  # so long that SYNs are repeated
     for caller in callers:
         scene.figures(caller)
     assert scene.who("node3", HOME, 8080) == SERVER
@@ -75,6 +75,7 @@ def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> Non
     refused(scene.run("--port", "8080", "true"), "Port 8080", "taken")
     refused(scene.run("--port", "80", "true"), "privileged", "8080:80")
 
+    scene.cluster.until("web", "node3", state="running")
     changed = omview("node3", "job", "web", "port", "127.0.0.1:8081:80", "no-port", "8080")
     assert changed.stdout == "web: port 127.0.0.1:8081:80\n", changed
     assert scene.who("node1", "localhost", 8081) == "169.254.213.2"
