@@ -6,7 +6,7 @@ import glob
 import hashlib
 import os
 import random
-import shutil
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -159,7 +159,7 @@ def test_an_http_server_whose_caller_keeps_its_connection(scene: Scene, language
     (scene.place / "page").write_text("page")
     if language == "go":
         (scene.place / "server.go").write_text(GO)
-        scene.sh("node1", f"cd {scene.place}; {shutil.which('go')} build server.go")
+        subprocess.run(["go", "build", "server.go"], cwd=scene.place, check=True)
     command = ["./server"] if language == "go" else [sys.executable, "-um", "http.server", "-p", "HTTP/1.1", "80"]
     scene.job(language, "--port", "8080:80", *command, ready="")
     converse(scene, language, scene.beside("node3", sys.executable, "-c", KEEPS_ITS_CONNECTION, HOME), "{}", "page {}")
