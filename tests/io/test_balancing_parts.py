@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from omcore.balance import Candidate
 from omcore.linux.proc import tree
 from omcore.protocol import requests
 from omcore.scheduling import busy_processes
@@ -50,6 +51,16 @@ async def test_four_busy_children_of_a_script_use_three_nodes(
         if isinstance(item, requests.JobEnded):
             break
     assert said.decode().split() == ["status", "1", "status", "2", "status", "3", "status", "4"]
+
+
+async def test_a_new_script_waits_until_its_children_are_told_apart(ash: Engine) -> None:
+    jobs = [
+        (await ash.client.start(spec("sh", "-c", line, detach=True))).job for line in ("sleep 99; :", "exec sleep 99")
+    ]
+    await until(lambda: len(tree(ash.node.jobs.held[jobs[0]].root_pid())) == 2)
+    for now, waits in ((0.0, [True, False]), (busy_processes.NEW_S, [False, False])):
+        found = ash.node.balancer._processes.beside([Candidate(job, load=0.9) for job in jobs], now)
+        assert [one.scattered for one in found] == waits
 
 
 POOL = "import multiprocessing as m; m.get_context('fork').Pool(2).map(sum, [range(10**12)] * 2, 1)"

@@ -74,8 +74,9 @@ class Cluster:
         return self.first.tries(f"{self._omview} {words}", self._user)
 
     def job(self, name: str) -> dict[str, Any]:
-        """What is known of the newest job of this name; {} where there is none."""
+        """What is known of the job of this name, best of one that lives; {} where there is none."""
         found: list[dict[str, Any]] = json.loads(self.say("jobs --all --json"))
+        found.sort(key=lambda job: job["state"] not in ("ended", "lost"))
         return {job["name"]: job for job in found}.get(name, {})
 
     def runs_on(self, name: str) -> str:
