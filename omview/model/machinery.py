@@ -10,7 +10,9 @@ from omview.model.cluster import job_label, live_jobs
 from omview.model.parts import DEPUTY
 
 BUSY_PERCENT = 50.0  # from here on they are listed all the same: any program can take such a name
-_PYTHON_WITH_OURS = re.compile(r"\S*python[\d.]* (?:-\w )*(?:omview|omcore\.\S+|\S*/omview|\S*/omcore/\S+\.py)(?: |$)")
+_PYTHON_WITH_OURS = re.compile(
+    r"\S*python[\d.]* (?:-\w )*(?:omview|from omview\.__main__|omcore\.\S+|\S*/omview|\S*/omcore/\S+\.py)(?: |$)"
+)
 
 
 def has_our_name(name: str) -> bool:
@@ -47,6 +49,6 @@ def holds(proc: ProcView, every: Iterable[ProcView] = (), view: ClusterView | No
         return f"This holds {name}: it ends with it."
     if proc.name == DEPUTY or re.search(r"omview (?:run|attach) ", proc.command):
         return "This stands for a job, and passes signals on to it."
-    if proc.name == "omview" or re.search(r"omview serve\b", proc.command):
+    if proc.name == "omview" or re.search(r"(?:omview|main\(\)) serve\b", proc.command):
         return "This is omview. Without its engine a node is lost; its jobs go on."
     return "This works for omview: a move or a job may fail without it."

@@ -92,7 +92,7 @@ def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster,
     job = cluster.ticker("walker")
     app.wait(r"(?s)node1.*node2.*node3")
     app.keys("3")
-    app.wait("stop-walker")
+    app.wait("walker: python3")
     app.keys("/")
     app.keys("job", "Space", "ticker", "Enter")
     app.wait(r"▌ +●.*python3 tick")
