@@ -189,8 +189,10 @@ class _Beginnings:
                 processor = int(file.read().rpartition(")")[2].split()[36])
             if processor not in self._behind:
                 os.sched_setaffinity(0, {processor})
-                self._behind[processor] = self._clock.now() - _ran(0)
-            return min(now, self._behind[processor] + _ran(thread))
+                mine = _ran(0)  # first: a delay between the two readings must not shorten a wait
+                self._behind[processor] = self._clock.now() - mine
+            ran = _ran(thread)  # 0 if a busy kernel has given the sleeping thread to another processor
+            return min(now, self._behind[processor] + ran) if ran else now
         except (OSError, ValueError):
             return now  # this kernel does not tell, or not us: it begins anew
 
