@@ -120,14 +120,11 @@ def side_of(record: Any) -> str:
     return _FATES.get(fate, "source.gone")
 
 
-_shipped: set[str] = set()
-
-
-def shipping(side: str, done: int, total: int) -> None:
-    """Bytes of an image stream are on their way: "source.ship" or "dest.recv"."""
+def shipping(side: str, done: int, total: int, passed: set[str]) -> None:
+    """Bytes of an image stream are on their way: "source.ship" or "dest.recv".  `passed`: its points so far."""
     for name, least in (("first", 1), ("half", total // 2), ("last" if side == "source.ship" else "full", total)):
-        if done >= least and name not in _shipped:
-            _shipped.add(name)
+        if done >= least and name not in passed:
+            passed.add(name)
             point(f"{side}.{name}")
 
 

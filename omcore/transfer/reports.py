@@ -37,6 +37,7 @@ class Progress:
         self._total = 0  # 0: not known yet
         self._say = say
         self._faults = faults if faults.DOOR else None
+        self._passed: set[str] = set()
         self._next = time.monotonic() + _PROGRESS_S
 
     def known(self, total: int) -> None:
@@ -46,7 +47,7 @@ class Progress:
     def tell(self, done: int) -> None:
         """Report the progress if it is time."""
         if self._faults:
-            self._faults.shipping(self._side, done, self._total or max(self._expected, done + 1))
+            self._faults.shipping(self._side, done, self._total or max(self._expected, done + 1), self._passed)
         now = time.monotonic()
         if now >= self._next:
             self._next = now + _PROGRESS_S

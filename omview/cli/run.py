@@ -79,7 +79,7 @@ from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_
     help="Where it finds its files on another node: the same ones must be there (check), they go along (ship), or they "
     "are home's (home).",
 )
-@click.option("--lazy", is_flag=True, help="With a move it runs again before its memory is there; for big programs.")
+@click.option("--lazy", is_flag=True, help="Resume before all memory has arrived; for large programs.")
 @click.option(
     "--checkpoint",
     callback=seconds,
