@@ -87,6 +87,7 @@ def test_a_point_waits_for_its_answer_and_a_number_is_an_error(door: tuple[list[
 
 def test_bytes_on_their_way_are_three_points(door: tuple[list[str], list[bytes]]) -> None:
     said, _ = door
+    passed: set[str] = set()
     for done in (10, 40, 60, 90, 100):
-        faults.shipping("dest.recv", done, 100)
+        faults.shipping("dest.recv", done, 100, passed)
     assert [one.split()[0] for one in said] == ["dest.recv.first", "dest.recv.half", "dest.recv.full"]
