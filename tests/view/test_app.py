@@ -1030,7 +1030,7 @@ async def test_a_small_terminal_has_each_figure_of_a_node_in_a_line_with_its_pas
         await shows(app, pilot, "81 °C")
         lines = [line for line in text(app).splitlines() if line.startswith((" cores", " cpu", " wait", " temp"))]
         assert len(lines) == 4
-        for words in ("▇ ", "mem", "41.2 GiB", "swap", "0.2 GiB", "net ↓"):
+        for words in ("▇ ", "mem", "41.2 GiB", "swap", "0.2/8 GiB", "net ↓"):
             assert words in "".join(lines)
 
 
