@@ -1,7 +1,7 @@
 """The time that a sleeping thread has left is never judged too short."""
 
+import asyncio
 import os
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -14,12 +14,13 @@ from tests.io.enginekit import until
 async def test_a_sleep_whose_beginning_the_kernel_forgot_gets_all_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
     ran = interrupted_calls._ran
     monkeypatch.setattr(interrupted_calls, "_ran", lambda thread: 0 if thread else ran(0))
-    with subprocess.Popen(["perl", "-e", "syscall 7, 0, 0, 1000000"]) as sleeper:  # poll() for 1000 s
-        try:
-            await until(lambda: Path(f"/proc/{sleeper.pid}/syscall").read_text().startswith("7 "))
-            clock = clocks.Clock(clocks.offset(), sleeper.pid)
-            before = clock.now()
-            ((_, ends, *_),) = interrupted_calls.Waits([sleeper.pid], clock).save([sleeper.pid])
-        finally:
-            sleeper.kill()
+    sleeper = await asyncio.create_subprocess_exec("perl", "-e", "syscall 7, 0, 0, 1000000")  # poll() for 1000 s
+    try:
+        await until(lambda: Path(f"/proc/{sleeper.pid}/syscall").read_text().startswith("7 "))
+        clock = clocks.Clock(clocks.offset(), sleeper.pid)
+        before = clock.now()
+        ((_, ends, *_),) = interrupted_calls.Waits([sleeper.pid], clock).save([sleeper.pid])
+    finally:
+        sleeper.kill()
+        await sleeper.wait()
     assert ends >= before + 1000 * 10**9
