@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore.handoff.records import Epoch
+from omcore.trust.private_files import sync_path
 from omcore.types import JobId
 
 KEPT = 16
@@ -80,11 +81,7 @@ class Grants:
                 file.flush()
                 os.fdatasync(file.fileno())
             os.replace(temporary, path)
-            directory = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+            sync_path(self.root)
         except OSError:
             return False
         return True

@@ -27,6 +27,7 @@ from omcore.jobs.network_options import Ties
 from omcore.pod.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
 from omcore.shim.images import RELAY
+from omcore.trust.private_files import sync_path
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes
 
 META = "job.json"
@@ -102,9 +103,7 @@ class JournalFile:
         if fresh:
             os.pwrite(self._fd, bytes(FILE_BYTES), 0)
             os.fsync(self._fd)
-            directory = os.open(path.parent, os.O_RDONLY)
-            os.fsync(directory)
-            os.close(directory)
+            sync_path(path.parent)
         self.journal: Journal | None = None
         self._sequence = 0
         self._slots = Slots()

@@ -17,9 +17,9 @@ from typing import Literal, NamedTuple
 from omcore.errors import Refused
 from omcore.protocol.codec import unpack
 from omcore.recovery.open_files import LIST, Saved, SavedFiles, content_of, copy, tail_of, writers
-from omcore.recovery.store import sync_path
 from omcore.shim.scratch_files import PLACES, place_of
 from omcore.text import clean
+from omcore.trust.private_files import sync_path
 
 Deed = Literal["create", "cut", "replace", "remove"]
 

@@ -8,7 +8,6 @@ checkpoints/JOB/G.N/entry            has the archive's key, under this node's va
 from __future__ import annotations
 
 import logging
-import os
 import shutil
 import time
 from pathlib import Path
@@ -20,6 +19,7 @@ from omcore.jobs.store import replace_file
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Manifest, Serial
 from omcore.recovery.archive import ARCHIVE
+from omcore.trust.private_files import sync_path
 from omcore.trust.vault import seal, unseal, vault_key
 from omcore.types import JobId, NodeId
 
@@ -118,12 +118,3 @@ def write_synced(path: Path, data: bytes) -> None:
     """Replace a private file so that it outlives a power failure; raises OSError."""
     replace_file(path, data, sync=True)
     sync_path(path.parent)
-
-
-def sync_path(path: Path) -> None:
-    """Wait until the disk has a file or directory; raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

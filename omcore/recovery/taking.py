@@ -15,10 +15,10 @@ from omcore.protocol.messages import KeepCheckpoint, Manifest, Nothing, TakeChec
 from omcore.recovery.calls import ask_long, in_words
 from omcore.recovery.keeper import Keeper
 from omcore.recovery.protected import QUIET_S, Counted, Protected
-from omcore.recovery.store import sync_path
 from omcore.text import clean, mib
 from omcore.transfer import compression
 from omcore.trust.passes import Role
+from omcore.trust.private_files import sync_path
 from omcore.types import NodeId, replace
 
 KEEPERS = 3  # with home and runner

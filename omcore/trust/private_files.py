@@ -86,8 +86,9 @@ def _write_new(path: Path, data: bytes) -> Path:
     return temporary
 
 
-def _sync_directory(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def sync_path(path: Path) -> None:
+    """Wait until the disk has a file or directory; raises OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
     finally:
@@ -98,7 +99,7 @@ def replace_private(path: Path, data: bytes) -> None:
     """Write `data` to `path` (0600) so that a crash leaves the old content or the new one, whole."""
     temporary = _write_new(path, data)
     temporary.replace(path)
-    _sync_directory(path.parent)
+    sync_path(path.parent)
 
 
 def create_private(path: Path, data: bytes) -> None:
@@ -108,4 +109,4 @@ def create_private(path: Path, data: bytes) -> None:
         os.link(temporary, path)
     finally:
         temporary.unlink()
-    _sync_directory(path.parent)
+    sync_path(path.parent)

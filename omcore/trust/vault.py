@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from omcore.errors import NotTrusted
-from omcore.trust.private_files import create_private, read_private
+from omcore.trust.private_files import create_private, read_private, sync_path
 
 VAULT_KEY = "vault.key"
 NEW = ".new"  # what a file is called until it is whole
@@ -100,11 +100,7 @@ def put_away(images: Path, to: Path, key: bytes, whose: str, pack: Callable[[byt
         temporary.replace(to)
     finally:
         temporary.unlink(missing_ok=True)
-    directory = os.open(to.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_path(to.parent)
     return written
 
 
