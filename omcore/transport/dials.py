@@ -60,6 +60,11 @@ class Peer(msgspec.Struct):
     def __post_init__(self) -> None:
         self.ways = tuple((address, key) for key in self.keys for address in self.addresses)
 
+    @property
+    def one_way(self) -> bool:
+        """True if it cannot be dialled, and is reached by its own connection."""
+        return self.closed and self.back is not None
+
     def same(self, other: Peer) -> bool:
         """True if addresses and keys are unchanged."""
         return (self.addresses, self.keys) == (other.addresses, other.keys)
@@ -309,5 +314,5 @@ class Dials:
         peer.failures += 1
         longest = min(REDIAL_S[1], REDIAL_S[0] * 2.0**peer.failures)
         peer.not_before = self._clock() + self._rng.uniform(REDIAL_S[0], longest)
-        if self.on_failed and (failure.refused or not (peer.closed and peer.back)):
+        if self.on_failed and (failure.refused or not peer.one_way):
             self.on_failed(failure)

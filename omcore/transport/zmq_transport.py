@@ -212,7 +212,7 @@ class ZmqTransport:
         dial = self._dials.open.get(node)
         waits = peer.not_before - now
         address = peer.ways[peer.next_way % len(peer.ways)][0] if peer.ways else ""
-        if peer.closed and peer.back:
+        if peer.one_way:
             return replace(self._tally.of(node).link(LinkState.UP, address, None, now), one_way=True)
         if dial is not None:
             state = LinkState.UP if dial.up else LinkState.DIALLING
@@ -358,7 +358,7 @@ class ZmqTransport:
             return None
         if peer is not None:
             back = (door.number, frames[0].bytes) if frames[0].bytes.startswith(TWO_WAY) else None
-            if not (peer.closed and back and back == peer.back):
+            if not (peer.one_way and back == peer.back):
                 peer.not_before = 0.0  # it lives, so it may be dialled again at once
             peer.back = back
             self._inbound.heard(int(body.get(zmq.SRCFD)), address)
