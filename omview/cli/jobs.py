@@ -84,7 +84,7 @@ def settings(job: str, words: tuple[str, ...]) -> None:
     hint cpu|io|none    it will always compute; or it should stay near its files
     together on|off     balancing moves it whole, not process by process
     port PORT[:JOB_PORT]  this port of its home leads to a job with --net home
-    no-port PORT        it does no longer; open connections stay
+    no-port PORT          close that port; open connections stay
 
     A job stays where it runs now, whatever is set. `omview lock` forbids all moves.
     """
