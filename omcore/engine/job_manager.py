@@ -30,6 +30,7 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
 from omcore.migration.at_home import AtHome
+from omcore.migration.door_calls import DoorCalls
 from omcore.migration.file_transfer import FileTransfer
 from omcore.migration.home_files import HomeFiles
 from omcore.migration.migrate import Migrator
@@ -96,6 +97,7 @@ class JobManager:
         self.networks = HomeNetworks(jobs)
         self.starting = JobStarter(jobs, self.job_settings, self.networks, place)
         self.home_files = HomeFiles(jobs)
+        self.door_calls = DoorCalls(jobs)
         self.examining = Preflight(jobs, reachability)
         self.shipping = FileTransfer(jobs, self.examining)
         self.moving = Migrator(jobs, self.job_settings, self.home_files, reachability)
@@ -128,6 +130,8 @@ class JobManager:
         # What is held comes first: a home that asks us must never hear "no copy" because we have not looked yet.
         for record in records:
             self.held[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
+        if records and not self.jobs.permissions.system:
+            self.door_calls.listen()
         # CRIU may be at work in a pod for minutes; until then that job answers nobody, but all else goes on.
         finding = [self._context.spawn(self.held[record.job].recover(record)) for record in records]
         if finding:
@@ -249,6 +253,7 @@ class JobManager:
         return (
             self.starting,
             self.networks,
+            self.door_calls,
             self.examining,
             self.shipping,
             self.parking,
@@ -285,6 +290,7 @@ class JobManager:
         reserve(self.jobs, prepare)
 
     def home_door(self, job: JobId, token: bytes) -> HomeDoor:
+        self.door_calls.listen()
         return self.shipping.offered(job, token)
 
     async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:

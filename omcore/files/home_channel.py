@@ -1,40 +1,21 @@
-"""One end of the way to home's files, as a process of its own that outlives engines; see `home_mount.py`.
+"""The channel between a pod's `sshfs` and an `sftp-server` at home; `home_worker.py` runs each end.
 
-At home it *serves*: it listens, and for each session that shows the key it runs an `sftp-server` that sees neither the
-engine's directories nor keys. At the destination it *mounts*: it joins the pod's `sshfs` to such a session. In between
-bytes go both ways exactly once, whatever happens to connections: each end keeps what the other has not confirmed, and
+Bytes go both ways exactly once, whatever happens to connections: each end keeps what the other has not confirmed, and
 a broken connection is made again and goes on where it was. While there is none the job's reads and writes wait. Only
 when home no longer knows the session (its node was rebooted) the mount ends, and they fail.
 
-Run by file path with `python -I`; imports nothing of omview. One JSON line on stdin:
-
-    serve: {"role", "listen", "ports", "door", "key", "lease", "hide", "wrapper", "sftp"}
-           -> {"port"} or {"failed"} on stdout
-    mount: {"role", "address", "door", "key", "fd"}
-
-On the wire: the caller says `door 16 | session 16 | nonce 16`, the other `nonce 16`; then frames `length u32 | type
+On the wire: the mount says `door 16 | session 16 | nonce 16`, the other `nonce 16`; then frames `length u32 | type
 u8 | ciphertext + tag`, AES-256-GCM, key = BLAKE2b-256(key, both nonces and direction), nonce = counter. HELLO tells
 how many bytes came so far, DATA carries the next ones, ACK confirms, BYE ends the session, GONE: it is not known.
 """
 
 from __future__ import annotations
 
-import ctypes
 import hashlib
-import hmac
-import json
-import os
-import resource
-import secrets
 import selectors
-import signal
 import socket
 import struct
-import subprocess
-import sys
-import threading
 import time
-from typing import Any
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -45,11 +26,8 @@ WINDOW = 4 << 20
 """Bytes each way that the other end has not confirmed; beyond, the reader waits."""
 CHUNK = 64 << 10
 PING_S, DEAD_S = 5.0, 20.0
-SESSIONS, CALLERS = 8, 8
-CALLER_S = 5.0
 _HEADER = struct.Struct(">IB")
-_OFFSET = struct.Struct(">Q")
-_FIRST = 48
+OFFSET = struct.Struct(">Q")
 _TAG = 16
 
 
@@ -154,11 +132,11 @@ class Session:
         """Go on over this connection."""
         self.drop()
         self.line, self.greeted = line, False
-        line.put(HELLO, _OFFSET.pack(self.received))
+        line.put(HELLO, OFFSET.pack(self.received))
         self.confirmed = self.received
         if line.hello is not None:
             try:
-                self._heard(line, HELLO, _OFFSET.pack(line.hello))
+                self._heard(line, HELLO, OFFSET.pack(line.hello))
             except Broken:
                 self.drop()
 
@@ -184,6 +162,18 @@ class Session:
             except (Broken, OSError):
                 pass
             self.drop()
+
+    def idle(self, pause: float) -> None:
+        """Without a connection: take what sshfs says, and notice when it ends."""
+        until = time.monotonic() + pause
+        while not self.over and (left := until - time.monotonic()) > 0:
+            if len(self.kept) >= WINDOW:
+                time.sleep(left)
+                return
+            with selectors.DefaultSelector() as chosen:
+                chosen.register(self.local, selectors.EVENT_READ)
+                if chosen.select(left):
+                    self._from_local()
 
     def _turn(self) -> None:
         with selectors.DefaultSelector() as chosen:
@@ -245,7 +235,7 @@ class Session:
 
     def _heard(self, line: Line, kind: int, plain: bytes) -> None:
         if kind == HELLO:
-            (received,) = _OFFSET.unpack(plain)
+            (received,) = OFFSET.unpack(plain)
             self._confirm(received)
             self.sent, self.greeted = received, True
         elif kind == DATA:
@@ -253,7 +243,7 @@ class Session:
             self.received += len(plain)
             self._to_local()
         elif kind == ACK:
-            self._confirm(_OFFSET.unpack(plain)[0])
+            self._confirm(OFFSET.unpack(plain)[0])
         elif kind == BYE:
             self.over = True
         elif kind == GONE:
@@ -275,212 +265,8 @@ class Session:
                 line.put(DATA, bytes(self.kept[start : start + size]))
                 self.sent += size
             if self.received - self.confirmed >= CHUNK or (self.received != self.confirmed and not line.out):
-                line.put(ACK, _OFFSET.pack(self.received))
+                line.put(ACK, OFFSET.pack(self.received))
                 self.confirmed = self.received
         if now - line.told > PING_S:
             line.put(PING)
         line.flush()
-
-
-def exactly(sock: socket.socket, size: int, until: float) -> bytes:
-    """Read exactly so many bytes before the deadline.  Raises Broken."""
-    data = b""
-    while len(data) < size:
-        sock.settimeout(max(0.01, until - time.monotonic()))
-        try:
-            piece = sock.recv(size - len(data))
-        except OSError as error:
-            raise Broken from error
-        if not piece:
-            raise Broken
-        data += piece
-    return data
-
-
-# ---- home
-
-
-class Server:
-    """Home's end: a listener and the sessions that came through it."""
-
-    def __init__(self, task: dict[str, Any]) -> None:
-        self._task = task
-        self._door, self._key = bytes.fromhex(task["door"]), bytes.fromhex(task["key"])
-        self._sessions: dict[bytes, Session] = {}
-        self._callers = threading.BoundedSemaphore(CALLERS)
-        self._lock = threading.Lock()
-
-    def run(self, listener: socket.socket) -> None:
-        """Take callers until the lease is taken away."""
-        listener.settimeout(1.0)
-        while os.path.exists(self._task["lease"]):
-            try:
-                caller, _ = listener.accept()
-            except TimeoutError:
-                continue
-            except OSError:
-                time.sleep(0.2)
-                continue
-            if not self._callers.acquire(blocking=False):
-                caller.close()
-                continue
-            threading.Thread(target=self._caller, args=(caller,), daemon=True).start()
-        with self._lock:
-            sessions = list(self._sessions.values())
-        for session in sessions:
-            session.attach(None)
-        time.sleep(0.2)
-
-    def _caller(self, caller: socket.socket) -> None:
-        try:
-            self._greet(caller)
-        except (Broken, OSError):
-            caller.close()
-        finally:
-            self._callers.release()
-
-    def _greet(self, caller: socket.socket) -> None:
-        """Nothing is done for a caller before it has shown the key."""
-        until = time.monotonic() + CALLER_S
-        first = exactly(caller, _FIRST, until)
-        if not hmac.compare_digest(first[:16], self._door):
-            raise Broken
-        name, nonce = first[16:32], secrets.token_bytes(16)
-        caller.settimeout(CALLER_S)
-        caller.sendall(nonce)
-        line = Line(caller, self._key, first[32:] + nonce, TO_GUEST)
-        hello = self._hello(line, until)
-        with self._lock:
-            session = self._sessions.get(name)
-            if session is None and hello == 0 and len(self._sessions) < SESSIONS:
-                session = self._sessions[name] = self._start(name)
-        if session is None:
-            line.put(GONE)
-            line.flush()
-            raise Broken
-        line.hello = hello
-        session.attach(line)
-
-    def _hello(self, line: Line, until: float) -> int:
-        while True:
-            with selectors.DefaultSelector() as chosen:
-                chosen.register(line.sock, selectors.EVENT_READ)
-                if not chosen.select(max(0.0, until - time.monotonic())):
-                    raise Broken
-            frames = line.take()
-            if frames:
-                kind, plain = frames[0]
-                if kind != HELLO or len(plain) != _OFFSET.size or len(frames) > 1:
-                    raise Broken
-                return int(_OFFSET.unpack(plain)[0])
-
-    def _start(self, name: bytes) -> Session:
-        ours, theirs = socket.socketpair()
-        task = self._task
-        child = subprocess.Popen(
-            [sys.executable, "-I", "-S", task["wrapper"]],
-            stdin=theirs.fileno(),
-            stdout=theirs.fileno(),
-            stderr=subprocess.DEVNULL,
-            env={"HOME": "/", "OMVIEW_HIDE": json.dumps(task["hide"]), "OMVIEW_SFTP": json.dumps(task["sftp"])},
-            cwd="/",
-        )
-        theirs.close()
-        session = Session(name, ours)
-        threading.Thread(target=self._serve, args=(session, child), daemon=True).start()
-        return session
-
-    def _serve(self, session: Session, child: subprocess.Popen[bytes]) -> None:
-        session.run()
-        session.local.close()
-        try:
-            child.wait(5.0)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            child.wait()
-        with self._lock:
-            self._sessions.pop(session.name, None)
-
-
-def serve(task: dict[str, Any]) -> None:
-    """Listen, say where, and serve."""
-    host, any_port = task["listen"]
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    for port in (*task.get("ports", ()), any_port):  # as `transfer/listen.py`, which is not to be had here
-        try:
-            listener = socket.create_server((host, port), family=family, backlog=CALLERS)
-            break
-        except OSError as error:
-            failure = error.strerror or str(error)
-    else:
-        print(json.dumps({"failed": failure}), flush=True)
-        return
-    print(json.dumps({"port": listener.getsockname()[1]}), flush=True)
-    null = os.open("/dev/null", os.O_RDWR)
-    os.dup2(null, 0)
-    os.dup2(null, 1)
-    Server(task).run(listener)
-
-
-# ---- destination
-
-
-def mount(task: dict[str, Any]) -> None:
-    """Join the descriptor of an sshfs to a session at home, until one of them ends."""
-    door, key = bytes.fromhex(task["door"]), bytes.fromhex(task["key"])
-    session = Session(secrets.token_bytes(16), socket.socket(fileno=task["fd"]))
-    pause = 0.1
-    while not session.over and not session.gone:
-        line = _call(tuple(task["address"]), door, session.name, key)
-        if line is None:
-            _idle(session, pause)
-            pause = min(2.0, pause * 2)
-            continue
-        pause = 0.1
-        session.begin(line)
-        session.run(0.0)
-    session.local.close()
-
-
-def _call(address: tuple[str, int], door: bytes, name: bytes, key: bytes) -> Line | None:
-    nonce = secrets.token_bytes(16)
-    try:
-        sock = socket.create_connection(address, timeout=CALLER_S)
-    except OSError:
-        return None
-    try:
-        sock.sendall(door + name + nonce)
-        theirs = exactly(sock, 16, time.monotonic() + CALLER_S)
-        return Line(sock, key, nonce + theirs, TO_HOME)
-    except (Broken, OSError):
-        sock.close()
-        return None
-
-
-def _idle(session: Session, pause: float) -> None:
-    """Without a connection: take what sshfs says, and notice when it ends."""
-    until = time.monotonic() + pause
-    while not session.over and (left := until - time.monotonic()) > 0:
-        if len(session.kept) >= WINDOW:
-            time.sleep(left)
-            return
-        with selectors.DefaultSelector() as chosen:
-            chosen.register(session.local, selectors.EVENT_READ)
-            if chosen.select(left):
-                session._from_local()
-
-
-def main() -> None:
-    """Do the task that comes on stdin."""
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    ctypes.CDLL(None).prctl(4, 0, 0, 0, 0)  # PR_SET_DUMPABLE: it holds the key of the channel
-    signal.signal(signal.SIGPIPE, signal.SIG_IGN)
-    task = json.loads(sys.stdin.buffer.readline())
-    if task["role"] == "serve":
-        serve(task)
-    else:
-        mount(task)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,6 +1,6 @@
 """Home's file system as the root of a job's pods elsewhere: the door at home, and what a pod needs to go through it.
 
-A door is a process of its own (`home_channel.py`) that outlives the engine; it stays open as long as its lease, a
+A door is a process of its own (`home_worker.py`) that outlives the engine; it stays open as long as its lease, a
 file beside the job's journal, exists. Behind it an `sftp-server` runs as the job's owner, in mounts of its own that
 hide the engine's directories and what no guest may see.
 """
@@ -14,6 +14,7 @@ import os
 import pwd
 import secrets
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -24,10 +25,12 @@ from omcore.checkpoint.criu import Criu
 from omcore.errors import PodError, Refused
 from omcore.types import Check, HomeDoor
 
-WORKER = Path(__file__).with_name("home_channel.py")
+WORKER = (sys.executable, "-I", str(Path(__file__).parents[1] / "standalone.py"), "files.home_worker")
 HIDDEN = Path(__file__).with_name("sftp_jail.py")
 LEASE = "door-"
 """Leases begin so, beside the journal."""
+CALLS = "calls.sock"
+"""In the runtime directory: there a mount asks its engine for a call of the home."""
 _START_S = 20.0
 _WORKER_FD = 5  # as `jobs.podroot` hands it over
 _SFTP = ("/usr/lib/openssh/sftp-server", "/usr/libexec/openssh/sftp-server", "/usr/lib/ssh/sftp-server")
@@ -73,10 +76,10 @@ async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str
     await asyncio.to_thread(lease.touch, 0o600)
     task = {
         "role": "serve", "listen": [host, 0], "ports": list(ports), "door": door.hex(), "key": key.hex(),
-        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"],
+        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"], "hatch": _hatch(door),
     }  # fmt: skip
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-I", str(WORKER),
+        *WORKER,
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL,
         env={}, cwd="/", start_new_session=True,
     )  # fmt: skip
@@ -96,23 +99,38 @@ async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str
     return HomeDoor(host, int(said["port"]), door, key)
 
 
+def hand_to_door(door: bytes, connection: socket.socket) -> None:
+    """Give a door's server a connection, which it treats as any caller; raises OSError."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as hatch:
+        hatch.connect(_hatch(door))
+        socket.send_fds(hatch, [b"!"], [connection.fileno()])
+
+
+def _hatch(door: bytes) -> str:
+    """Name an abstract socket: it goes with its server, and leaves no file."""
+    return f"\0omview-door-{door.hex()}"
+
+
 def close_door(lease: Path) -> None:
     """The server ends within two seconds, and with it what a pod still does with home's files."""
     lease.unlink(missing_ok=True)
 
 
-def root_of(door: HomeDoor, criu: Criu | None) -> dict[str, object]:
-    """What the shim needs to make home's files its root; raises `PodError`."""
+def root_of(door: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dict[str, object]:
+    """What the shim needs to make home's files its root; raises `PodError`.
+
+    `engine` is the path of `CALLS`.  The mount asks there first if the way to the home is known to be `closed`.
+    """
     sshfs = shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin")
     prefix = prefix_of(criu) if criu else ""
     if sshfs is None or not prefix:
         raise PodError("home's files cannot be mounted here", "It takes sshfs, and the CRIU that omview got.")
     task = {
         "role": "mount", "address": [door.host, door.port], "door": door.door.hex(), "key": door.key.hex(),
-        "fd": _WORKER_FD,
+        "fd": _WORKER_FD, "engine": engine, "closed": closed,
     }  # fmt: skip
     return {
-        "worker": [sys.executable, "-I", str(WORKER)],
+        "worker": list(WORKER),
         "task": json.dumps(task),
         "sshfs": [sshfs, ":/", "/dev/fd/{fuse}", "-f", "-o", _options(sshfs)],
         "criu": prefix,

@@ -1,4 +1,4 @@
-"""Becomes an `sftp-server` in mounts of its own, where what no guest may see is hidden; `home_channel.py` starts it.
+"""Becomes an `sftp-server` in mounts of its own, where what no guest may see is hidden; `home_worker.py` starts it.
 
 Run by `python -I -S`. OMVIEW_HIDE: directories and files that look empty; OMVIEW_SFTP: the server's command line. As
 an ordinary user it makes a user namespace for that, with that user's own number, and gains no right by it.

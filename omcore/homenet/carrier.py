@@ -134,7 +134,7 @@ class Carrier:
 
     def _keep_dialling(self) -> None:
         async def again() -> None:
-            while self.line is None and not self._closed:
+            while self._connect and self.line is None and not self._closed:
                 await asyncio.sleep(_REDIAL_S)
                 with contextlib.suppress(OSError):
                     await self._dial()
@@ -143,9 +143,11 @@ class Carrier:
             self._redial = asyncio.create_task(again())
 
     async def _dial(self) -> None:
-        if self._connect is None or self._closed:
-            return
-        line = await self._connect(self)
+        if self._connect is not None and not self._closed:
+            self.take(await self._connect(self))
+
+    def take(self, line: Line) -> None:
+        """Go on over this line, unless there is one already."""
         if self.line is None and not self._closed:
             self.line = line
             self._say_state()

@@ -1,7 +1,7 @@
 """The line between a pod's carrier and the job's gateway: encrypted between nodes, plain calls within one relay.
 
-The carrier dials and says `door 16 | nonce 16`, and the gateway answers `nonce 16`.  Then both send the sealed frames
-of `transfer/frames.py`, under a key made of the door's key and both nonces.  Each side's first one is HELLO.
+Whoever has dialled, the carrier says `door 16 | nonce 16`, and the gateway answers `nonce 16`.  Then both send the
+sealed frames of `transfer/frames.py`, under a key made of the door's key and both nonces.  Each side's first is HELLO.
 
     FRAMES  both ways: whole Ethernet frames
     GOT     both ways: so many more FRAMES have come
@@ -27,6 +27,7 @@ from typing import Protocol
 
 from omcore.errors import RemoteProtocolError
 from omcore.homenet.stream import Stream, buffer
+from omcore.transfer.callers import read_exactly
 from omcore.transfer.frames import HEADER, TAG, Frames, TransferError
 from omcore.types import HomeDoor
 
@@ -179,20 +180,26 @@ class SealedLine(Line):
 
 async def dial(door: HomeDoor, listener: Listener) -> Line:
     """Connect to a gateway on another node; raises OSError."""
-    loop, nonce = asyncio.get_running_loop(), secrets.token_bytes(_NONCE)
     with socket.socket(socket.AF_INET6 if ":" in door.host else socket.AF_INET) as sock:
         sock.setblocking(False)
         async with asyncio.timeout(GREET_S):
-            await loop.sock_connect(sock, (door.host, door.port))
-            await loop.sock_sendall(sock, door.door + nonce)
-            ciphers = await _show_key(sock, door, nonce + await _read(sock, _NONCE), _TO_HOME)
-        return SealedLine(sock.dup(), ciphers, listener)
+            await asyncio.get_running_loop().sock_connect(sock, (door.host, door.port))
+        return await knock(sock, door, listener)
+
+
+async def knock(sock: socket.socket, door: HomeDoor, listener: Listener) -> Line:
+    """Make a line of a connection to the home; raises OSError.  The caller closes `sock`."""
+    nonce = secrets.token_bytes(_NONCE)
+    async with asyncio.timeout(GREET_S):
+        await asyncio.get_running_loop().sock_sendall(sock, door.door + nonce)
+        ciphers = await _show_key(sock, door, nonce + await read_exactly(sock, _NONCE), _TO_HOME)
+    return SealedLine(sock.dup(), ciphers, listener)
 
 
 async def greet(sock: socket.socket, find: Callable[[bytes], HomeDoor]) -> tuple[HomeDoor, tuple[Frames, Frames]]:
     """Have a caller name a door and show its key; raises OSError, as `find` does for an unknown door."""
     async with asyncio.timeout(GREET_S):
-        first, nonce = await _read(sock, 2 * _NONCE), secrets.token_bytes(_NONCE)
+        first, nonce = await read_exactly(sock, 2 * _NONCE), secrets.token_bytes(_NONCE)
         door = find(first[:_NONCE])
         await asyncio.get_running_loop().sock_sendall(sock, nonce)
         return door, await _show_key(sock, door, first[_NONCE:] + nonce, _TO_JOB)
@@ -202,18 +209,9 @@ async def _show_key(sock: socket.socket, door: HomeDoor, nonces: bytes, way: int
     key = hashlib.blake2b(nonces, digest_size=32, key=door.key, person=b"omview-net-1").digest()
     out, back = Frames(key, door.door, way), Frames(key, door.door, 1 - way)
     await asyncio.get_running_loop().sock_sendall(sock, bytes(out.seal(HELLO, b"")))
-    hello = memoryview(await _read(sock, HEADER.size + TAG))
+    hello = memoryview(await read_exactly(sock, HEADER.size + TAG))
     try:
         back.open(HELLO, hello[HEADER.size :], _PLAIN[:0])
     except TransferError:
         raise ConnectionError("the other end has another key") from None
     return out, back
-
-
-async def _read(sock: socket.socket, size: int) -> bytes:
-    data = b""
-    while len(data) < size:
-        if not (more := await asyncio.get_running_loop().sock_recv(sock, size - len(data))):
-            raise ConnectionError("the other end hung up")
-        data += more
-    return data

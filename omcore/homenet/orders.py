@@ -62,6 +62,18 @@ class Carry(msgspec.Struct, frozen=True, tag=True):
     pod: str
     job: JobId
     door: HomeDoor | None
+    dials: bool = True  # else a `Knock` follows
+
+
+class Knock(msgspec.Struct, frozen=True, tag=True):
+    """Give a carrier the connection that comes along: the home has called, because it cannot be dialled."""
+
+    pod: str
+    door: HomeDoor
+
+
+class Greet(msgspec.Struct, frozen=True, tag=True):
+    """Treat the connection that comes along as a caller; its other end gets a `Knock`."""
 
 
 class Join(msgspec.Struct, frozen=True, tag=True):
@@ -93,4 +105,4 @@ class Reply(msgspec.Struct, frozen=True):
     door: HomeDoor | None = None
 
 
-Order = Open | Admit | Settle | End | Carry | Join | Cut | Leave
+Order = Open | Admit | Settle | End | Carry | Knock | Greet | Join | Cut | Leave

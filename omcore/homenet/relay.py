@@ -17,9 +17,7 @@ import resource
 import secrets
 import socket
 import sys
-from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any
 
 import msgspec
 
@@ -31,6 +29,7 @@ from omcore.homenet.orders import Reply
 from omcore.homenet.passt import try_out
 from omcore.language.ports import clash
 from omcore.linux import syscalls
+from omcore.transfer.callers import Tasks, accept_each
 from omcore.transfer.fork_server import become, warm_up
 from omcore.transfer.listen import listen_first
 from omcore.types import Account, HomeDoor, JobId
@@ -39,8 +38,6 @@ from omcore.users import cgroups
 _IDLE_S = 5.0
 _CALLERS = 64  # that have not shown a key yet; the oldest makes room
 _ORDERS: msgspec.msgpack.Decoder[orders.Order] = msgspec.msgpack.Decoder(orders.Order)
-
-Tasks = list[asyncio.Task[None]]
 
 
 class Relay:
@@ -51,11 +48,12 @@ class Relay:
         self._carriers: dict[str, Carrier] = {}
         self._listeners: dict[str, tuple[int, asyncio.Task[None]]] = {}  # by address, with their ports
         self._tried: set[orders.Program] = set()
+        self._greetings: set[asyncio.Task[None]] = set()
 
     async def serve(self, control: socket.socket) -> None:
         """Obey until nothing is left to do."""
         at_work: Tasks = []
-        accepting = asyncio.create_task(_accept(control, self._answer, at_work, sys.maxsize))
+        accepting = asyncio.create_task(accept_each(control, self._answer, at_work, sys.maxsize))
         while True:
             await asyncio.sleep(_IDLE_S)
             if not os.fstat(sys.stderr.fileno()).st_nlink:  # log and socket are deleted: no engine will say `End`
@@ -86,13 +84,21 @@ class Relay:
         if isinstance(order, orders.Admit | orders.Settle | orders.End):
             gateway = self._gateways.get(order.job)
             return await self._at_gateway(gateway, order) if gateway else Reply(known=False)
-        if descriptors:
+        if isinstance(order, orders.Greet):  # the other end speaks only after the engines have answered
+            self._greetings.add(task := asyncio.create_task(self._greet_called(_connection(descriptors))))
+            task.add_done_callback(self._greetings.discard)
+            return Reply()
+        if isinstance(order, orders.Knock):
+            with _connection(descriptors) as home:
+                if (carrier := self._carriers.get(order.pod)) is not None:
+                    carrier.take(await line.knock(home, order.door, carrier))
+        elif descriptors:
             self._carriers[order.pod] = Carrier(descriptors, lambda: self._carriers.pop(order.pod, None))
         carrier = self._carriers.get(order.pod)
         if carrier is None:
             return Reply(known=False)
         match order:
-            case orders.Carry():
+            case orders.Carry(dials=True):
                 await carrier.connect(partial(line.dial, order.door) if order.door else partial(self._local, order.job))
             case orders.Join():
                 await carrier.join()
@@ -140,7 +146,7 @@ class Relay:
         """Return the port that all jobs share at this address: a firewall lets only a few through."""
         if host not in self._listeners:
             listener = listen_first(host, reversed(ports), _CALLERS)
-            accepting = asyncio.create_task(_accept(listener, self._greet, [], _CALLERS))
+            accepting = asyncio.create_task(accept_each(listener, self._greet, [], _CALLERS))
             self._listeners[host] = listener.getsockname()[1], accepting
         return self._listeners[host][0]
 
@@ -148,6 +154,10 @@ class Relay:
         door, ciphers = await line.greet(caller, lambda name: self._behind(name)[1])
         gateway, _ = self._behind(door.door)  # it may have been shut meanwhile
         gateway.add(line.SealedLine(caller.dup(), ciphers, gateway), door)
+
+    async def _greet_called(self, runner: socket.socket) -> None:
+        with runner, contextlib.suppress(OSError):
+            await self._greet(runner)
 
     def _behind(self, name: bytes) -> tuple[Gateway, HomeDoor]:
         for gateway in self._gateways.values():
@@ -157,27 +167,12 @@ class Relay:
         raise ConnectionError("no such door")
 
 
-async def _accept(
-    listener: socket.socket, serve: Callable[[socket.socket], Coroutine[Any, Any, None]], tasks: Tasks, most: int
-) -> None:
-    """Serve each caller in one of at most so many `tasks`, and hang up afterwards."""
-
-    async def one(caller: socket.socket) -> None:
-        with caller, contextlib.suppress(OSError):
-            await serve(caller)
-
-    listener.setblocking(False)
-    while True:
-        try:
-            caller, _ = await asyncio.get_running_loop().sock_accept(listener)
-        except OSError:  # out of descriptors, for now
-            await asyncio.sleep(0.1)
-            continue
-        tasks.append(task := asyncio.create_task(one(caller)))
-        task.add_done_callback(tasks.remove)
-        for old in tasks[:-most]:
-            old.cancel()
-        await asyncio.sleep(0)  # a flood of callers must not starve the jobs
+def _connection(descriptors: list[int]) -> socket.socket:
+    if not descriptors:  # the kernel drops them when we have too many
+        raise ConnectionError("no connection came with the order")
+    sock = socket.socket(fileno=descriptors[0])
+    sock.setblocking(False)
+    return sock
 
 
 def main() -> None:

@@ -31,9 +31,9 @@ class Relays:
         self._log = directory / "relay.log"
         self._starting = asyncio.Lock()
 
-    async def tell(self, uid: int, order: Order) -> Reply:
+    async def tell(self, uid: int, order: Order, descriptors: Sequence[int] = ()) -> Reply:
         """Give an order to a user's relay, if one runs.  Raises `Refused` with its words, or `PodError`."""
-        return await self._ask(uid, order) or Reply(known=False)
+        return await self._ask(uid, order, descriptors) or Reply(known=False)
 
     async def begin(self, account: Account | None, order: Order, descriptors: Sequence[int] = ()) -> Reply:
         """Give an order as `tell` does, and start the relay if need be; without an account it is the engine's user."""

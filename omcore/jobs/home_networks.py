@@ -91,9 +91,7 @@ class HomeNetworks:
     async def _offer(self, sender: NodeId, question: AskNetwork) -> Network:
         home, door = self._jobs.home_of(question.job), None
         async with self._turns[home.meta.uid]:
-            move = home.machine.book.move
-            if sender not in (home.owner, *((move.source, move.dest) if move else ())):
-                raise Refused("That job does not run there.")
+            check_takes_part(home, sender)
             self._settled.discard(home.id)
             await self._open(home, home.meta.ties.ports)
             if sender != self._context.me:
@@ -113,3 +111,10 @@ class HomeNetworks:
         account = account_for(self._jobs, context.me, Actor(meta.uid, meta.user), home.id)
         rules = meta.ties.home_ports, context.config.net_allow, names.name_servers()
         await self._jobs.relays.begin(account, orders.Open(home.id, self._program, ports, *rules))
+
+
+def check_takes_part(home: HomeJob, node: NodeId) -> None:
+    """Raise `Refused` unless this node runs the job, or is an end of its open move."""
+    move = home.machine.book.move
+    if node not in (home.owner, *((move.source, move.dest) if move else ())):
+        raise Refused("That job does not run there.")

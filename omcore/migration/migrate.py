@@ -324,7 +324,7 @@ class Migrator:
         self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None
     ) -> tuple[Check, ...]:
         """What keeps the job from its home's files or network there, or its source from parking images here."""
-        closed = await self._reachability.why_not(dest) if files == "home" or ties.at_home else ()
+        closed = await self._reachability.why_no_stream(dest) if files == "home" or ties.at_home else ()
         if parks not in (None, dest) and self._context.me != dest:
             closed += await self._reachability.why_no_stream(parks)
         return closed

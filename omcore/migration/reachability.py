@@ -40,31 +40,24 @@ class Reachability:
     def __init__(self, context: Context, transport: Transport) -> None:
         self._context = context
         self._transport = transport
-        self._good: dict[NodeId, float] = {}  # when it last got through
-        self._back: dict[NodeId, float] = {}  # when it did not, but this node got through to it
+        self._good: dict[NodeId, float] = {}  # when one of the two last got through to the other
         self._open: dict[NodeId, tuple[socket.socket, asyncio.TimerHandle]] = {}
 
-    async def why_not(self, caller: NodeId, or_back: bool = False) -> tuple[Check, ...]:
-        """A fatal check where that node does not get through to what this one opens for jobs; else nothing."""
-        last = max(self._good.get(caller, -GOOD_S), self._back.get(caller, -GOOD_S) if or_back else -GOOD_S)
-        if caller == self._context.me or self._context.now() - last < GOOD_S:
+    async def why_no_stream(self, caller: NodeId) -> tuple[Check, ...]:
+        """A fatal check where neither that node nor this one gets through to what the other opens for jobs."""
+        if caller == self._context.me or self._context.now() - self._good.get(caller, -GOOD_S) < GOOD_S:
             return ()
         with contextlib.suppress(OmError, OSError):  # what does not answer is no proof of a closed port
             port, through, back = await self._dialled(caller, ASK_S)
             if through or back:
-                (self._good if through else self._back)[caller] = self._context.now()
-            if through is False and not (back and or_back):
+                self._good[caller] = self._context.now()
+            elif through is False:
                 return (self._check(caller, port),)
         return ()
-
-    async def why_no_stream(self, source: NodeId) -> tuple[Check, ...]:
-        """The same for images and parcels, for which either node may dial."""
-        return await self.why_not(source, or_back=True)
 
     def forget(self, caller: NodeId) -> None:
         """Forget that a node got through: its stream broke, and a port may be closed now."""
         self._good.pop(caller, None)
-        self._back.pop(caller, None)
 
     async def _dialled(self, caller: NodeId, patience: float) -> tuple[int, bool | None, bool]:
         """A port, whether that node got through to it (None: it did not try), and whether this one can call back.

@@ -54,6 +54,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     store: Path | None = None  # where the contents of `files` are
     files: Places = Places()  # that came along with the job
     home: HomeDoor | None = None  # its root is home's file system, behind this door
+    call_back: tuple[str, bool] = ("", False)  # for a home that cannot be dialled: see `root_of`
     account: Account | None = None  # whose it is, where that is not the engine's own user
     helper: Helper | None = None  # who makes it then
     tap: TapSpec | None = None  # its own network leads to its home
@@ -187,7 +188,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "apart": list(spec.apart),
             "kept": [prefix_of(spec.criu)] if spec.criu else [],
             "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
-            "home": root_of(spec.home, spec.criu) if spec.home else {},
+            "home": root_of(spec.home, spec.criu, *spec.call_back) if spec.home else {},
             "lock": -1,
             "maps": [],
         }

@@ -9,14 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from omcore.config import Config, open_ports
+from omcore.config import Config, move_ports, open_ports
 from omcore.linux.firewall import opening
 from tests.e2e.conftest import lab_of_three
 from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.e2e.test_files import distribution, ended, moved, reader, served
+from tests.e2e.netkit import HOME, SERVER, TRAFFIC, Scene, ended_well, hear, say, scene
+from tests.e2e.test_files import PLACE, distribution, ended, moved, reader, served
 from tests.e2e.test_refusals import refused
 
-__all__ = ["distribution", "served"]
+__all__ = ["distribution", "scene", "served"]
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -137,11 +138,37 @@ def test_a_port_that_closes_unnoticed_stops_no_move(cluster: Cluster, wall: Wall
     counted(out)
 
 
-def test_home_s_files_need_a_port_of_home(cluster: Cluster, served: str, wall: Wall) -> None:
-    job = reader(cluster, "needs-home", "--files", "home")
+def test_a_home_that_nobody_can_dial_lends_its_files_and_network(scene: Scene, served: str, wall: Wall) -> None:
+    cluster = scene.cluster
+    scene.beside("node3", *TRAFFIC, "serve", "7000")
+    wall("node1", "22", REJECT)
     cluster.restart("node1")
-    cluster.until("needs-home", state="running")
-    wall("node1", "4632", REJECT)
-    opens = opening("", PORTS, "node1")
-    refused(cluster.omview("node1", "migrate", "needs-home", "node2"), "node2 does not get through to node1", opens)
-    ended(cluster, "needs-home", job)
+    script = f"exec 3<>/dev/tcp/{SERVER}/7000; echo up; while read n; do echo $n >&3; read m <&3; "
+    job = scene.job("both", "--files", "home", "bash", "-c", script + f"echo $m >>{PLACE}/heard; echo got $m; done")
+
+    def works(word: str) -> None:
+        say(job, word)
+        hear(job, f"got {word}")
+
+    for node in ("node3", "node2"):
+        cluster.migrate("both", node)
+        works(node)
+    for node in ("node1", "node2"):
+        cluster.restart(node)
+    works("restarted")
+    first, last = move_ports(Config())[0], move_ports(Config())[-1]
+    cut = scene.sh("node2", f"ss -HKtn state established dst {HOME} sport ge :{first} sport le :{last}")
+    assert len(cut.splitlines()) == 2
+    works("cut")
+    ended_well(job)
+    assert scene.sh("node1", f"cat {PLACE}/heard").split() == ["node3", "node2", "restarted", "cut"]
+
+
+def test_a_home_s_network_needs_a_port_of_one_of_the_two(scene: Scene, wall: Wall) -> None:
+    scene.beside("node3", *TRAFFIC, "serve", "7000")
+    words = ("--on", "node2", "--net", "home", *TRAFFIC, "who", SERVER, "7000")
+    for node in ("node1", "node2"):
+        wall(node, "4632", REJECT)
+    refused(scene.run(*words), "node2 does not reach the job's network at node1", PORTS)
+    wall("node2", PORTS, REJECT)
+    assert scene.run(*words).stdout.strip() == HOME

@@ -18,9 +18,8 @@ import pytest
 
 from omcore.files import home_channel
 from omcore.files.home_channel import Session
-from omcore.files.home_mount import HIDDEN
+from omcore.files.home_mount import HIDDEN, WORKER
 
-WORKER = home_channel.__file__
 ECHO = """
 import os
 while data := os.read(0, 1 << 16):
@@ -82,8 +81,9 @@ class Home:
         task = {
             "role": "serve", "listen": ["127.0.0.1", 0], "door": self.door, "key": self.key, "lease": str(self.lease),
             "hide": [], "wrapper": str(HIDDEN), "sftp": [sys.executable, "-I", "-S", "-c", ECHO],
+            "hatch": f"\0{self.door}",
         }  # fmt: skip
-        self.process = subprocess.Popen([sys.executable, "-I", WORKER], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.process = subprocess.Popen(WORKER, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(json.dumps(task).encode() + b"\n")
@@ -94,7 +94,7 @@ class Home:
         """A mounting worker; our end of what would be its sshfs."""
         ours, theirs = socket.socketpair()
         task = {"role": "mount", "address": address, "door": self.door, "key": key or self.key, "fd": theirs.fileno()}
-        process = subprocess.Popen([sys.executable, "-I", WORKER], stdin=subprocess.PIPE, pass_fds=(theirs.fileno(),))
+        process = subprocess.Popen(WORKER, stdin=subprocess.PIPE, pass_fds=(theirs.fileno(),))
         theirs.close()
         assert process.stdin is not None
         process.stdin.write(json.dumps(task).encode() + b"\n")

@@ -6,7 +6,7 @@ import asyncio
 import os
 import socket
 import stat
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest.mock import Mock
@@ -19,7 +19,7 @@ from omcore.errors import OmError
 from omcore.homenet import line
 from omcore.homenet.requirements import find_passt, tun_checks
 from omcore.paths import find_paths
-from omcore.protocol.messages import AskNetwork, Network
+from omcore.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
 from omcore.types import HomeDoor, JobId, replace
 from tests.io.enginekit import WAIT_S, Engine, ash, attached, birch, pair, root, spec
 from tests.io.podkit import CRIU
@@ -93,13 +93,25 @@ def test_an_installed_passt_counts_if_it_is_new_enough(
     assert (found and found.version) == date
 
 
-async def test_only_the_node_that_runs_a_job_gets_into_its_network(ash: Engine, birch: Engine) -> None:
+@pytest.fixture
+def elsewhere() -> Iterator[int]:
+    """A port at an address that is no node's."""
+    with socket.create_server(("127.9.9.9", 0)) as listener:
+        yield listener.getsockname()[1]
+
+
+async def test_only_the_node_that_runs_a_job_gets_into_its_network(ash: Engine, birch: Engine, elsewhere: int) -> None:
     await pair(ash, birch)
     async with echo(ash.client) as talk:
         question = ash.node.me, AskNetwork(talk.job), Network, WAIT_S
         with pytest.raises(OmError, match="does not run there"):
             await birch.node.context.ask(*question)
+        call = ash.node.me, CallForDoor(talk.job, f"127.9.9.9:{elsewhere}", bytes(16)), Nothing, WAIT_S
+        with pytest.raises(OmError, match="does not run there"):
+            await birch.node.context.ask(*call)
         await ash.client.migrate(talk.job, "birch")
+        with pytest.raises(OmError, match="no address of the node"):
+            await birch.node.context.ask(*call)
         door = (await birch.node.context.ask(*question)).door
         assert door is not None
         assert await opens(door)

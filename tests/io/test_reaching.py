@@ -28,7 +28,7 @@ async def test_a_port_of_the_one_that_asks_is_dialled_and_no_other(ash: Engine, 
 async def test_a_closed_port_is_told_and_silence_or_an_older_engine_is_no_proof(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     caller = birch.node.me
-    assert await ash.node.reachability.why_not(caller) == ()
+    assert await ash.node.reachability.why_no_stream(caller) == ()
     assert [(way.ok, way.code) for way in await ash.client.ways()] == [(True, "port_open")]
     ash.node.reachability.forget(caller)
     answers: list[bool | None] = []
@@ -38,12 +38,12 @@ async def test_a_closed_port_is_told_and_silence_or_an_older_engine_is_no_proof(
 
     birch.node.answers.nodes[AskMachine] = answer
     answers.append(False)
-    (check,) = await ash.node.reachability.why_not(caller)
+    (check,) = await ash.node.reachability.why_no_stream(caller)
     assert (check.ok, check.fatal, check.code) == (False, True, "port_closed")
     assert check.text.startswith("birch does not get through to ash at TCP port ")
     assert check.hint
     answers.append(None)  # an engine that does not know the question
-    assert await ash.node.reachability.why_not(caller) == ()
+    assert await ash.node.reachability.why_no_stream(caller) == ()
     assert [way.text for way in await ash.client.ways()] == ["birch does not tell"]
 
 

@@ -9,8 +9,10 @@ import contextlib
 import ipaddress
 import logging
 import os
+from collections.abc import Sequence
+from functools import partial
 
-from omcore.errors import OmError, PodError, Refused, RemoteProtocolError
+from omcore.errors import OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError
 from omcore.homenet import names, orders
 from omcore.homenet.relays import uid_of
 from omcore.homenet.requirements import tun_checks
@@ -18,6 +20,7 @@ from omcore.jobs.context import JobContext
 from omcore.pod.pod import Pod
 from omcore.pod.spawn import TapSpec
 from omcore.protocol.messages import AskNetwork, Network
+from omcore.transfer.ways import Way
 from omcore.types import HomeDoor, JobId, NodeId
 
 log = logging.getLogger(__name__)
@@ -63,7 +66,7 @@ class RunnerNetwork:
         if not self._at_home:
             return
         try:
-            await self._carry(pod)
+            await self._connect(pod, home)
         except OmError as error:
             if needed and home is not None:
                 cluster = self._context.cluster
@@ -98,7 +101,7 @@ class RunnerNetwork:
         """Start anew with the home: a relay may have died, or the job has another home now."""
         try:
             await self._ask(home)
-            await self._carry(pod)
+            await self._connect(pod, home)
             self._checked = 0.0
         except (OmError, OSError) as error:
             log.warning("no network job=%s error=%s", self._id[:8], error)
@@ -111,8 +114,27 @@ class RunnerNetwork:
             raise RemoteProtocolError("The job's home names no way to its network.")
         self._offered = offered
 
-    async def _carry(self, pod: Pod) -> None:
-        order = orders.Carry(_name(pod), self._id, self._offered.door if self._offered else None)
+    async def _connect(self, pod: Pod, home: NodeId | None) -> None:
+        """Have the pod's carrier dial the home, or else the home call; first the way that worked last."""
+        door = self._offered.door if self._offered else None
+        if door is None or home is None:
+            await self._carry(pod, door)
+            return
+        way = self._jobs.ways.to(home)
+        dial, be_called = partial(self._carry, pod, door), partial(self._be_called, pod, door, way)
+        first, second = (be_called, dial) if way.closed else (dial, be_called)
+        try:
+            await first()
+        except (Refused, PeerUnreachable):
+            await second()
+
+    async def _be_called(self, pod: Pod, door: HomeDoor, way: Way) -> None:
+        await self._carry(pod, door, dials=False)
+        with await way.called(self._id) as connection:
+            await self._tell(orders.Knock(_name(pod), door), [connection.fileno()])
+
+    async def _carry(self, pod: Pod, door: HomeDoor | None, dials: bool = True) -> None:
+        order = orders.Carry(_name(pod), self._id, door, dials)
         if (await self._tell(order)).known:
             return
         descriptors = await pod.tap()
@@ -122,8 +144,8 @@ class RunnerNetwork:
             for fd in descriptors:
                 os.close(fd)
 
-    async def _tell(self, order: orders.Order) -> orders.Reply:
-        return await self._jobs.relays.tell(uid_of(self._jobs.records.owner(self._id)), order)
+    async def _tell(self, order: orders.Order, descriptors: Sequence[int] = ()) -> orders.Reply:
+        return await self._jobs.relays.tell(uid_of(self._jobs.records.owner(self._id)), order, descriptors)
 
 
 def _name(pod: Pod) -> str:

@@ -7,6 +7,7 @@ import contextlib
 from pathlib import Path
 
 from omcore.errors import PodError
+from omcore.files.home_mount import CALLS
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.pod import limits
@@ -38,6 +39,7 @@ class PodOptions:
             store=self._jobs.store_of(account),
             files=files.places,
             home=files.home,
+            call_back=(str(self._context.paths.runtime / CALLS), home is not None and self._jobs.ways.to(home).closed),
             apart=files.apart,
             account=account,
             helper=self._jobs.permissions.helper,

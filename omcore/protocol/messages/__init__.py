@@ -121,6 +121,7 @@ TABLE = (
     Row(210, jobs.Wished, WORK, JOB),  # taken from the job's home only
     Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
     Row(237, jobs.Network, WORK, TALK),
+    Row(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),

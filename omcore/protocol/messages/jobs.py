@@ -94,3 +94,12 @@ class Network(msgspec.Struct, frozen=True):
     resolv_conf: bytes
     hosts: bytes
     small_windows: bool = False  # home's socket buffers are small
+
+
+class CallForDoor(msgspec.Struct, frozen=True):
+    """To a job's home, which cannot be dialled: dial this "host:port", and say the token.  Answered by `Nothing`."""
+
+    job: JobId
+    address: str
+    token: bytes
+    files: bytes = b""  # the door to home's files that gets the connection; b"": the job's network does
