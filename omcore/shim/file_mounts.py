@@ -80,6 +80,25 @@ def _touch(path: str) -> None:
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600))
 
 
+def cover(files: dict[str, bytes]) -> None:
+    """Show the job these contents at these paths, such as /etc/resolv.conf."""
+    place, before = "/run/omview/covers", os.umask(0o022)
+    os.makedirs(place)
+    # On a file system of their own they are not among the job's files in /run, which move with it.
+    syscalls.mount("omview-covers", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755")
+    for number, (path, content) in enumerate(files.items()):
+        with open(f"{place}/{number}", "wb") as file:
+            file.write(content)
+        target = os.path.realpath(path)
+        if target.startswith("/run/") and not os.path.exists(target):  # a link to the node's resolver
+            os.makedirs(os.path.dirname(target), exist_ok=True)
+            os.mknod(target)
+        if os.path.exists(target):
+            syscalls.mount(f"{place}/{number}", target, flags=syscalls.MS_BIND)
+            read_only(target)
+    os.umask(before)
+
+
 def read_only(path: str) -> None:
     """Make a mount of ours read-only, keeping what the kernel has locked of it."""
     flags = os.statvfs(path).f_flag & _KEPT | syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV

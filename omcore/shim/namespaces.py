@@ -11,8 +11,8 @@ import os
 import resource
 
 from omcore.linux import syscalls
-from omcore.shim import scratch, tap
-from omcore.shim.file_mounts import Files
+from omcore.shim import scratch, ssh_config, tap
+from omcore.shim.file_mounts import Files, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
 from omcore.shim.processes import MOUNTS_NOTE
@@ -103,6 +103,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     core = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, core[1]))
     userns = uid != 0
+    covers = ssh_config.included() if userns and not config["home"] else {}
     if userns:
         syscalls.unshare(syscalls.CLONE_NEWUSER)
         if config["maps"]:
@@ -133,7 +134,9 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     if home:
         home.become()
     if at_home:
-        tap.mount_names(at_home["names"])
+        covers |= {f"/etc/{name}": content for name, content in at_home["names"].items()}
+    if covers:
+        cover(covers)
     if userns:
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")

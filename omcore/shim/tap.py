@@ -1,4 +1,4 @@
-"""The inside of a network that lives at home (`omcore/homenet/`): a tap, its routes, and home's files for names.
+"""The inside of a network that lives at home (`omcore/homenet/`): a tap and its routes.
 
 Every pod of every such job gets the same addresses, because each job has a gateway of its own.
 """
@@ -10,7 +10,6 @@ import os
 import struct
 
 from omcore.linux import syscalls
-from omcore.shim.file_mounts import read_only
 from omcore.shim.network import LINK
 
 TUN = "/dev/net/tun"
@@ -23,7 +22,6 @@ LOOPBACK4 = bytes((127, 0, 0, 1))
 HOME4 = bytes((169, 254, 213, 2))
 """Stands for home's 127.0.0.1.  Both add the same to a checksum, so one can replace the other in a packet."""
 
-_NAMES = "/run/omview/names"
 _SETTINGS = {
     # passt drops what its own socket does not take.  A small send buffer keeps that loss small.
     "ipv4/tcp_wmem": "4096 65536 262144",
@@ -106,25 +104,6 @@ def hand_over(tap: int, stream: int) -> None:
     finally:
         for fd in (stream, *tables):
             os.close(fd)
-
-
-def mount_names(files: dict[str, bytes]) -> None:
-    """Show the job these contents for files in /etc, such as resolv.conf."""
-    before = os.umask(0o022)
-    os.makedirs(_NAMES)
-    # On a file system of their own they are not among the job's files in /run, which move with it.
-    syscalls.mount("omview-names", _NAMES, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755")
-    for name, content in files.items():
-        with open(f"{_NAMES}/{name}", "wb") as file:
-            file.write(content)
-        target = os.path.realpath(f"/etc/{name}")
-        if target.startswith("/run/") and not os.path.exists(target):  # a link to the node's resolver
-            os.makedirs(os.path.dirname(target), exist_ok=True)
-            os.mknod(target)
-        if os.path.exists(target):
-            syscalls.mount(f"{_NAMES}/{name}", target, flags=syscalls.MS_BIND)
-            read_only(target)
-    os.umask(before)
 
 
 def _lead_home(kernel: int, index: int, ports: list[int]) -> None:

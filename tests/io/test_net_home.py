@@ -20,10 +20,10 @@ from omcore.homenet import line
 from omcore.homenet.requirements import find_passt, tun_checks
 from omcore.paths import find_paths
 from omcore.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
-from omcore.types import HomeDoor, JobId, replace
+from omcore.types import HomeDoor, JobId, RunSpec, replace
 from tests.io.enginekit import WAIT_S, Engine, ash, attached, birch, pair, root, spec
 from tests.io.podkit import CRIU
-from tests.io.systemkit import ANA, as_user, in_own_world, system_engines
+from tests.io.systemkit import ANA, BOB, as_user, in_own_world, system_engines
 
 __all__ = ["ash", "birch", "root"]
 
@@ -157,3 +157,23 @@ def with_tun_for_all() -> None:
 @pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
 def test_with_an_engine_for_all_users_the_network_has_the_rights_of_its_owner() -> None:
     in_own_world("tests.io.test_net_home", "with_tun_for_all", "/dev/net")
+
+
+async def a_user_runs_ssh() -> None:
+    Path("/etc/ssh/ssh_config").write_text("Include /etc/ssh/*.conf\n")
+    Path("/etc/ssh/first.conf").write_text("Include second\n")
+    Path("/etc/ssh/second").write_text("Port 4711\n")
+    async with system_engines() as (ash, _), await as_user(ash, ANA) as ana:
+        run = spec("sh", "-c", "ssh -G localhost 2>&1")
+        assert b"port 4711" in await output(ana, run)
+        os.chown("/etc/ssh/second", BOB, BOB)
+        assert b"Bad owner" in await output(ana, run)
+
+
+async def output(client: SocketClient, run: RunSpec) -> bytes:
+    return b"".join([getattr(item, "data", b"") async for item in client.run(run)])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
+def test_a_users_ssh_accepts_the_files_of_root_that_its_configuration_includes() -> None:
+    in_own_world("tests.io.test_net_home", "a_user_runs_ssh", "/etc/ssh")
