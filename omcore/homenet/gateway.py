@@ -16,6 +16,7 @@ from omcore.homenet.line import CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S,
 from omcore.homenet.orders import Open
 from omcore.homenet.packets import TCP, UDP, Flow
 from omcore.homenet.passt import Passt, check_free
+from omcore.homenet.routes import has_route
 from omcore.homenet.rules import Rules
 from omcore.protocol.codec import unpack
 from omcore.shim.tap import HOME4, LOOPBACK4
@@ -196,8 +197,9 @@ class Gateway:
                 return False
         elif packet.opens:
             self._closing.pop(flow, None)
-        if not self._rules.passes(packet):
-            if packet.opens and not self._held:
+        datagram = packet.protocol == UDP
+        if not self._rules.passes(packet) or (datagram and not has_route(packet.target, packet.target_port)):
+            if (packet.opens or datagram) and not self._held:
                 line.send(FRAMES, packets.refusal(frame, packet))
             return False
         if packet.target == LOOPBACK4:

@@ -70,16 +70,23 @@ def parse(frame: memoryview) -> Packet | None:
 
 
 def refusal(frame: memoryview, packet: Packet) -> bytes:
-    """Return the reset that answers a SYN, so that the program hears "Connection refused" at once."""
-    six = len(packet.source) == 16
-    (sequence,) = struct.unpack_from(">I", frame, _IP + (40 if six else 20) + 4)
-    ends = packet.target + packet.source
-    tcp = struct.pack(">HH4xIBB2x", packet.target_port, packet.source_port, (sequence + 1) % 2**32, 0x50, _RST | _ACK)
-    tcp += _checksum(ends + struct.pack(">HH", TCP, 20) + tcp) + bytes(2)
+    """Return the answer to a SYN or a datagram by which the program hears "Connection refused" at once."""
+    six, ends = len(packet.source) == 16, packet.target + packet.source
+    ports = _IP + (40 if six else 20)
+    if packet.protocol == TCP:
+        following = (int.from_bytes(frame[ports + 4 : ports + 8]) + 1) % 2**32
+        head = struct.pack(">HH4xIBB2x", packet.target_port, packet.source_port, following, 0x50, _RST | _ACK)
+        protocol, tail = TCP, bytes(2)
+    else:  # "port unreachable": the kernel keeps "no route" from most programs
+        protocol, head = (ICMP6, b"\1\4") if six else (ICMP, b"\3\3")
+        tail = bytes(4) + frame[_IP : ports + 8]
+    size = len(head) + 2 + len(tail)
+    pseudo_header = b"" if protocol == ICMP else ends + struct.pack(">HH", protocol, size)
+    body = head + _checksum(pseudo_header + head + tail) + tail
     if six:
-        return _frame(0x86DD, struct.pack(">B3xHBB", 0x60, 20, TCP, 64) + ends + tcp)
-    head = struct.pack(">BxH4xBB", 0x45, 40, 64, TCP)
-    return _frame(0x0800, head + _checksum(head + ends) + ends + tcp)
+        return _frame(0x86DD, struct.pack(">B3xHBB", 0x60, size, protocol, 64) + ends + body)
+    head = struct.pack(">BxH4xBB", 0x45, 20 + size, 64, protocol)
+    return _frame(0x0800, head + _checksum(head + ends) + ends + body)
 
 
 def greeting() -> bytes:

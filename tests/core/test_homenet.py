@@ -93,7 +93,7 @@ def test_any_bytes_are_frames_or_a_protocol_error(start: bytes, rest: bytes) -> 
     frame = bytes(12) + start + rest
     with suppress(RemoteProtocolError):
         for one in packets.split(memoryview(struct.pack(">I", len(frame)) + frame + rest)):
-            if (packet := packets.parse(one)) and packet.opens:
+            if packet := packets.parse(one):
                 packets.refusal(one, packet)
 
 

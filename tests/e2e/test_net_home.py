@@ -110,6 +110,27 @@ def test_names_resolve_as_at_home(scene: Scene) -> None:
     assert ended_well(job).split() == ["10.77.0.99", "db.home.test", "10.77.0.98", "printer"]
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give one host other files in /etc")
+@pytest.mark.parametrize("server", ["10.78.0.1", "fd78::1", "127.0.0.53"])
+def test_a_lookup_that_fails_at_once_at_home_does_so_in_the_job(scene: Scene, server: str) -> None:
+    (scene.place / "resolv.conf").write_text(f"nameserver {server}\noptions timeout:30\n")
+    scene.sh("node1", f"mount --bind {scene.place}/resolv.conf /etc/resolv.conf", undo="umount /etc/resolv.conf")
+    assert scene.run("--net", "home", "timeout", "20", "getent", "hosts", "db.home.test").returncode == 2
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give hosts addresses of IPv6")
+@pytest.mark.parametrize("family", ["-4", "-6"])
+def test_a_home_with_routes_of_one_family_serves_both(scene: Scene, family: str) -> None:
+    scene.beside("node1", *TRAFFIC, "serve", "7000")
+    scene.sh("node1", f"ip {family} route add default dev eth0", undo=f"ip {family} route del default")
+    if family == "-6":
+        scene.sh("node1", "ip route del 10.77.0.0/24", undo="ip route add 10.77.0.0/24 dev eth0")
+    script = f"{WHO} 127.0.0.1 7000; echo up; read go; {WHO} fd77::1 7000"
+    job = scene.job("both", "--home-port", "7000", "sh", "-c", script, ready="127.0.0.1")
+    scene.sh("node1", "ip address add fd77::1/64 dev eth0 nodad", undo="ip address del fd77::1/64 dev eth0")
+    assert ended_well(job).split() == ["up", "fd77::1"]
+
+
 @pytest.mark.parametrize("then", ["moves", "ends"])
 def test_what_a_job_wrote_before_it_closed_still_arrives(scene: Scene, then: str) -> None:
     reader = scene.beside("node3", sys.executable, "-c", READS_LATE)
