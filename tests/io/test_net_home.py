@@ -159,10 +159,14 @@ def test_with_an_engine_for_all_users_the_network_has_the_rights_of_its_owner() 
     in_own_world("tests.io.test_net_home", "with_tun_for_all", "/dev/net")
 
 
-async def a_user_runs_ssh() -> None:
+def configure_ssh() -> None:
     Path("/etc/ssh/ssh_config").write_text("Include /etc/ssh/*.conf\n")
     Path("/etc/ssh/first.conf").write_text("Include second\n")
     Path("/etc/ssh/second").write_text("Port 4711\n")
+
+
+async def a_user_runs_ssh() -> None:
+    configure_ssh()
     async with system_engines() as (ash, _), await as_user(ash, ANA) as ana:
         run = spec("sh", "-c", "ssh -G localhost 2>&1")
         assert b"port 4711" in await output(ana, run)
