@@ -30,8 +30,8 @@ COMMON = (
     # still; setting up nftables costs 10 ms a call, and CRIU would leave its rules with the stopped source.
     "--network-lock=skip",
 )
-TCP = {"": (), "close": ("--tcp-close", "--skip-in-flight"), "keep": ("--tcp-established",)}
-"""What becomes of TCP connections: none may be open; those that are break; they go along."""
+TCP = {"": (), "close": ("--tcp-close", "--skip-in-flight"), "keep": ("--tcp-established",), "inner": ("--tcp-close",)}
+"""What becomes of TCP connections: none may be open; those that are break; they go along; the pod opens them again."""
 _SYSTEM_PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
 
 

@@ -13,11 +13,11 @@ from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, Held, MappedFile, OpenFile, Task
 from omcore.checkpoint.refused import Refused
 from omcore.checkpoint.shared_memory import Key, find_sharers, memory_key
-from omcore.linux import ptrace
+from omcore.linux import io_uring, ptrace
 from omcore.linux.proc import PAGE_BYTES, Stat, parse_stat, read_bytes, task_ids, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.sockets import Sock, SocketReader
-from omcore.shim.processes import MOUNTS_NOTE, descriptors
+from omcore.shim.processes import MOUNTS_NOTE, borrow, descriptors
 from omcore.types import replace
 
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
@@ -68,6 +68,8 @@ class _Examination:
         self._shared: dict[Key, str] = {}
         self._inodes: dict[int, tuple[int, int, str]] = {}
         self._seen_files: set[tuple[str, int]] = set()
+        self._rings: dict[int, tuple[int, int]] = {}  # by inode: PID and descriptor
+        self._closed_rings: dict[tuple[int, int], str] = {}  # mapped, and no descriptor seen: by PID and inode
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
 
     def run(self) -> Findings:
@@ -87,6 +89,7 @@ class _Examination:
             except (FileNotFoundError, ProcessLookupError):
                 continue  # ended while we looked
         found.alive = any(task.pid == root for task in found.tasks)
+        found.io_uring += [Held(who, "io_uring") for who in self._closed_rings.values()]
         self._mapped_files()
         found.sockets = SocketReader(self._inodes, self._pids).read()
         if any(sock.external for sock in found.sockets):
@@ -232,8 +235,8 @@ class _Examination:
 
     def _mapping(self, pid: int, who: str, perms: bytes, key: str, path: str) -> None:
         found = self.found
-        if path.startswith("anon_inode:[io_uring]"):
-            _add(found.io_uring, Held(who, "io_uring"))
+        if path == io_uring.LINK:
+            self._closed_rings[pid, int(key.split()[1])] = who
             return
         if path.startswith("/[aio]"):
             _add(found.aio, Held(who, "io_setup"))
@@ -278,7 +281,9 @@ class _Examination:
                 if target.startswith("socket:["):
                     self._inodes.setdefault(int(target[8:-1]), (pid, int(name), who))
                     continue
-                if target.startswith("anon_inode:"):
+                if target == io_uring.LINK:
+                    self._ring(pid, who, int(name))
+                elif target.startswith("anon_inode:"):
                     self._anonymous(who, target.removeprefix("anon_inode:").strip("[]"))
                 elif target.startswith("/") and not target.startswith("/memfd:"):
                     self._file(pid, who, name, target)
@@ -286,11 +291,25 @@ class _Examination:
             except FileNotFoundError:
                 continue  # closed while we looked
 
+    def _ring(self, pid: int, who: str, number: int) -> None:
+        inode = os.stat(f"/proc/{pid}/fd/{number}").st_ino
+        self._closed_rings.pop((pid, inode), None)
+        thing = "io_uring"
+        if self._rings.setdefault(inode, (pid, number)) != (pid, number):
+            thing = "io_uring together with its parent"
+        elif self.found.in_pod and _REHOUSED and (copy := borrow(pid, number)) >= 0:
+            with contextlib.suppress(OSError, ValueError):
+                why = io_uring.obstacle(pid, number, copy)
+                thing = why and f"io_uring {why}"
+            os.close(copy)
+        if thing:
+            _add(self.found.io_uring, Held(who, thing))
+        else:
+            self.found.rings = True
+
     def _anonymous(self, who: str, kind: str) -> None:
         found = self.found
-        if kind == "io_uring":
-            _add(found.io_uring, Held(who, kind))
-        elif kind in ("inotify", "fanotify"):
+        if kind in ("inotify", "fanotify"):
             _add(found.notify, Held(who, kind))
         elif kind not in _KNOWN_ANON:
             _add(found.strange, Held(who, kind))

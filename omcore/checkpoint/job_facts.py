@@ -79,7 +79,8 @@ class Findings(msgspec.Struct):
     directories: list[str] = []  # working directories
     sockets: list[Sock] = []
     devices: list[Held] = []
-    io_uring: list[Held] = []
+    io_uring: list[Held] = []  # rings that stand in the way
+    rings: bool = False  # it has some that its pod makes again
     notify: list[Held] = []  # inotify of what cannot be watched again, and fanotify
     strange: list[Held] = []  # descriptors of kinds CRIU does not know
     namespaces: list[Held] = []  # others than the pod's

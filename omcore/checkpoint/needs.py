@@ -22,6 +22,7 @@ from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, OpenFile
 from omcore.checkpoint.priorities import Asked
+from omcore.linux import io_uring
 from omcore.linux.memory import ARCSTATS, available_bytes
 from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
@@ -75,6 +76,7 @@ class Needs(msgspec.Struct, frozen=True):
     highest_pid: int = 0
     asked: tuple[Asked, ...] = ()
     run_files: int = 0  # how many it has in its pod's own /run
+    rings: tuple[int, ...] = ()  # the layout of its io_uring, if it has one
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -119,6 +121,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         highest_pid=findings.highest_pid,
         asked=tuple((clean(who, 64), name, value[:1024]) for who, name, value in findings.asked),
         run_files=len(findings.private),
+        rings=io_uring.layout() if findings.rings else (),
     )
 
 
@@ -174,10 +177,18 @@ def check_needs(
         *_directories(needs, root),
         *(check_files(needs, root) if files else ()),
         *_numbers(needs),
+        *_rings(needs),
         *_ports(needs),
         *_places_of_datagrams(needs),
         *priorities.missing(needs.asked),
     )
+
+
+def _rings(needs: Needs) -> Iterator[Check]:
+    if needs.rings and needs.rings != (ours := io_uring.layout()):
+        how = "lays out in another way" if ours else "forbids"
+        text = f"{needs.name} uses io_uring, which the kernel here {how}"
+        yield Check(False, True, "io_uring_kernel", text, "Choose a node with the same kernel and settings.")
 
 
 def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:

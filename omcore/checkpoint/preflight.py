@@ -89,7 +89,7 @@ def _kinds(findings: Findings) -> Iterator[Check]:
     yield from _each(
         "io_uring",
         findings.io_uring,
-        "{owner} uses io_uring, which cannot be saved",
+        "{owner} uses {thing}, which cannot be saved",
         _without_queues(findings.io_uring) or "Some programs can run without it.",
     )
     yield from _each(
@@ -245,6 +245,8 @@ def _connections(findings: Findings, tcp: str) -> Iterator[Check]:
     """TCP connections that forbid the move, or break with it; those in a network of its own go along."""
     connected = [s for s in findings.sockets if s.kind == "tcp" and s.state == "established" and not s.own_net]
     fate = fate_of_connections(findings.sockets, findings.rootless, tcp)
+    if fate == "inner" and not findings.in_pod:
+        fate = ""  # only a whole job has a pod that does this
     outside = [Held(s.owner, s.peer) for s in connected if not s.inside]
     inside = [Held(s.owner, s.peer) for s in connected if s.inside]
     if fate == "close":
@@ -266,11 +268,14 @@ def fate_of_connections(sockets: Iterable[Sock], rootless: bool, tcp: str) -> st
     """What a dump does with TCP connections: "keep" them, "close" them, or "": refuse while there are any.
 
     `tcp` is what was asked for.  CRIU knows one answer for all of a job's connections.  Those inside the job need no
-    address of a node, but to save them takes the right to administer their network.
+    address of a node, but to save them takes the right to administer their network.  Without it the pod opens them
+    again: "inner".
     """
     connected = [s for s in sockets if s.kind == "tcp" and s.state == "established"]
     if tcp == "keep" or (connected and all(s.own_net or (s.inside and not rootless) for s in connected)):
         return "keep"
+    if connected and all(s.inside and s.renewable for s in connected):
+        return "inner"
     return "close" if tcp == "close" else ""
 
 

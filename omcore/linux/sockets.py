@@ -16,7 +16,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from omcore.linux import socket_state
+from omcore.linux import socket_state, tcp_queues
 from omcore.types import replace
 
 _PIDFD_GETFD = 438  # the same number on every architecture
@@ -43,6 +43,7 @@ class Sock(msgspec.Struct, frozen=True):
     inside: bool = False  # tcp: both ends are the job's
     waiting: int = 0  # of a listener: connections that it has not accepted yet
     trouble: str = ""  # what of its state CRIU cannot save, see `socket_state`
+    renewable: bool = False  # tcp: open in both directions, on loopback, with little unread
 
 
 class SocketReader:
@@ -175,7 +176,11 @@ def _tcp(sock: socket.socket, owner: str, own_net: bool) -> Sock:
             peer = "somebody"  # closing
     port = int(local[1]) if state == "listen" else 0
     waiting = int.from_bytes(info[_UNACKED], sys.byteorder) if port else 0
-    return Sock(owner, "tcp", state, _address(local), peer, port=port, own_net=own_net, waiting=waiting)
+    near = tcp_queues.is_loopback(local[0].removeprefix("::ffff:"))
+    renewable = near and info[0] == _TCP_ESTABLISHED and not tcp_queues.congested(sock.fileno())
+    return Sock(
+        owner, "tcp", state, _address(local), peer, port=port, own_net=own_net, waiting=waiting, renewable=renewable
+    )
 
 
 def _tcp_state(number: int) -> str:

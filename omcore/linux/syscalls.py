@@ -265,6 +265,11 @@ def listen_at(path: str) -> int:
     return fd
 
 
+def disconnect(fd: int) -> None:
+    """Make a TCP socket like a new one."""
+    _check(_libc.connect(fd, bytes(16), 16), "connect")
+
+
 def same_file(one: int, fd: int, other: int, its: int) -> bool:
     """Whether descriptors of two processes are one open file, with one position; False where nobody can say."""
     return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)

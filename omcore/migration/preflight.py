@@ -205,6 +205,8 @@ class Preflight:
         needs = pack(looked.needs)
         checks = looked.checks
         reason, hint = freezer.why_not_send() if question.lazy else ("", "")
+        if question.lazy and looked.needs.rings:
+            reason, hint = "it uses io_uring", "omview migrate --plain"
         if reason:
             checks = (Check(False, True, "lazy", f"its memory cannot follow: {reason}", hint), *checks)
         apart, scratch_bytes = self._jobs.records.files(job).apart, 0

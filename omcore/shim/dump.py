@@ -16,6 +16,8 @@ from omcore.shim.carried import (
     inner_terminals,
     inotify,
     interrupted_calls,
+    loopback,
+    rings,
     round_trips,
     settings,
     stops,
@@ -78,15 +80,21 @@ class Dumping(JobCopy):
             inotify.write(images, inotify.names(watched, pids))
         more = self.pages.ends() if call["lazy"] else None
         terminals = bool(inner_terminals.masters(pids))
-        self.stood = not call["lazy"] and (terminals or self.waits.endangered(pids) or stops.parent_listens(found))
+        ringed = not call["lazy"] and bool(rings.used(pids))
+        self.stood = not call["lazy"] and (
+            terminals or ringed or self.waits.endangered(pids) or stops.parent_listens(found)
+        )
         if self.stood:
             stops.stand_still()
             self.waits.confirm()
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
+            if ringed:
+                self._take_out_rings()
             self.criu = CriuRun(call, exec.start_criu(self._argv(call), images, None, own_ipc, more), images)
-        except OSError:
+        except (OSError, Refused):
+            os.close(images)
             self._mend()
             self._take_back_stops()
             self._give_back_system_v()
@@ -96,6 +104,12 @@ class Dumping(JobCopy):
         self.silenced = tcp.connections(found) if call["tcp"] == "keep" else None
         self.phase = "dumping"
         faults.point("source.dump.start")
+
+    def _take_out_rings(self) -> None:
+        try:
+            self.rings.take_out([task.pid for task in processes.tasks()])
+        except (ptrace.SeizeError, ValueError) as error:
+            raise Refused(str(error), "Try again in a moment.") from error
 
     def _rehouse(self) -> bool:
         """Replace the job's mappings of deleted files; True if that stopped the job for a moment.
@@ -134,6 +148,7 @@ class Dumping(JobCopy):
             self.pages.stop()
             self._mend()
             self.relay.input.push_back(self.relay.pty)
+            self._give_back_rings()
             waking.go_on(self._tasks(), self.asleep, self.owed, self.waits)
             self._give_back_system_v()
             self.phase = "running"
@@ -169,7 +184,9 @@ class Dumping(JobCopy):
         podimages.write_relay(
             work.images,
             {
-                "version": 1,
+                "version": 2 if self.rings.save() else 1,  # an older pod must not restore a job without its rings
+                "rings": self.rings.save(),
+                "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],
                 "root": self.root,
                 "pids": processes.numbers(found),
                 "last": processes.last_number(),
@@ -207,6 +224,7 @@ class Dumping(JobCopy):
         That is safe: without CRIU's success there is no complete image, and so no other copy.  One case cannot be
         mended: a process dies of SIGTRAP if CRIU is killed while injecting code into it, which takes under 1 ms.
         """
+        self._give_back_rings()
         # All where we had told them to stop: some are just about to
         stopped = [task for task in processes.tasks() if self.stood or task.state == "T"]
         waking.go_on(stopped, self.asleep, self.owed, self.waits)  # also to those that do not look stopped yet

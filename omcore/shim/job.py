@@ -9,7 +9,18 @@ import time
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, settings, system_v, tcp, timers, waking
+from omcore.shim.carried import (
+    clocks,
+    inner_terminals,
+    interrupted_calls,
+    loopback,
+    rings,
+    settings,
+    system_v,
+    tcp,
+    timers,
+    waking,
+)
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -78,6 +89,8 @@ class JobCopy:
         self.silenced: list[tcp.Connection] | None = None  # connections in repair mode; None: there are none
         self.signals: list[tuple[int, int]] = []  # numbered signals that wait for the end of a dump
         self.system_v: tuple[list[system_v.Segment], list[system_v.Place]] = ([], [])  # to be given back
+        self.rings = rings.Rings()
+        self.borrowed = loopback.Borrowed()
         self.scratch = Scratch(hardening.apart)
 
     def _answer(self, call: dict[str, Any], ok: bool, **more: Any) -> None:
@@ -141,12 +154,19 @@ class JobCopy:
             self.began = {stream.name: stream.made for stream in self.relay.streams.values()}
         mark(self.lock, WENT)
         self.hold.leave()
+        self._give_back_rings()
         half = "source.undo.half_resumed" if self.phase == "frozen" else "dest.resume.half"
         waking.go_on(self._tasks(), self.asleep, self.owed, self.waits, half, frozen)
         self._give_back_system_v()
         self.phase = "running"
         self._answer(call, ok=True)
         self.apply_signals()
+
+    def _give_back_rings(self) -> None:
+        try:
+            self.rings.put_back()
+        except (SeizeError, OSError, ValueError) as error:  # a process was killed under our hands
+            print(f"io_uring could not be put back: {error}", file=sys.stderr, flush=True)
 
     def _give_back_system_v(self) -> None:
         """Reattach the System V segments that were replaced by memory files for a dump."""
@@ -164,6 +184,7 @@ class JobCopy:
         """Refill the job's terminals and let its connections speak again; call before any of its processes goes on."""
         unread, self.unread = self.unread, []
         inner_terminals.refill(unread)
+        self.borrowed.give_back()
         if self.silenced is not None:
             tcp.mend(processes.tasks(), self.silenced)
             self.silenced = None

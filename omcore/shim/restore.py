@@ -9,7 +9,7 @@ from omcore import faults
 from omcore.linux import ptrace
 from omcore.shim import exec, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, round_trips, settings, tcp, timers
+from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, loopback, round_trips, settings, tcp, timers
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.stdio import Relay
@@ -124,6 +124,7 @@ class Restoring(JobCopy):
             else:
                 self._criu_failed(work, "restore.log", "criu could not restore the job")
             return
+        self._reconnect(saved, found)
         relay.close_job_ends()
         self.root, self.asleep, self.stopped = saved["root"], saved["asleep"], saved["stopped"]
         processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
@@ -147,6 +148,17 @@ class Restoring(JobCopy):
         if not work.call["fetch"]:  # what came of its memory since cannot come again
             mark(self.lock, HELD)
         self._answer(work.call, ok=True, criu_s=micro(took), told=self.told)
+
+    def _reconnect(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
+        """Give the job what CRIU has left out; raises OSError, ValueError or TypeError."""
+        if saved.get("tcp") == "inner":
+            if "loopback" not in saved:
+                raise ValueError("it was started by an older omview, which cannot save the connections inside it")
+            loopback.restore(found, saved["loopback"])
+        try:
+            self.rings.restore(saved.get("rings", []))
+        except ptrace.SeizeError as error:
+            raise ValueError(f"io_uring: {error}") from error
 
     def _doctored(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""

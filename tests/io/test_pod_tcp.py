@@ -151,3 +151,62 @@ async def test_full_buffers_of_a_kept_connection_lose_nothing(undo: bool) -> Non
         words = job.sink.out().split()
         assert words[1:4:2] == [b"sent", b"got"], words
         assert words[2] == words[4]
+
+
+ON_LOOPBACK = """
+import fcntl, os, select, socket, sys
+def state(sock):
+    options = [sock.getsockopt(*one, 8) for one in ((1, 2), (1, 9), (1, 13), (1, 15), (6, 1), (0, 21))]
+    return sock.getsockname(), options, fcntl.fcntl(sock, fcntl.F_GETFL)
+family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
+listener = socket.create_server((sys.argv[1], 0), family=family, dualstack_ipv6=sys.argv[1] == "::")
+def pair():
+    return socket.create_connection((sys.argv[2], listener.getsockname()[1])), listener.accept()[0]
+pairs, data, watch = [pair() for _ in range(5)], os.urandom(50_000), select.epoll()
+for near, far in pairs:
+    near.setsockopt(6, socket.TCP_NODELAY, 1)
+    watch.register(far, select.EPOLLIN | select.EPOLLRDHUP)
+everything = [listener, *sum(pairs, ())]
+while True:
+    for number, (near, far) in enumerate(pairs[1:]):
+        near.sendall(data[number:]); far.sendall(b"%d" % number)
+    before = list(map(state, everything))
+    print("up", flush=True)
+    if not sys.stdin.readline():
+        break
+    assert before == (after := list(map(state, everything))), [x for x in zip(before, after) if x[0] != x[1]][0]
+    assert sorted(watch.poll(0)) == [(far.fileno(), select.EPOLLIN) for _, far in pairs[1:]]
+    for number, (near, far) in enumerate(pairs[1:]):
+        assert far.recv(len(data) - number, socket.MSG_WAITALL) == data[number:] and near.recv(9) == b"%d" % number
+        assert near.getpeername()[1] == far.getsockname()[1]
+    assert not select.select(everything, [], [], 0)[0]
+    for end in pair():
+        end.close()
+"""
+
+
+@pytest.mark.parametrize(("listens", "calls"), [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("::", "127.0.0.1")])
+async def test_the_pod_opens_connections_on_loopback_again(listens: str, calls: str) -> None:
+    async with home(own_net=True) as here:
+        job = await here.start([PYTHON, "-c", ON_LOOPBACK, listens, calls])
+        for number in range(1, 4):
+            await job.sink.more("out", len("up\n"))
+            if number == 2:
+                await job.pod.dump(here.images(), 20, "inner")
+                await job.pod.undo()
+            else:
+                await job.hop("inner")
+            job.type(b"go\n")
+        job.eof()
+        assert await job.sink.status() == 0
+
+
+async def test_a_connection_that_the_pod_cannot_open_again_keeps_the_job_here() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        async with home() as here:
+            job = await here.start([PYTHON, "-c", ASK_OUTSIDE, str(server.getsockname()[1])])
+            with server.accept()[0] as peer:
+                with pytest.raises(CheckpointFailed, match="leads out of the job"):
+                    await job.pod.dump(here.images(), 20, "inner")
+                job.type(b"question\n")
+                assert peer.recv(100) == b"question\n"

@@ -580,7 +580,6 @@ END""",
         packages="curl",
         pypi="uvicorn[standard]",
         alive=("uvicorn",),
-        truth="io_uring",
         prepare=ASGI,
         command="uvicorn --uds s app:app 2>log >&2 & c='curl -s --unix-socket s http://a/'; until $c; do sleep 0.3; done;"
         " until read -t 0.1 go; do [ $($c) = here ] || echo away; done; $c; kill %1; wait %1; true",
@@ -614,7 +613,6 @@ END""",
         about="a Jupyter kernel with its client",
         packages="python3-ipykernel jupyter-client",
         alive=("python3",),
-        options="--net none",
         command="""HOME=$PWD /usr/bin/python3 -c '
 import select, jupyter_client
 m, c = jupyter_client.manager.start_new_kernel(kernel_name="python3"); c.execute("a = 12", reply=True)
@@ -629,7 +627,6 @@ c.execute_interactive("print(a)"); c.stop_channels(); m.shutdown_kernel()' 2>log
         about="Dask with two worker processes",
         packages="python3-distributed",
         alive=("python3",),
-        options="--net none",
         prepare="""cat >work.py <<'END'
 import select
 from dask.distributed import Client
@@ -880,7 +877,6 @@ PARALLEL = (
         name="mpirun",
         about="mpirun -n 2",
         packages="openmpi-bin libopenmpi-dev gcc",
-        truth="tcp_inside",
         alive=("mpirun", "sum"),
         prepare=MPI,
         command="mpirun --allow-run-as-root --oversubscribe -n 2 ./sum & read go; touch stop; wait $!",

@@ -359,7 +359,6 @@ c.sendall(b"before "); up(); c.sendall(b"after"); c.close()
 print(p.makefile().read())
 """,
         "before after\n",
-        user="tcp_inside",
     ),
     python(
         "tcp-outside",
@@ -671,7 +670,7 @@ os.chroot("{place}"); up(); print("on")
     ),
     python(
         "io-uring",
-        "io_uring",
+        "io_uring that the program sets up itself",
         """
 ring = libc.syscall(425, 4, ctypes.create_string_buffer(120)); assert ring >= 0; up(); print("on")
 """,

@@ -102,15 +102,23 @@ class Agent:
             raise SeizeError(f"process {self.pid}: {os.strerror(2**64 - result)}")
         return result
 
+    def open(self, name: str, *arguments: int) -> int:
+        """Run a call that returns a descriptor; `leave` closes it."""
+        self._opened.append(self.call(name, *arguments))
+        return self._opened[-1]
+
+    def argument(self, data: bytes) -> int:
+        """Put bytes into the process for its next call, and return their address."""
+        self._write(0, data)
+        return self._room
+
     def take(self, door: Door, files: list[int]) -> list[int]:
         """Pass descriptors to the process and return their numbers there; `leave` closes them."""
         address = struct.pack("H", _UNIX) + door.path.encode() + b"\0"
         control = _PAGE - _CONTROL.size - 4 * _MOST_AT_ONCE
-        connection = self.call("socket", _UNIX, _STREAM | os.O_CLOEXEC, 0)
-        self._opened.append(connection)
+        connection = self.open("socket", _UNIX, _STREAM | os.O_CLOEXEC, 0)
         taken: list[int] = []
-        self._write(0, address)
-        self.call("connect", connection, self._room, len(address))
+        self.call("connect", connection, self.argument(address), len(address))
         ours = door.hand([files[at : at + _MOST_AT_ONCE] for at in range(0, len(files), _MOST_AT_ONCE)])
         try:
             while len(taken) < len(files):
@@ -151,6 +159,10 @@ class Agent:
         start = self.call("mmap", *arguments)
         self._mapped.append((start, arguments[1]))
         return start
+
+    def keep(self, start: int, size: int) -> None:
+        """Let a mapping made by `map` stay."""
+        self._mapped.remove((start, size))
 
     def put(self, new: int, size: int, place: int) -> None:
         """Move a mapping made by `map` over an existing one, for good."""

@@ -33,10 +33,10 @@ _CALL_BYTES = 2  # of the instruction that calls the kernel
 # Numbers of calls of x86-64.
 _READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 45, 47, 65
 _SIGTIMEDWAIT, _FUTEX, _RESTART, _SEMTIMEDOP, _CLOCK_NANOSLEEP, _EPOLL_WAIT = 128, 202, 219, 220, 230, 232
-_EPOLL_PWAIT, _ACCEPT4, _EPOLL_PWAIT2 = 281, 288, 441
+_EPOLL_PWAIT, _ACCEPT4, _IO_URING_ENTER, _EPOLL_PWAIT2 = 281, 288, 426, 441
 _OF_SOCKETS = (_READ, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4)
 """Calls that return EINTR after a stop only if their socket has a timeout."""
-_PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP)
+_PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP, _IO_URING_ENTER)
 """Calls that are restarted with unchanged arguments."""
 _MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
 """For each call, the argument that is its timeout in milliseconds."""

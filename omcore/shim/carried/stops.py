@@ -74,7 +74,7 @@ def stand_still() -> None:
         processes.stop(first)
         told.update(first)
         for pid in first:
-            _stands(pid, until)
+            stands(pid, until)
 
 
 def forget(
@@ -86,7 +86,7 @@ def forget(
     the job instead of a signal.
     """
     until = time.monotonic() + _STANDS_S
-    standing = [task.pid for task in found if frozen or task.state == "T" or _stands(task.pid, until)]
+    standing = [task.pid for task in found if frozen or task.state == "T" or stands(task.pid, until)]
     for pid in standing:  # now that all stand, no parent can still be told
         told = processes.pending(pid, SIGCHLD)
         for thread in {*waits.of(pid), *([pid] if told else [])}:
@@ -113,11 +113,12 @@ def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_cal
             drop_signal(pid, SIGCONT)
 
 
-def _stands(pid: int, until: float) -> bool:
+def stands(pid: int, until: float = 0.0) -> bool:
     """Wait until all threads of a process have stopped; False if it ends or the time runs out.
 
     The first one may stand while others still compute, and CRIU saves no process that is stopped in part.
     """
+    until = until or time.monotonic() + _STANDS_S
     for thread in (pid, *processes.threads(pid)):
         while (state := processes.state(thread)) != "T":
             if state in "ZX" and thread != pid:

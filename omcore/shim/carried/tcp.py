@@ -32,7 +32,7 @@ class Connection:
         self.pid, self.fd, self.state, self.reuse = pid, fd, state, reuse
 
 
-def connections(tasks: Iterable[Task]) -> list[Connection]:
+def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
     """The TCP connections of these processes, each socket once."""
     found = []
     for pid, fd in _sockets(tasks):
@@ -41,7 +41,7 @@ def connections(tasks: Iterable[Task]) -> list[Connection]:
             continue
         try:
             state = syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF
-            if state in _CONNECTED:
+            if state in states:
                 reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
                 found.append(Connection(pid, fd, state, reuse))
         except OSError:

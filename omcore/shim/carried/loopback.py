@@ -1,0 +1,186 @@
+"""Carries TCP connections that have both ends in the job, without the privilege that CRIU needs for that.
+
+CRIU restores their sockets closed.  The shim binds each pair to its old addresses, connects the two with each other,
+and sends again what was unread.  They stay the same open files, so descriptors and epoll sets need no change.
+"""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load much more into every pod
+import errno
+import os
+import select
+import struct
+import time
+
+from omcore.linux import syscalls
+from omcore.linux.tcp_queues import MOST_UNREAD, is_loopback, unacknowledged, unread
+from omcore.shim import processes
+from omcore.shim.carried import tcp
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.shim.processes import Task
+
+_ESTABLISHED, _LISTEN = 1, 10
+_MINTTL, _MINHOPCOUNT = 21, 73
+_LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
+_SETTLES_S = 1.0
+_FULL = "a TCP connection inside it has too much unread data"
+
+
+class Borrowed:
+    """Sockets of the stopped job, and what was changed on them; `give_back` undoes that."""
+
+    def __init__(self) -> None:
+        self._sockets: list[tuple[_socket.socket, bool]] = []
+        self._options: list[tuple[_socket.socket, tuple[int, int], bytes]] = []
+
+    def take(self, pid: int, fd: int) -> _socket.socket:
+        """Borrow one socket.  Raises ValueError or OSError."""
+        sock = _socket.socket(fileno=processes.borrow(pid, fd))
+        self._sockets.append((sock, os.get_blocking(sock.fileno())))
+        return sock
+
+    def change(self, sock: _socket.socket, option: tuple[int, int], *numbers: int) -> None:
+        """Set an option until `give_back`."""
+        value = struct.pack(f"{len(numbers)}i", *numbers)
+        self._options.append((sock, option, sock.getsockopt(*option, len(value))))
+        sock.setsockopt(*option, value)
+
+    def give_back(self) -> None:
+        """Call before the job goes on."""
+        while self._options:
+            sock, option, value = self._options.pop()
+            sock.setsockopt(*option, value)
+        while self._sockets:
+            sock, blocking = self._sockets.pop()
+            os.set_blocking(sock.fileno(), blocking)
+            sock.close()
+
+
+def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
+    """Each connection of a dumped job as its two ends.  Raises ValueError if one cannot be carried, or OSError."""
+    ends = {}
+    for one in tcp.connections(tasks):
+        if one.state != _ESTABLISHED:
+            raise ValueError("a TCP connection of it is just opening or closing")
+        sock = borrowed.take(one.pid, one.fd)
+        ends[_plain(sock.getsockname()), _plain(sock.getpeername())] = one, sock
+    if not all(is_loopback(near[0]) and (far, near) in ends and near != far for near, far in ends):
+        raise ValueError("a TCP connection of it leads out of the job")
+    _settle([sock for _, sock in ends.values()])
+    rows = {}
+    for (near, far), (one, sock) in ends.items():
+        rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]
+        borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
+    return [[row, rows[far, near]] for (near, far), row in rows.items() if near < far]
+
+
+def _plain(address: tuple[Any, ...]) -> tuple[str, int]:
+    return address[0].removeprefix("::ffff:"), address[1]
+
+
+def _peek(sock: _socket.socket) -> bytes:
+    urgent = select.poll()
+    urgent.register(sock, select.POLLPRI | select.POLLRDHUP)
+    if urgent.poll(0):
+        raise ValueError("a TCP connection inside it has urgent data, or is half closed")
+    size = unread(sock.fileno())
+    data = sock.recv(MOST_UNREAD, _socket.MSG_PEEK | _socket.MSG_DONTWAIT) if size else b""
+    if len(data) != size:
+        raise ValueError(_FULL)
+    return data
+
+
+def _settle(sockets: list[_socket.socket]) -> None:
+    """Wait until all that was sent lies at the other ends."""
+
+    def arrived() -> bool:
+        for sock in sockets:
+            sock.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_QUICKACK, 1)
+        return not any(unacknowledged(sock.fileno()) for sock in sockets)
+
+    _until(arrived, _FULL)
+
+
+def _until(done: Callable[[], bool], complaint: str) -> None:
+    until = time.monotonic() + _SETTLES_S
+    while not done():
+        if time.monotonic() > until:
+            raise ValueError(complaint)
+        time.sleep(0.0005)
+
+
+def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
+    """Connect the closed sockets of a restored job as `save` saw them.  Raises OSError, ValueError or TypeError."""
+    borrowed = Borrowed()
+    try:
+        for one in tcp.connections(tasks, (_LISTEN,)):  # accepted connections have the ports of these
+            _deafen(borrowed.take(one.pid, one.fd), borrowed)
+        for first, second in pairs:
+            near, far = _bound(borrowed, *first[:-1]), _bound(borrowed, *second[:-1])
+            _join(near, far)
+            _send(near, second[-1])
+            _send(far, first[-1])
+    finally:
+        borrowed.give_back()
+
+
+def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int) -> _socket.socket:
+    if not isinstance(host, str) or not is_loopback(host) or not 0 < port < 1 << 16:
+        raise ValueError("a TCP connection in the image leads out of the job")
+    sock = borrowed.take(pid, fd)
+    os.set_blocking(sock.fileno(), False)
+    syscalls.disconnect(sock.fileno())  # CRIU has shut it down, and set these two options
+    sock.setsockopt(*_REUSEPORT, bool(shares))
+    sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, bool(reuses))
+    borrowed.change(sock, _REUSEPORT, 1)
+    try:
+        sock.bind(_address(sock, host, port))
+    except OSError as error:
+        raise ValueError(f"port {port} of a TCP connection inside it: {error.strerror}") from error
+    return sock
+
+
+def _address(sock: _socket.socket, host: str, port: int) -> tuple[bytes, int]:
+    mapped = sock.family == _socket.AF_INET6 and ":" not in host
+    return (f"::ffff:{host}" if mapped else host).encode(), port  # text would load a codec
+
+
+def _join(near: _socket.socket, far: _socket.socket) -> None:
+    """Open a connection from both ends at once, so that no listener accepts it.
+
+    The first SYN must vanish without an answer.  So it goes to a listener that hears nothing.
+    """
+    here, there = _plain(near.getsockname()), _plain(far.getsockname())
+    deaf = _socket.socket(_socket.AF_INET6 if ":" in there[0] else _socket.AF_INET)
+    try:
+        _deafen(deaf, Borrowed())
+        deaf.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, 1)
+        deaf.bind(_address(deaf, *there))
+        deaf.listen()
+
+        def connected() -> bool:
+            results = {near.connect_ex(_address(near, *there)), far.connect_ex(_address(far, *here))}
+            return results <= {0, errno.EISCONN}
+
+        _until(connected, "a TCP connection inside it could not be opened again")
+    finally:
+        deaf.close()
+
+
+def _deafen(listener: _socket.socket, borrowed: Borrowed) -> None:
+    """Have a listener share its port, and drop all packets for their low time to live."""
+    borrowed.change(listener, _REUSEPORT, 1)
+    borrowed.change(listener, (_socket.IPPROTO_IP, _MINTTL), 255)
+    if listener.family == _socket.AF_INET6:
+        borrowed.change(listener, (_socket.IPPROTO_IPV6, _MINHOPCOUNT), 255)
+
+
+def _send(sock: _socket.socket, data: bytes) -> None:
+    if data and sock.send(data, _socket.MSG_NOSIGNAL) != len(data):
+        raise ValueError("the unread data of a TCP connection inside it finds no room")

@@ -1,0 +1,175 @@
+"""Takes idle io_uring rings out of a stopped job, because CRIU refuses them, and puts rings back before it runs.
+
+Meanwhile the job has a dummy socket and plain memory in their places.  The kernel passes no ring from one process to
+another.  So each process sets up its own again, also where a move is taken back, and the shim gives it the old state.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.linux import io_uring, ptrace
+from omcore.shim import images as podimages
+from omcore.shim import processes
+from omcore.shim.carried import stops
+from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.shim.carried.anonymous_memory import Descriptor, Place
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from typing import Any
+
+_SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
+_RETRY_S = 10.0  # the kernel frees the memory of a closed ring later, and a user has a limit on it
+_LOWEST = 1 << 16  # some systems allow no mapping below
+
+
+class Ring:
+    """The state of a ring, and where its process has it."""
+
+    def __init__(self, state: io_uring.State, descriptor: list[int], places: list[list[int]]) -> None:
+        self.state = state
+        self.pid, self.number, self.flags = descriptor
+        self.places = places  # start, size, protection, offset
+
+
+def used(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """PID and number of each descriptor of a ring."""
+    return [(pid, number) for pid, number, link in processes.descriptors(pids) if link == io_uring.LINK]
+
+
+class Rings:
+    """The rings that the stopped job lacks just now.  The methods raise OSError, ValueError or SeizeError."""
+
+    def __init__(self) -> None:
+        self._lacking: list[Ring] = []
+
+    def take_out(self, pids: list[int]) -> None:
+        """Call `put_back` before the job goes on, also if this fails."""
+        found = used(pids)
+        inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
+        if len(inodes) < len(found):
+            raise ValueError("its processes share an io_uring")
+        _inside([_look(*where, inode) for inode, where in inodes.items()], self._take_out)
+
+    def save(self) -> list[list[Any]]:
+        """The rings, for the relay state."""
+        return [
+            [
+                one.state.shape.layout,
+                one.state.counters,
+                one.state.requests,
+                [one.pid, one.number, one.flags],
+                one.places,
+            ]
+            for one in self._lacking
+        ]
+
+    def restore(self, saved: list[list[Any]]) -> None:
+        """Give a restored job its rings."""
+        self._lacking = [
+            Ring(io_uring.State.load(*state), podimages.rows([descriptor], 3)[0], podimages.rows(places, 4))
+            for *state, descriptor, places in saved
+        ]
+        self.put_back()
+
+    def put_back(self) -> None:
+        """Give the job its rings; nobody may hold it by ptrace."""
+        rings, self._lacking = self._lacking, []
+        _inside([ring for ring in rings if processes.state(ring.pid) not in "ZX"], _put_back)
+
+    def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
+        for ring in rings:  # a trial of the way back, before anything is given up
+            _set_up(agent, ring, 0.0)
+        _fill_gaps(agent)
+        dummy = agent.open("socket", 1, 1, 0)
+        for ring in rings:
+            self._lacking.append(ring)
+            for start, size, protection, _ in ring.places:
+                agent.call("mmap", start, size, protection, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+            agent.replace(dummy, ring.number, ring.flags)
+
+
+def _look(pid: int, number: int, inode: int) -> Ring:
+    fd = _borrow(pid, number)
+    try:
+        if why := io_uring.obstacle(pid, number, fd):
+            raise ValueError(f"process {pid} uses io_uring {why}")
+        if not io_uring.idle(fd):
+            raise ValueError(f"process {pid} waits for a request to io_uring")
+        state = io_uring.State.of(fd)
+    finally:
+        os.close(fd)
+    with open(f"/proc/{pid}/maps", encoding="utf-8", errors="surrogateescape") as file:
+        places = [Place(pid, *row[:3]) for line in file if (row := line.split())[4:] == [str(inode), io_uring.LINK]]
+    rows = [[place.start, place.size, place.protection, place.offset] for place in places]
+    return Ring(state, [pid, number, Descriptor(pid, number).flags], rows)
+
+
+def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> None:
+    """Have each process work on its rings; it is stopped again afterwards."""
+    for pid in sorted({ring.pid for ring in rings}):
+        ptrace.hold(pid)
+        try:
+            stops.arrive(pid)
+            agent = Agent(pid, pid)
+            try:
+                work(agent, [ring for ring in rings if ring.pid == pid])
+            finally:
+                agent.leave()
+        finally:
+            ptrace.let_go(pid)
+        stops.stands(pid)
+
+
+def _put_back(agent: Agent, rings: list[Ring]) -> None:
+    numbers = [_set_up(agent, ring, time.monotonic() + _RETRY_S) for ring in rings]
+    _fill_gaps(agent)
+    for ring, number in zip(rings, numbers, strict=True):
+        fd = _borrow(agent.pid, number)
+        try:
+            ring.state.give(fd)
+        finally:
+            os.close(fd)
+        for start, size, protection, offset in ring.places:
+            _map_at(agent, start, size, protection, _SHARED, number, offset)
+        agent.replace(number, ring.number, ring.flags)
+
+
+def _set_up(agent: Agent, ring: Ring, until: float) -> int:
+    while True:
+        try:
+            return agent.open("io_uring_setup", ring.state.shape.entries, agent.argument(bytes(io_uring.PARAMS.size)))
+        except ptrace.SeizeError:
+            if time.monotonic() > until or processes.state(agent.pid) in "ZX":
+                raise
+            time.sleep(0.02)
+
+
+def _fill_gaps(agent: Agent) -> None:
+    """Reserve all free addresses of a process until the agent leaves; that takes no memory."""
+    with open(f"/proc/{agent.pid}/maps", "rb") as file:
+        spans = [line.split()[0].split(b"-") for line in file if not line.endswith(b" [vsyscall]\n")]
+    free = _LOWEST
+    for start, end in spans:
+        if int(start, 16) > free:
+            agent.map(free, int(start, 16) - free, 0, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+        free = max(free, int(end, 16))
+
+
+def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:
+    """The kernel takes no address for a ring.  So the old place is made the only one that is free."""
+    agent.call("munmap", start, size)
+    for _ in range(_LOWEST // size + 1):
+        if agent.map(0, size, *how) == start:
+            agent.keep(start, size)
+            return
+    raise ValueError("its io_uring cannot get its old address")
+
+
+def _borrow(pid: int, number: int) -> int:
+    if (fd := processes.borrow(pid, number)) < 0:
+        raise ValueError(f"the io_uring of process {pid} cannot be read")
+    return fd
