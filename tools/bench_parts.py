@@ -52,16 +52,20 @@ def ssh_everywhere(made: Hosts) -> Iterator[str]:
         Path(place, "known").write_text("* " + Path(place, "key.pub").read_text())
         options = f"-f /dev/null -h {place}/key -o AuthorizedKeysFile={place}/key.pub -o StrictModes=no -o PidFile=none"
         for host in made.status.hosts:
-            made.on(host.name, "sh", "-c", f"mkdir -p /run/sshd; /usr/sbin/sshd {options} -o SetEnv=HOME={place}")
+            serve = f"mkdir -p /run/sshd; exec /usr/sbin/sshd -De {options} -o SetEnv=HOME={place}"
+            made.on(host.name, OMVIEW, "run", "--detach", "--", "sh", "-c", serve)
         yield f"ssh -F /dev/null -i {place}/key -o UserKnownHostsFile={place}/known -o BatchMode=yes"
 
 
 def twelve(cpu: float, seconds: float) -> list[Number]:
-    """Twelve children, each of which takes `seconds` on a host of its own."""
+    """Twelve children, each of which takes `seconds` on a host of its own.
+
+    The references run in jobs too, because a host's limit on CPU holds only for those.
+    """
     burn = burning(seconds * cpu)
 
     def script(count: int) -> tuple[str, ...]:
-        return "sh", "-c", f"{burn} & " * count + "wait"
+        return OMVIEW, "run", "--no-tty", "--", "sh", "-c", f"{burn} & " * count + "wait"
 
     with hosts(LAB, HOSTS, cpu) as made, ssh_everywhere(made) as ssh:
         ideal = timed(*(made.words(host.name, *script(CHILDREN // HOSTS)) for host in made.status.hosts))
@@ -70,7 +74,7 @@ def twelve(cpu: float, seconds: float) -> list[Number]:
             made.words("node1", "parallel", "--will-cite", "--ssh", ssh, "-S", logins, ":::", *[burn] * CHILDREN)
         )
     with hosts(LAB, HOSTS, cpu, BALANCE) as made:
-        ours, count = timed(made.words("node1", OMVIEW, "run", "--no-tty", "--", *script(CHILDREN))), moves(made)
+        ours, count = timed(made.words("node1", *script(CHILDREN))), moves(made)
     why = f"{ours:.1f} s; ideal {ideal:.1f} s, GNU parallel over ssh {gnu:.1f} s"
     return [
         Number(f"{CHILDREN} children of one script", ours / ideal, 1.15, "x ideal", why),
