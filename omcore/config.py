@@ -152,6 +152,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How much of the files that a job has open for writing a checkpoint copies; with more there is none."""
     users: Users = ()
     """System engine: accounts that may run programs although they are services or have no login shell."""
+    user_share: Annotated[float, Meta(ge=0.01, le=1)] = 0.75
+    """System engine: one user gets so much of the places for jobs and of the disk that the others have left."""
     metrics: str = ""
     """Address and port where Prometheus gets the figures, without a login; "": nowhere."""
     gpus: bool = True
@@ -195,6 +197,7 @@ ALLOWED = {
     "log_level": '"debug", "info", "warning" or "error"',
     **dict.fromkeys(("homes", "root_peers", "may_host"), 'a list of numbers or keys of nodes, or ["*"] for all'),
     "users": 'a list of user names or numbers, e.g. ["backup", "998"]',
+    "user_share": "a number from 0.01 to 1; 1: one user may take all",
     "remote_pull": "true or false",
     "metrics": 'an address with a port, e.g. "127.0.0.1:9633"',
     "gpus": "true or false",

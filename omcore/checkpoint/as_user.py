@@ -101,9 +101,16 @@ def compare_as(helper: Helper | None, account: Account | None, question: Compare
     return unpack(ask_as(helper, account, "compare", pack(question)), tuple[Check, ...])
 
 
-def ask_as(helper: Helper, account: Account, deed: str, question: bytes, patience: float = DEED_S) -> bytes:
+def ask_as(
+    helper: Helper,
+    account: Account,
+    deed: str,
+    question: bytes,
+    patience: float = DEED_S,
+    descriptors: tuple[int, ...] = (),
+) -> bytes:
     """Have the helper run `deed` as a user; returns the packed answer, or raises the deed's error here."""
-    answer = helper.ask(account, deed, patience=patience, question=question)
+    answer = helper.ask(account, deed, descriptors, patience, question=question)
     if "error" in answer:
         kind = getattr(errors, answer["error"], OmError)
         raise (kind if isinstance(kind, type) and issubclass(kind, OmError) else OmError)(*answer["text"])

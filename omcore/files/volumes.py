@@ -23,7 +23,8 @@ def identity(directory: str) -> str:
 
 def is_shared(directory: str) -> bool:
     """Test if a directory lies on a network file system."""
-    return identity(directory).partition(" ")[0] in _NETWORK
+    paths = Path(directory), *Path(directory).parents  # the service may not enter a user's home
+    return next(filter(None, (identity(str(path)) for path in paths)), "").partition(" ")[0] in _NETWORK
 
 
 def _network(device: int) -> str:

@@ -19,19 +19,11 @@ def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) ->
         raise UsageError("Checkpoints are from one second to 30 days apart.", "For example: --checkpoint 10m")
     if not 1 <= policy.keep <= MOST_KEPT:
         raise UsageError(f"From 1 to {MOST_KEPT} checkpoints can be kept.", "For example: --keep 2")
-    refuse_system(jobs)
     if ties.net not in ("host", "none"):
         text = f"A job with --net {ties.net} has no checkpoints: its connections cannot go back in time."
         raise Refused(text, "Start it with --net host or --net none.")
     if jobs.criu is None:
         raise Refused(f"{jobs.context.info.name} has no CRIU to take checkpoints with.", "omview doctor --fix")
-
-
-def refuse_system(jobs: JobContext) -> None:
-    """Raise `Refused` in an engine of all users: it would read and put back their files with root's rights."""
-    if jobs.permissions.system:
-        text = f"The engine of {jobs.context.info.name} serves all users, and such an engine keeps no checkpoints."
-        raise Refused(text, "Start the job without --checkpoint.")
 
 
 def start_notice(cwd: str, node: str) -> str:

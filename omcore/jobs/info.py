@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import get_args
+from typing import Annotated, get_args
 
 import msgspec
 
@@ -32,6 +32,7 @@ class About(msgspec.Struct, frozen=True):
     age_s: float = 0.0
     noted: float = 0.0  # seconds since 1970 when it came, by the clock of who keeps it
     checkpoints: CheckpointPolicy | None = None
+    uid: Annotated[int, msgspec.Meta(ge=-1, lt=1 << 32)] = -1  # of its owner; told with checkpoints only
 
 
 def checked_about(about: About) -> About:

@@ -53,7 +53,8 @@ def account_for(jobs: Jobs, home: NodeId, actor: Actor | None, job: JobId | None
 def keep_cgroups(jobs: Jobs, job: JobId, account: Account | None) -> None:
     """Note at a job's home which control groups limit it, so that a trip does not free it.  Raises OSError."""
     if account is not None and account.cgroups:
-        replace_file(jobs.homes_store.directory(job) / CGROUPS, pack(account.cgroups))
+        lasting = job in jobs.homes and jobs.homes[job].meta.checkpoints is not None  # it outlives a power cut
+        replace_file(jobs.homes_store.directory(job) / CGROUPS, pack(account.cgroups), lasting)
 
 
 def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:

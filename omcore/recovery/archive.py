@@ -1,53 +1,123 @@
-"""The images of a checkpoint in one file: compressed and encrypted once, by the runner, for all keepers."""
+"""The images of a checkpoint in one file: compressed and encrypted once, by the runner, for all keepers.  Blocking.
+
+A whole archive holds the digests of all blocks, and then the images.  One with a base holds a plan, and then the blocks
+that the base lacks: see `changes.py`.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
-import shutil
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, takewhile
 from pathlib import Path
 
-from omcore.errors import NotTrusted
-from omcore.protocol.messages import Manifest
-from omcore.trust.vault import CHUNK, put_away, take_out
+import msgspec
 
-ARCHIVE = "archive.img"
+from omcore.errors import NotTrusted, Refused, RemoteProtocolError
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Base, Manifest
+from omcore.recovery import changes
+from omcore.shim.images import RELAY
+from omcore.trust import vault
+from omcore.trust.vault import CHUNK
+from omcore.types import replace
+
+ARCHIVE, BASE = "archive.img", "base.img"
 SPARE_BYTES = 64 << 20
 """A checkpoint leaves so much of a disk free, for journals and for the job's own files."""
+_DIGESTS, _PLAN, _BLOCKS = "block-digests.img", "block-plan.img", "blocks.img"
 
 
-def need_room(directory: Path, size: int) -> None:
-    """Raise OSError unless this disk can spare so many bytes."""
-    if shutil.disk_usage(directory).free < size + SPARE_BYTES:
+class Packing(msgspec.Struct, frozen=True):
+    """A checkpoint, and the directory of its images."""
+
+    images: str
+    manifest: Manifest
+    room_bytes: int = 0  # for the archive
+
+
+def free_bytes(disk: Path | int) -> int:
+    """Return how much checkpoints may take of the disk that has this directory or descriptor."""
+    info = os.statvfs(disk)
+    return info.f_bavail * info.f_frsize - SPARE_BYTES
+
+
+def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
+    """Raise OSError unless the disk can spare so many bytes, and `Refused` unless their owner has the room."""
+    if size > free_bytes(disk):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    if size > room_bytes:
+        text = "Your checkpoints would take more than one user's share of the disk."
+        raise Refused(text, "End a job that has some; or root raises user_share in config.toml.")
 
 
-def write(images: Path, directory: Path, manifest: Manifest) -> int:
-    """Write the archive into `directory`, synced; returns its bytes.  Blocking; raises OSError."""
-    compress = _compressor(manifest.zstd)
+def write(packing: Packing, to: int, base: int = -1) -> Manifest:
+    """Write the archive, synced; the manifest keeps its base only if that has most of the blocks.  Raises OSError."""
+    images, manifest = Path(packing.images), packing.manifest
+    sizes = vault.sizes_of(images)
+    digests, known = changes.digests(vault.chunks_of(images, sizes)), b""
+    manifest = replace(manifest, image_bytes=len(digests) + sum(size for _, size in sizes))
+    if manifest.base is not None:
+        with contextlib.suppress(NotTrusted):
+            known = _first(_DIGESTS, _chunks(base, manifest.job, manifest.base))
+    plan, body = changes.compare(sizes, digests, known), vault.chunks_of(images, sizes)
+    if 2 * plan.new * changes.BLOCK < manifest.image_bytes:
+        head, body = pack(plan), changes.changed(plan, body)
+        sizes = [(_PLAN, len(head)), (_BLOCKS, plan.new * changes.BLOCK)]
+    else:
+        head, manifest, sizes = digests, replace(manifest, base=None), [(_DIGESTS, len(digests)), *sizes]
+    chunks = chain((head[at : at + CHUNK] for at in range(0, len(head), CHUNK)), body)
+    packed = _fitting(map(_compressor(manifest.zstd), chunks), to, packing.room_bytes)
+    with open(to, "wb", closefd=False) as file:
+        return replace(manifest, size_bytes=vault.encrypt(file, sizes, packed, manifest.key, manifest.job))
 
-    def pack(chunk: bytes) -> bytes:
-        need_room(directory, len(chunk))
-        return compress(chunk)
 
-    return put_away(images, directory / ARCHIVE, manifest.key, manifest.job, pack)
+def _fitting(chunks: Iterable[bytes], disk: int, room_bytes: int) -> Iterator[bytes]:
+    for chunk in chunks:
+        need_room(disk, len(chunk), room_bytes)
+        room_bytes -= len(chunk)
+        yield chunk
 
 
-def read(directory: Path, images: Path, manifest: Manifest) -> None:
-    """Unpack the archive in `directory`.  Blocking; raises OSError, or NotTrusted if it is damaged."""
-    left = manifest.image_bytes
+def read(packing: Packing, archive: int, base: int = -1) -> str:
+    """Unpack the images; returns the name of the file that is damaged, or "".  Raises OSError."""
+    images, manifest, suspect = Path(packing.images), packing.manifest, ARCHIVE
+    own = _chunks(archive, manifest.job, manifest)
 
-    def unpack(packed: bytes) -> bytes:
-        nonlocal left
-        chunk = _unzstd(packed) if manifest.zstd else _unzlib(packed)
-        left -= len(chunk)
-        if left < 0:
-            raise NotTrusted("the archive holds more than it announces")
-        return chunk
+    def both(of: Base) -> Iterator[bytes]:
+        nonlocal suspect
+        suspect = BASE
+        yield from (chunk for name, chunk in _chunks(base, manifest.job, of) if name != _DIGESTS)
+        suspect = ARCHIVE
+        yield from (chunk for _, chunk in own)
 
-    take_out(directory / ARCHIVE, images, manifest.key, manifest.job, unpack)
+    try:
+        if manifest.base is None:
+            vault.lay_out(own, images)
+        else:
+            plan = unpack(_first(_PLAN, own), changes.Plan)
+            changes.assemble(plan, both(manifest.base), images, manifest.image_bytes)
+    except (NotTrusted, RemoteProtocolError):
+        return suspect
+    (images / RELAY).chmod(0o640)  # an engine of all users reads it by root's group
+    return ""
+
+
+def _first(name: str, chunks: Iterator[tuple[str, bytes]]) -> bytes:
+    """Take the first image off the chunks; empty if it has another name."""
+    return b"".join(chunk for _, chunk in takewhile(lambda one: one[0] == name, chunks))
+
+
+def _chunks(fd: int, job: str, of: Manifest | Base) -> Iterator[tuple[str, bytes]]:
+    left = of.image_bytes
+    with open(fd, "rb", closefd=False) as file:
+        for name, chunk in vault.decrypt(file, of.key, job, _unzstd if of.zstd else _unzlib):
+            if (left := left - len(chunk)) < 0:
+                raise NotTrusted("the archive holds more than it announces")
+            yield name, chunk
 
 
 def _compressor(zstd: bool) -> Callable[[bytes], bytes]:

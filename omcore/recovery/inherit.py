@@ -20,7 +20,8 @@ from omcore.protocol.messages import AskStandings, Standing, Standings
 from omcore.protocol.requests import Restore
 from omcore.recovery import verdict
 from omcore.recovery.calls import ASK_S
-from omcore.recovery.keeper import Keeper, about_of, holds_copy
+from omcore.recovery.keeper import Keeper, holds_copy
+from omcore.recovery.owners import about_of
 from omcore.recovery.protected import LEDGER, Counted, Ledger
 from omcore.recovery.restart import choose, risk_of
 from omcore.recovery.store import Entry, Note, write_synced
@@ -100,7 +101,7 @@ class Heir:
             raise Refused("That checkpoint is of no job that has any.")
         check_checkpoints(self._jobs, about.checkpoints, ties)
         meta = meta_of(entry.manifest.job, replace(about, noted=entry.at), ties, self._settings)
-        return replace(meta, began=entry.manifest.acked)
+        return replace(meta, began=entry.manifest.acked, uid=about.uid if self._jobs.permissions.system else meta.uid)
 
     def _become(self, meta: Meta, token: bytes, last: Standing, ledger: Ledger) -> None:
         context, jobs = self._context, self._jobs

@@ -16,6 +16,7 @@ class InputLog:
 
     def __init__(self) -> None:
         self.start = 0
+        self.sharing = 1  # with an engine for all users, so many jobs of one user share those limits
         self._data = bytearray()
         self._sent = 0
 
@@ -26,13 +27,17 @@ class InputLog:
     @property
     def pressing(self) -> bool:
         """Whether a checkpoint should be taken before its time."""
-        return len(self._data) > PRESSING_BYTES
+        return len(self._data) > PRESSING_BYTES // self.sharing
 
     def add(self, offset: int, data: bytes) -> None:
         if offset != self.end:
             self.start, self._data = offset, bytearray()
         self._data += data
-        self.forget(self.end - MOST_BYTES)
+        self.share(self.sharing)
+
+    def share(self, jobs: int) -> None:
+        self.sharing = max(1, jobs)
+        self.forget(self.end - MOST_BYTES // self.sharing)
 
     def forget(self, before: int) -> None:
         count = max(0, min(before, self.end) - self.start)

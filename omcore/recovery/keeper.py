@@ -6,27 +6,33 @@ import asyncio
 import contextlib
 import hmac
 import shutil
+import sys
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
 from omcore import faults
+from omcore.checkpoint.needs import Needs
 from omcore.config import move_ports
 from omcore.errors import OmError, Refused
-from omcore.files.volumes import identity
 from omcore.handoff.records import CopyState, How
-from omcore.jobs.checkpoint_options import MOST_KEPT, refuse_system
-from omcore.jobs.info import About, checked_about
+from omcore.jobs.checkpoint_options import MOST_KEPT
+from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.migration.preflight import Preflight
 from omcore.protocol import messages
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
-from omcore.recovery.archive import ARCHIVE, need_room
+from omcore.recovery import open_files
+from omcore.recovery.archive import ARCHIVE, free_bytes, need_room
+from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import ASK_S, Once, ask_long, in_words
-from omcore.recovery.store import Entry, Note, Store
+from omcore.recovery.owners import about_of, owner_of, trusted
+from omcore.recovery.store import Entry, Note, Store, files_of
 from omcore.runtime.handlers import Handlers
+from omcore.runtime.user_shares import room_for
 from omcore.text import clean
 from omcore.transfer import compression
 from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
@@ -48,11 +54,12 @@ class Keeper:
         self._once = Once(jobs.context)
         self.store = Store(jobs.context.paths.state)
         self.claiming: set[JobId] = set()  # this node is about to become their home
+        self._coming: Counter[int] = Counter()  # bytes of each user that are being fetched
 
     def handlers(self) -> Handlers:
         return Handlers(
             nodes={
-                messages.AskStandings: lambda _, question: self._standings(question.job),
+                messages.AskStandings: lambda sender, asked: self._standings(sender, asked.job, asked.user),
                 messages.KeepCheckpoint: self.keep,
                 messages.SendCheckpoint: lambda sender, order: self._once(order, lambda: self._send(sender, order)),
                 messages.CheckpointNews: lambda sender, news: self._once(news, lambda: self._hear(sender, news)),
@@ -74,7 +81,6 @@ class Keeper:
 
     def obey(self, sender: NodeId, by: Authority) -> None:
         """Note that the sender is the home of a job that has not ended.  Raises `Refused` or OSError."""
-        refuse_system(self._jobs)
         known = self.known(by.job)
         if known is not None and (not _rules(sender, by, known) or _ended(by, known)):
             text = f"{self._context.info.name} knows that the job has ended, or has another home."
@@ -86,27 +92,31 @@ class Keeper:
         if note != self.store.note(job):
             self.store.write_note(job, note)
 
-    def _standings(self, job: JobId | None) -> Standings:
-        if self._jobs.permissions.system and job is None:
-            return Standings(())
+    def _standings(self, asker: NodeId, job: JobId | None, user: str = "") -> Standings:
         found, room = [], MAX_PEER_BYTES * 3 // 4
+        wanted = [job] if job else [one for one in self.store.entries if user in ("", self._about(one).user)]
         with in_words(self._context):
-            for one in filter(None, map(self._standing, [job] if job else self.store.entries)):
+            for one in filter(None, (self._standing(asker, each) for each in wanted)):
                 if (room := room - len(pack(one))) > 0:
                     found.append(one)
         return Standings(tuple(found))
 
-    def _standing(self, job: JobId) -> Standing | None:
+    def _about(self, job: JobId) -> About:
+        entries = self.store.of(job)
+        return about_of(entries[max(entries)].manifest) if entries else About()
+
+    def _standing(self, asker: NodeId, job: JobId) -> Standing | None:
         if (note := self.known(job)) is None:
             return None
-        entries = self.store.of(job)
+        about = self._about(job)
         kept = tuple(
             Kept(serial, one.age_s, one.manifest.size_bytes, one.manifest.freeze_s, one.why_not)
-            for serial, one in entries.items()
+            for serial, one in self.store.of(job).items()
         )
-        name = about_of(entries[max(entries)].manifest).name if entries else ""
+        if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
+            kept = tuple(replace(one, why_not=one.why_not and "its home is told why not") for one in kept)
         holds = job in self.claiming or holds_copy(self._jobs.held.get(job))
-        return Standing(job, note.generation, note.home, name, kept, note.status, holds)
+        return Standing(job, note.generation, note.home, about.name, kept, note.status, holds)
 
     def workers(self) -> list[NodeId]:
         """Return the nodes that could run a job, this one first."""
@@ -121,8 +131,8 @@ class Keeper:
     async def _hear(self, sender: NodeId, news: messages.CheckpointNews) -> Standings:
         by, job = news.by, news.by.job
         known = self.known(job)
-        if known is None or self._jobs.permissions.system or not _rules(sender, by, known):
-            return self._standings(job)
+        if known is None or not _rules(sender, by, known):
+            return self._standings(sender, job)
         status = known.status if _ended(by, known) else news.status
         try:
             self.write(job, Note(by.token, by.generation, sender, status))
@@ -130,7 +140,7 @@ class Keeper:
             await self._end_older(by)
             old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
             await self.delete(job, old if status is None else self.store.of(job))
-        return self._standings(job)
+        return self._standings(sender, job)
 
     async def _end_older(self, by: Authority) -> None:
         held = self._jobs.held.get(by.job)
@@ -167,18 +177,28 @@ class Keeper:
 
     # -- checkpoints
 
-    async def why_not(self, manifest: Manifest, home: NodeId, now: bool = False, unasked: bool = False) -> str:
+    async def why_not(
+        self, manifest: Manifest, home: NodeId, owner: Owner, now: bool = False, unasked: bool = False
+    ) -> str:
         """Return why the job cannot go on here from this checkpoint, just `now` or at all; "": it can."""
         if manifest.zstd and not compression.known():
             return "it lacks the Python package zstandard"
-        if manifest.disk != self._context.me:
-            for path, words in (manifest.volumes | (manifest.working if unasked else {})).items():
-                if not words or await asyncio.to_thread(identity, path) != words:
-                    return (
-                        f"its files in {clean(path, 200)} are on a disk of {self._context.cluster.name(manifest.disk)}"
-                    )
-        checked = await self._examining.check(messages.CheckNeeds(manifest.needs), home)
+        volumes = manifest.volumes | (manifest.working if unasked else {})
+        if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):
+            return f"its files in {clean(path, 200)} are on a disk of {self._context.cluster.name(manifest.disk)}"
+        needs = unpack(manifest.needs, Needs)
+        if owner.account is not None:  # as whom it is checked is home's word, not the runner's
+            needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
+        checked = await self._examining.check(messages.CheckNeeds(pack(needs)), home)
         return next((one.text for one in checked.checks if one.fatal and (now or one.code not in PASSING)), "")
+
+    def room(self, owner: Owner) -> int:
+        """Return how many more bytes of checkpoints this owner's share of the disk takes."""
+        if owner.account is None:
+            return sys.maxsize
+        uid, free = owner.account.uid, free_bytes(self._context.paths.state)
+        own = sum(self.store.size_of(job) for job in self.store.entries if self._about(job).uid == uid)
+        return room_for(own, free, self._context.config.user_share) - self._coming[uid]
 
     @contextlib.asynccontextmanager
     async def filling(self, job: JobId, serial: Serial) -> AsyncIterator[Path]:
@@ -210,26 +230,32 @@ class Keeper:
     async def _keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
         context, at = self._context, time.time() - order.age_s
         manifest = replace(order.manifest, job=order.by.job)
-        about_of(manifest)
+        owner, uid = owner_of(self._jobs, home, manifest), about_of(manifest).uid
         self.obey(home, order.by)
         if manifest.serial in self.store.of(manifest.job):
             return
-        why_not = await self.why_not(manifest, home)
+        why_not = await self.why_not(manifest, home, owner)
         if home != context.me and (why := why_not or context.settings.guests_why_not):
             raise Refused(f"It cannot go on on {context.info.name}: {why}.", "See: omview checkpoints")
         async with self.filling(manifest.job, manifest.serial) as place:
-            need_room(place, manifest.size_bytes)
-            await self._fetch(order, place)
-            faults.point("checkpoint.fetched")
-            await self.finish(home, order.by, Entry(manifest, at, why_not))
+            has_base = manifest.base is None or self.store.link_base(manifest.job, manifest.base, place)
+            size = manifest.size_bytes + (0 if has_base else manifest.whole.size_bytes)
+            need_room(place, size, self.room(owner))
+            self._coming[uid] += size
+            try:
+                await self._fetch(order, place, size, has_base)
+                faults.point("checkpoint.fetched")
+                await self.finish(home, order.by, Entry(manifest, at, why_not))
+            finally:
+                self._coming[uid] -= size
 
-    async def _fetch(self, order: messages.KeepCheckpoint, place: Path) -> None:
+    async def _fetch(self, order: messages.KeepCheckpoint, place: Path, size: int, has_base: bool) -> None:
         context, source = self._context, order.source
         ticket, host = new_ticket(), context.cluster.host_towards(source)
         receiver = BulkReceiver(
             place,
             ticket,
-            order.manifest.size_bytes,
+            size,
             host,
             move_ports(context.config),
             fork_server=self._jobs.fork_server,
@@ -238,7 +264,9 @@ class Keeper:
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(receiver.close)
             door = join_address(host, await receiver.start())
-            send = messages.SendCheckpoint(order.by, order.manifest.serial, door, ticket.transfer + ticket.key)
+            send = messages.SendCheckpoint(
+                order.by, order.manifest.serial, door, ticket.transfer + ticket.key, has_base
+            )
             sending = context.spawn(self._have_sent(source, send))
             stack.callback(sending.cancel)
             await receiver.connected()
@@ -258,6 +286,9 @@ class Keeper:
 
     async def _send(self, sender: NodeId, order: messages.SendCheckpoint) -> Manifest:
         manifest = self.entry(order.by, order.serial).manifest
+        if not trusted(self._jobs, sender, about_of(manifest).uid):  # each node that ever ran the job has its token
+            text = f"{self._context.info.name} gives no checkpoints to {self._context.cluster.name(sender)}."
+            raise Refused(text, "root there can add it to homes or may_host in config.toml.")
         if not order.address:
             return manifest
         stream = BulkSender(
@@ -271,17 +302,12 @@ class Keeper:
         )
         try:
             await stream.start()
-            await stream.go([ARCHIVE])
+            await stream.go([ARCHIVE] if order.has_base else files_of(manifest))
             await stream.seal()
             await stream.delivered()
         finally:
             await stream.close()
         return manifest
-
-
-def about_of(manifest: Manifest) -> About:
-    """Return what the job of a checkpoint is; raises `RemoteProtocolError`."""
-    return checked_about(unpack(manifest.about, About))
 
 
 def holds_copy(held: LocalCopy | None) -> bool:

@@ -14,6 +14,8 @@ from typing import Literal
 import msgspec
 
 from omcore.checkpoint.file_positions import position
+from omcore.checkpoint.findings import read_sockets
+from omcore.checkpoint.preflight import fate_of_connections
 from omcore.errors import CheckpointFailed
 from omcore.files.volumes import identity
 from omcore.linux.proc import tree, visible_pids
@@ -70,25 +72,77 @@ def copy(source: int, to: int, start: int, end: int) -> None:
         start += count
 
 
-class OpenFiles(contextlib.ExitStack):
-    """The files of one checkpoint: `save` while the job stands still, `finish` when it runs again."""
+class Saving(msgspec.Struct, frozen=True):
+    """A job whose files are saved."""
 
-    def __init__(self, pid: int, apart: tuple[str, ...], images: Path, most_bytes: int) -> None:
-        super().__init__()
-        self._pid = pid
-        self._root = f"/proc/{pid}/root"
-        self._in_image = (*apart, RUN)
-        self._images = images
-        self._most_bytes = self._room = most_bytes
-        self._saved: list[Saved] = []
-        self._modes: dict[str, int] = {}
-        self._disks: dict[int, int] = {}  # a descriptor on each file system that the job writes to
-        self.read: set[str] = set()  # paths that must stay as they are
-        self.volumes: dict[str, str] = {}
-        self.working: dict[str, str] = {}
+    pid: int
+    apart: tuple[str, ...]  # places that are in its image
+    images: str
+    most_bytes: int
+    own_root: bool  # it sees the files of this node, not those of its home
+
+
+class Found(msgspec.Struct, frozen=True):
+    """What it had open at the cut."""
+
+    job: Saving
+    saved: list[Saved] = []
+    modes: dict[str, int] = {}  # see `SavedFiles.directories`
+    read: set[str] = set()  # paths that must stay as they are
+    volumes: dict[str, str] = {}  # these two: see `Manifest`
+    working: dict[str, str] = {}
+
+
+def connections(pid: int) -> str:
+    """Return what the dump does with TCP; "close" leaves it whole, and only a restarted copy finds it closed."""
+    return fate_of_connections(*read_sockets(pid), "close")
+
+
+def elsewhere(volumes: dict[str, str]) -> str:
+    """Return one of these directories that is another one here, or ""."""
+    return next((path for path, words in volumes.items() if not words or identity(path) != words), "")
+
+
+def save(job: Saving) -> Found:
+    """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
+    files = OpenFiles(job)
+    files.save()
+    return files.found
+
+
+def finish(found: Found) -> None:
+    """While the job runs again: write the list, and wait until the disks have what it wrote, closed files too."""
+    job, directories = found.job, (*found.volumes, *found.working)
+    common = writers((one.path for one in found.saved if one.use == "appends"), beside=job.pid)
+    files = tuple(replace(one, common=one.path in common) for one in found.saved)
+    mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
+    Path(job.images, LIST).write_bytes(pack(SavedFiles(files, found.modes, mounts)))
+    synced: set[int] = set()
+    for directory in directories:
+        path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
+        # The job may have removed the directory by now.
+        fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
+        try:
+            if (device := os.fstat(fd).st_dev) not in synced and _libc.syncfs(fd):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            synced.add(device)
+        finally:
+            os.close(fd)
+
+
+class OpenFiles:
+    """Collects the files of one checkpoint."""
+
+    def __init__(self, job: Saving) -> None:
+        self._pid = job.pid
+        self._root = f"/proc/{job.pid}/root"
+        self._in_image = (*job.apart, RUN)
+        self._images = Path(job.images)
+        self._most_bytes = self._room = job.most_bytes
+        self.found = Found(job)
+        self._saved = self.found.saved
 
     def save(self) -> None:
-        """Raises OSError or CheckpointFailed."""
         pids = tree(self._pid)
         uses: dict[str, Use] = {}
         for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
@@ -103,9 +157,9 @@ class OpenFiles(contextlib.ExitStack):
         for pid in pids:
             with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
                 if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image:
-                    self._note_directory(self.working, path)
+                    self._note_directory(self.found.working, path)
                     if place_of(path):
-                        self._modes[path] = os.stat(self._root + path).st_mode
+                        self.found.modes[path] = os.stat(self._root + path).st_mode
 
     def _counts(self, path: str) -> bool:
         outside = path.startswith(_KERNEL) or place_of(path) in self._in_image
@@ -123,7 +177,7 @@ class OpenFiles(contextlib.ExitStack):
             raise CheckpointFailed(text, "Let it append (>>), or raise checkpoint_files in config.toml.")
         copied = use == "writes" or (fleeting and size <= self._room)
         if use == "reads" and not copied:
-            self.read.add(path)
+            self.found.read.add(path)
             return
         with open(self._root + path, "rb") as file:
             if copied:
@@ -132,28 +186,11 @@ class OpenFiles(contextlib.ExitStack):
                     copy(file.fileno(), to.fileno(), 0, size)
             self._saved.append(Saved(path, use, size, info.st_mode & 0o777, content, tail_of(file.fileno(), size)))
         if not (fleeting and copied):
-            self._note_directory(self.volumes, os.path.dirname(path))
+            self._note_directory(self.found.volumes, os.path.dirname(path))
 
     def _note_directory(self, known: dict[str, str], path: str) -> None:
         if path not in known:
             known[path] = identity(self._root + path)
-            if (device := os.stat(self._root + path).st_dev) not in self._disks:
-                self._disks[device] = os.open(self._root + path, os.O_RDONLY | os.O_CLOEXEC)
-                self.callback(os.close, self._disks[device])
-
-    def finish(self, own_root: bool) -> None:
-        """Write the list, and wait until the disks have what the job wrote, closed files too.  Raises OSError.
-
-        `own_root`: the job sees the files of this node, not those of its home.
-        """
-        logs = [one.path for one in self._saved if one.use == "appends"]
-        common = writers(logs, beside=self._pid)
-        files = tuple(replace(one, common=one.path in common) for one in self._saved)
-        mounts = frozenset(_mount_of(path) for path in (*self.volumes, *self.working) if own_root)
-        (self._images / LIST).write_bytes(pack(SavedFiles(files, self._modes, mounts)))
-        for fd in self._disks.values():
-            if _libc.syncfs(fd):
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def _mount_of(path: str) -> str:

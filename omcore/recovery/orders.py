@@ -7,20 +7,23 @@ from collections import defaultdict
 
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.handoff.records import How
-from omcore.jobs.checkpoint_options import refuse_system
 from omcore.jobs.home.lost_runner import until
+from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
+from omcore.linux.user_name import user_name
 from omcore.protocol import messages, requests
 from omcore.protocol.requests import CONTROL, Checkpoint, Restore
 from omcore.recovery import verdict
 from omcore.recovery.calls import ASK_S, Once, ask_long
+from omcore.recovery.owners import about_of
 from omcore.recovery.protected import Protected
 from omcore.recovery.restart import choose
 from omcore.recovery.supervisor import Supervisor
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.text import clean
-from omcore.types import CheckpointView, JobId, NodeId, RestorePlan
+from omcore.types import Actor, CheckpointView, JobId, NodeId, RestorePlan, replace
+from omcore.users.rules import ROOT, owns
 
 
 class Orders:
@@ -34,15 +37,16 @@ class Orders:
 
     def handlers(self) -> Handlers:
         return Handlers(
-            nodes={messages.CheckpointOrder: lambda _, order: self._once(order, lambda: self._obey(order))},
+            nodes={messages.CheckpointOrder: self._ordered},
             front_ends={Checkpoint: self._carry, Restore: self._carry, requests.ListCheckpoints: self._list},
         )
 
-    async def _list(self, _: Caller, request: requests.ListCheckpoints) -> requests.Checkpoints:
-        refuse_system(self._jobs)
+    async def _list(self, caller: Caller, request: requests.ListCheckpoints) -> requests.Checkpoints:
+        own = self._jobs.permissions.system and caller.actor.uid != ROOT
+        question = messages.AskStandings(user=user_name(caller.actor.uid) if own else "")
         context = self._context
         nodes = [context.me] if request.here else self._supervisor.keeper.workers()
-        answers = await context.ask_all(nodes, messages.AskStandings(), messages.Standings, ASK_S)
+        answers = await context.ask_all(nodes, question, messages.Standings, ASK_S)
         surveys: defaultdict[JobId, dict[NodeId, messages.Standing]] = defaultdict(dict)
         for node, told in answers.told.items():
             for standing in told.jobs:
@@ -69,18 +73,15 @@ class Orders:
             for serial, keepers in verdict.keepers(survey).items()
         ]
 
-    async def _carry(self, _: Caller, request: Checkpoint | Restore) -> object:
+    async def _carry(self, caller: Caller, request: Checkpoint | Restore) -> object:
         self._check(request)
         node = self._context.me if self._at_home(request.job) else await self._who(request)
-        order = messages.CheckpointOrder(CONTROL.encode(request))
         if node == self._context.me:
-            answer = await self._once(order, lambda: self._obey(order))
-        else:
-            answer = await ask_long(self._context, node, order, messages.Forwarded)
-        return CONTROL.decode(answer.answer)
+            return await self._obey(request, caller.actor)
+        order = messages.CheckpointOrder(CONTROL.encode(request), caller.actor)
+        return CONTROL.decode((await ask_long(self._context, node, order, messages.Forwarded)).answer)
 
     def _check(self, request: Checkpoint | Restore) -> None:
-        refuse_system(self._jobs)
         if not valid_job_id(request.job):
             raise UsageError("There is no such job.", "See: omview jobs")
 
@@ -103,13 +104,33 @@ class Orders:
         keepers = choose(verdict.keepers(survey), request.number).keepers
         return context.me if context.me in keepers else next(iter(keepers))
 
-    async def _obey(self, order: messages.CheckpointOrder) -> messages.Forwarded:
+    async def _ordered(self, sender: NodeId, order: messages.CheckpointOrder) -> messages.Forwarded:
         request = CONTROL.decode(order.request)
         if not isinstance(request, Checkpoint | Restore):
             raise RemoteProtocolError("that is no request about checkpoints")
         self._check(request)
-        answer = await (self._restore(request) if isinstance(request, Restore) else self._take(request.job))
-        return messages.Forwarded(CONTROL.encode(answer))
+        cluster, permissions = self._context.cluster, self._jobs.permissions
+        actor = permissions.admitted(order.actor, sender, cluster)
+        if isinstance(request, Restore) and request.on not in ("", "home"):
+            node = cluster.find(request.on)
+            if node != self._context.me and not permissions.may_pull(node, cluster.number(node)):
+                text = f"{cluster.name(sender)} may not order that a job goes on on {cluster.name(node)}."
+                raise Refused(text, f"Leave out --on, or say it on {self._context.info.name}.")
+            request = replace(request, on=node)
+        return messages.Forwarded(CONTROL.encode(await self._obey(request, actor)))
+
+    async def _obey(self, request: Checkpoint | Restore, actor: Actor) -> object:
+        self._check_owner(request.job, actor)
+        if isinstance(request, Restore):
+            return await self._once(request, lambda: self._restore(request))
+        return await self._once(request, lambda: self._take(request.job))
+
+    def _check_owner(self, job: JobId, actor: Actor) -> None:
+        if job in self._jobs.homes:
+            check_owner(self._jobs, job, actor)
+        for entry in self._supervisor.keeper.store.of(job).values() if self._jobs.permissions.system else ():
+            if not owns(actor, (about := about_of(entry.manifest)).uid):
+                raise Refused(f"{about.name} is a job of {about.user}, not yours.", "Its owner may, and root.")
 
     def _protected(self, job: JobId) -> Protected:
         home = self._jobs.home_of(job)

@@ -56,6 +56,7 @@ class Protected:
         """Raises OSError or OmError where the ledger cannot be read."""
         self.home, self.policy = home, policy
         self._context = jobs.context
+        self._shared = jobs.permissions.system
         self._path = jobs.homes_store.directory(home.id) / LEDGER
         self.ledger = unpack(self._path.read_bytes(), Ledger) if self._path.exists() else Ledger()
         self.taking: asyncio.Task[str] | None = None
@@ -79,6 +80,10 @@ class Protected:
         book = self.home.machine.book
         return Authority(book.job, book.generation, book.token)
 
+    def about(self) -> bytes:
+        """Return what keepers must know to run the job, packed."""
+        return pack(replace(self.home.about(), uid=self.home.meta.uid))
+
     @property
     def lost(self) -> bool:
         """Whether the job is lost, and has a checkpoint to go on from."""
@@ -98,6 +103,8 @@ class Protected:
     def say(self, kind: str, text: str) -> None:
         """Tell the job's terminal, and the events of the cluster."""
         self.home.terminal.tell(requests.Notice(text))
+        if self._shared and kind == "error":  # all users read events, and the reason names files
+            text = "trouble with its checkpoints; its owner sees why in omview jobs, or omview checkpoints"
         self._context.cluster.event(kind, self.home.meta.name, text)
         self._context.changed()
 

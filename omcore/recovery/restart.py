@@ -16,12 +16,12 @@ from omcore.jobs.home.streams import ASK_OWNER_S
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.protocol import messages
-from omcore.protocol.codec import pack
 from omcore.protocol.messages import Kept, Manifest, Said, Serial
 from omcore.protocol.requests import Restore
 from omcore.recovery import verdict
 from omcore.recovery.calls import ASK_S, ask_long, in_words
 from omcore.recovery.keeper import Keeper
+from omcore.recovery.owners import check_whose, trusted
 from omcore.recovery.protected import Protected
 from omcore.runtime.context import Context
 from omcore.text import clean
@@ -101,6 +101,7 @@ class Restarter:
         cost, risk = choice.cost(idle_s), risk_of(context, silent)
         source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
         manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
+        check_whose(self._jobs, manifest, home.meta.uid)
         deaf = not job.input.covers(manifest.taken, home.terminal.forgotten)
         cost += ", without the input that it got since" if deaf else ""
         if wish.dry:
@@ -134,7 +135,8 @@ class Restarter:
         must_answer = {context.me, home.owner} | (keepers - job.confirmed)
         if home.hopeful:  # the journal does not keep of which node a person said that it is off
             must_answer |= context.lost()
-        asked = must_answer | keepers | job.ledger.suspects | set(() if unasked else self._keeper.workers())
+        others = {node for node in self._keeper.workers() if not unasked and trusted(self._jobs, node, home.meta.uid)}
+        asked = must_answer | keepers | job.ledger.suspects | others
         survey = await self._keeper.survey(home.id, asked)
         found = verdict.judge(survey, job.by.generation, must_answer)
         if found.later is not None:
@@ -154,6 +156,9 @@ class Restarter:
         if wish.on:
             node = context.me if wish.on == "home" else context.cluster.find(wish.on)
             self._settings.refuse_unwished(home, node, False)
+            if node not in job.ledger.keepers and not trusted(self._jobs, node, home.meta.uid):
+                text = f"{context.info.name} gives no checkpoints to {context.cluster.name(node)}."
+                raise Refused(text, "Restore it without --on, and move it then.")
             if node not in survey:
                 raise PeerUnreachable(f"{context.cluster.name(node)} does not answer.", "See: omview nodes")
             return [node]
@@ -165,7 +170,7 @@ class Restarter:
         self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, wish: Restore, unasked: bool
     ) -> tuple[NodeId, str]:
         """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
-        order = messages.PrepareRestart(job.by, keep.manifest.serial, pack(job.home.about()), wish.as_is, unasked)
+        order = messages.PrepareRestart(job.by, keep.manifest.serial, job.about(), wish.as_is, unasked)
         refusals = []
         for node in nodes:
             job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))

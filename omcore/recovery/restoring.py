@@ -8,45 +8,50 @@ import secrets
 import shutil
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from omcore import faults
-from omcore.errors import ImageRefused, NotTrusted, OmError, PodError, Refused
+from omcore.errors import ImageRefused, OmError, PodError, Refused
 from omcore.handoff.records import FORMER, CopyState, Epoch, Record
 from omcore.jobs.guests import refuse_guest
-from omcore.jobs.info import About, checked_about
+from omcore.jobs.info import About
 from omcore.jobs.network_options import Ties, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.pod_options import PodOptions
 from omcore.jobs.store import RECORD, PodFiles
 from omcore.pod.pod import Pod
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Manifest, PrepareRestart, RestartNow, Said
-from omcore.recovery import archive
+from omcore.recovery import archive, rollback
+from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import Once, in_words
 from omcore.recovery.keeper import Keeper, holds_copy
-from omcore.recovery.rollback import Rollback
-from omcore.recovery.saving import new_images
+from omcore.recovery.owners import about_of, aside_of, check_whose, new_images, owner_of
+from omcore.recovery.store import open_archives
 from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch_files import PLACES
 from omcore.text import clean
-from omcore.types import NodeId, replace
+from omcore.types import JobId, NodeId, replace
 
 SESSION_S = 10.0
 """Home has so long to write its journal."""
 MARK = "restarting"
-ASIDE = "set-aside"
 
 
-class Session:
+class Session(NamedTuple):
     """A restart that is prepared."""
 
-    def __init__(self, home: NodeId, held: LocalCopy, manifest: Manifest, about: About, images: Path) -> None:
-        self.home = home
-        self.held = held
-        self.manifest = manifest
-        self.about = about
-        self.images = images
-        self.files: Rollback
+    home: NodeId
+    held: LocalCopy
+    manifest: Manifest
+    about: About
+    owner: Owner
+    files: rollback.Restart
+
+    @property
+    def images(self) -> Path:
+        return Path(self.files.images)
 
 
 class Restorer:
@@ -75,27 +80,32 @@ class Restorer:
                 for place in mark.parent.glob("*.*/"):
                     with contextlib.suppress(PodError):
                         if pod := await Pod.find(place, lambda _: None):
+                            PodOptions(self._jobs, JobId(mark.parent.name)).may_kill(pod)
                             await pod.retire()
                 shutil.rmtree(mark.parent, ignore_errors=True)
 
     async def _prepare(self, home: NodeId, order: PrepareRestart) -> Said:
         jobs, job = self._jobs, order.by.job
+        manifest, about = self._keeper.entry(order.by, order.serial).manifest, about_of(order)
+        check_whose(jobs, manifest, about.uid)
+        owner = owner_of(jobs, home, manifest)
         self._keeper.obey(home, order.by)
-        manifest, about = self._keeper.entry(order.by, order.serial).manifest, checked_about(unpack(order.about, About))
-        await self._check(home, manifest, order.unasked)
+        await self._check(home, manifest, owner, order.unasked)
+        images = await new_images(jobs, owner)
         before = jobs.held.get(job)
         if holds_copy(before):
+            shutil.rmtree(images, ignore_errors=True)
             raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
-        session = Session(home, LocalCopy(jobs, job), manifest, about, new_images(jobs))
+        files = rollback.Restart(str(images), jobs.masks(), manifest.disk == self._context.me, order.as_is)
+        session = Session(home, LocalCopy(jobs, job), manifest, about, owner, files)
         jobs.events.dropped(job)
         session.held.beginning, jobs.held[job] = True, session.held
         async with contextlib.AsyncExitStack() as undo:
             undo.push_async_callback(self._end, session)
             if before is not None:
                 await before.close()
-            await self._unpack(manifest, session.images)
-            session.files = Rollback(session.images, jobs.masks(), manifest.disk == self._context.me, order.as_is)
-            await asyncio.to_thread(session.files.plan)
+            await self._unpack(session)
+            await owner.do(rollback.check, files)
             undo.pop_all()
         name = secrets.token_hex(16)
         self._sessions[name] = session
@@ -103,24 +113,30 @@ class Restorer:
         faults.point("restart.prepared")
         return Said(name)
 
-    async def _check(self, home: NodeId, manifest: Manifest, unasked: bool) -> None:
+    async def _check(self, home: NodeId, manifest: Manifest, owner: Owner, unasked: bool) -> None:
         here = self._context.info.name
         if self.closed:
             raise Refused(f"{here} is going down.", "Choose another node with --on.")
         if home != self._context.me:
             refuse_guest(self._jobs)
-        why_not = await self._keeper.why_not(manifest, home, now=True, unasked=unasked)
+        why_not = await self._keeper.why_not(manifest, home, owner, now=True, unasked=unasked)
         if why_not or manifest.image_bytes > self._jobs.room():
             raise Refused(f"It cannot go on on {here}: {why_not or 'too little memory'}.", "See: omview checkpoints")
 
-    async def _unpack(self, manifest: Manifest, images: Path) -> None:
-        place = self._keeper.store.place(manifest.job, manifest.serial)
+    async def _unpack(self, session: Session) -> None:
+        store, manifest = self._keeper.store, session.manifest
         try:
-            await asyncio.to_thread(archive.read, place, images, manifest)
-        except NotTrusted as error:
-            await self._keeper.delete(manifest.job, [manifest.serial])
+            archives = open_archives(store.place(manifest.job, manifest.serial), manifest)
+        except FileNotFoundError:
+            damaged = archive.ARCHIVE
+        else:
+            damaged = await session.owner.do(archive.read, archive.Packing(session.files.images, manifest), *archives)
+        if damaged:
+            alone = manifest.base is not None and damaged == archive.ARCHIVE
+            spoilt = [manifest.serial] if alone else store.users_of(manifest.job, manifest.whole)
+            await self._keeper.delete(manifest.job, spoilt)
             text = f"Checkpoint {manifest.serial[1]} is damaged on {self._context.info.name}."
-            raise ImageRefused(text, "See the others: omview checkpoints") from error
+            raise ImageRefused(text, "See the others: omview checkpoints")
 
     async def _expire(self, name: str, after_s: float) -> None:
         try:
@@ -141,24 +157,27 @@ class Restorer:
         del self._sessions[order.session]
         epoch = Epoch(by.generation, 1)
         record = Record(by.job, CopyState.RUNNING, epoch, home, by.generation, by.token, epoch)
-        aside = self._context.paths.state / ASIDE / f"{by.job[:8]}-{by.generation}"
+        done: rollback.Done = []
         try:
             with in_words(self._context):
                 self._keeper.obey(home, by)
                 await self._make_pod(session, record)
-                kept = await asyncio.to_thread(session.files.carry_out, aside, order.unproven)
+                aside = await asyncio.to_thread(aside_of, self._jobs, session.owner) / f"{by.job[:8]}-{by.generation}"
+                files = replace(session.files, aside=str(aside), fence=order.unproven)
+                done = await session.owner.do(rollback.carry_out, files)
                 faults.point("restart.files_back")
                 await session.held.adopt(session.images, replace(record, before=order.before[-FORMER:]), _restored)
         except OmError as error:
             self._jobs.criu_logs.note(by.job, home, error)
             if session.held.beginning:
                 await session.held.give_up(record)
-                await asyncio.to_thread(session.files.take_back)
+                await session.owner.do(rollback.take_back, done)
             raise
         finally:
             await self._end(session)
         if pod := session.held.pod:
             self._jobs.events.kept_both(by.job, pod.told)
+        kept = any(step.deed != "create" for step, _ in done)
         return Said(f"What it had written since lies on {here} in {clean(str(aside), 300)}." if kept else "")
 
     async def _make_pod(self, session: Session, record: Record) -> None:
@@ -168,7 +187,7 @@ class Restorer:
         records.write_files(record.job, PodFiles(apart=apart))
         (records.root / record.job / MARK).touch()
         session.held.starter = session.home
-        await session.held.prepare(record, None, checked(unpack(manifest.ties, Ties)))
+        await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, Ties)))
 
 
 async def _restored() -> None:

@@ -14,6 +14,8 @@ import tempfile
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+import msgspec
+
 from omcore.errors import Refused
 from omcore.protocol.codec import unpack
 from omcore.recovery.open_files import LIST, Saved, SavedFiles, content_of, copy, tail_of, writers
@@ -36,17 +38,59 @@ class Step(NamedTuple):
         return self.file.size if self.deed == "cut" else 0
 
 
+class Restart(msgspec.Struct, frozen=True):
+    """What a restart says about the files in its images."""
+
+    images: str
+    hidden: tuple[str, ...]  # directories that no job may touch
+    same_node: bool  # the job saw these mounts and this /tmp
+    as_is: bool
+    aside: str = ""  # what is cut off lies below this directory, under its own path
+    fence: bool = False  # each file gets a new inode, so that an old copy that still runs cannot write to it
+
+
+Done = list[tuple[Step, str]]
+"""Steps, each with the place of its copy aside."""
+
+
+def check(restart: Restart) -> None:
+    """Raise if the files cannot be put back; touch nothing."""
+    Rollback(restart).plan()
+
+
+def carry_out(restart: Restart) -> Done:
+    """Put all files back, or none."""
+    done: Done = []
+    with contextlib.ExitStack() as undo:
+        undo.callback(take_back, done)
+        Rollback(restart).carry_out(Path(restart.aside), restart.fence, done)
+        undo.pop_all()
+    return done
+
+
+def take_back(done: Done) -> None:
+    """The job did not run: leave the files as they were found."""
+    for step, kept in reversed(done):
+        if step.deed == "create":
+            Path(step.file.path).unlink(missing_ok=True)
+            continue
+        _write(step.file.path, step.start, Path(kept))
+        if step.deed == "remove":
+            shutil.copymode(kept, step.file.path)
+        os.unlink(kept)
+        with contextlib.suppress(OSError):  # others lie there still
+            os.removedirs(os.path.dirname(kept))
+
+
 class Rollback:
     """The files of one restart; all methods raise OSError or `OmError`."""
 
-    def __init__(self, images: Path, hidden: tuple[str, ...], same_node: bool, as_is: bool) -> None:
-        """`hidden`: directories that no job may touch.  `same_node`: the job saw these mounts and this /tmp."""
-        self._images = images
-        self._hidden = tuple(os.path.realpath(path) + "/" for path in hidden)
-        self._same_node = same_node
-        self._as_is = as_is
-        self._saved = unpack((images / LIST).read_bytes(), SavedFiles)
-        self._done: list[tuple[Step, Path]] = []
+    def __init__(self, restart: Restart) -> None:
+        self._images = Path(restart.images)
+        self._hidden = tuple(os.path.realpath(path) + "/" for path in restart.hidden)
+        self._same_node = restart.same_node
+        self._as_is = restart.as_is
+        self._saved = unpack((self._images / LIST).read_bytes(), SavedFiles)
 
     def plan(self) -> list[Step]:
         """Return what must be done, and touch nothing."""
@@ -62,6 +106,8 @@ class Rollback:
             name = clean(file.path, 200)
             if file.path in busy:
                 raise Refused(f"Process {busy[file.path]} has {name} open for writing.", "End that process first.")
+            if deed != "create" and not os.access(file.path, os.W_OK) and not self._fits(Step(deed, file)):
+                raise Refused(f"The job's owner may not write to {name} any more.", "See: ls -l")
             foreign = not self._same_node and place_of(file.path) and file.content is not None
             if foreign and deed != "create" and not self._fits(Step(deed, file)):
                 raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
@@ -88,11 +134,8 @@ class Rollback:
             raise Refused(text, "Put it back; or, if it was rotated: omview restore JOB --as-is")
         return None if there else "create"
 
-    def carry_out(self, aside: Path, fence: bool) -> bool:
-        """Put the files back; True if something lies in `aside` now, under its own path.
-
-        `fence`: each file gets a new inode, so that an old copy of the job that still runs cannot write to it.
-        """
+    def carry_out(self, aside: Path, fence: bool, done: Done) -> None:
+        """Put the files back; each step is noted in `done` before it begins."""
         steps = [(step, aside / step.file.path.lstrip("/")) for step in self.plan()]
         if fence:  # first: then nothing can grow between the copy aside and the cut
             for step, _ in steps:
@@ -107,9 +150,8 @@ class Rollback:
                 os.makedirs(path, 0o700)
                 os.chmod(path, mode & 0o7777)
         for step, kept in changing:
-            self._done.append((step, kept))
+            done.append((step, str(kept)))
             self._do(step)
-        return aside.exists()
 
     def _fits(self, step: Step) -> bool:
         if step.deed == "replace" and step.file.content is not None:
@@ -127,20 +169,6 @@ class Rollback:
         _write(file.path, step.start, content)
         if step.deed == "create":
             os.chmod(file.path, file.mode & 0o777)
-
-    def take_back(self) -> None:
-        """The job did not run: leave the files as they were found."""
-        while self._done:
-            step, kept = self._done.pop()
-            if step.deed == "create":
-                Path(step.file.path).unlink(missing_ok=True)
-                continue
-            _write(step.file.path, step.start, kept)
-            if step.deed == "remove":
-                shutil.copymode(kept, step.file.path)
-            kept.unlink()
-            with contextlib.suppress(OSError):  # others lie there still
-                os.removedirs(kept.parent)
 
 
 def _write(path: str, start: int, content: Path | None) -> None:
@@ -160,7 +188,7 @@ def _set_aside(step: Step, kept: Path, aside: Path) -> None:
         copy(source.fileno(), to.fileno(), step.start, os.fstat(source.fileno()).st_size)
     shutil.copymode(step.file.path, kept)
     for path in (kept, *kept.parents):
-        if path.is_relative_to(aside.parent.parent):
+        if path.is_relative_to(aside.parent):
             sync_path(path)
 
 

@@ -5,18 +5,15 @@ from __future__ import annotations
 import asyncio
 import secrets
 import shutil
-import tempfile
 import time
+from collections import defaultdict
 from pathlib import Path
 from typing import NamedTuple
 
 from omcore import faults
-from omcore.checkpoint.findings import read_sockets
 from omcore.checkpoint.needs import Needs
-from omcore.checkpoint.preflight import fate_of_connections
 from omcore.errors import CheckpointFailed, NotMovable
 from omcore.files import scratch
-from omcore.jobs.image_cleanup import size_of
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import DUMP_S
@@ -24,18 +21,22 @@ from omcore.migration.preflight import Preflight
 from omcore.pod.pod import Pod, Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
-from omcore.protocol.messages import Examine, Manifest, TakeCheckpoint
-from omcore.recovery import archive
+from omcore.protocol.messages import Base, Examine, Manifest, TakeCheckpoint
+from omcore.recovery import archive, open_files
+from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import Once
-from omcore.recovery.keeper import Keeper, about_of
-from omcore.recovery.open_files import OpenFiles
-from omcore.recovery.store import Entry
+from omcore.recovery.keeper import Keeper
+from omcore.recovery.open_files import Found, Saving
+from omcore.recovery.owners import about_of, check_whose, new_images
+from omcore.recovery.store import Entry, open_archives
 from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch_files import RUN, place_of
 from omcore.transfer import compression
 from omcore.types import JobId, NodeId, replace
+from omcore.users.rules import ROOT
 
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
+WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
 
 
 class Cut(NamedTuple):
@@ -45,11 +46,7 @@ class Cut(NamedTuple):
     freeze_s: float
     taken: int
     acked: tuple[int, int, int]
-
-
-def new_images(jobs: Jobs) -> Path:
-    """Make a directory in memory; by its name a starting engine deletes it."""
-    return Path(tempfile.mkdtemp(prefix="checkpoint-", dir=jobs.images))
+    files: Found
 
 
 class Saver:
@@ -61,7 +58,7 @@ class Saver:
         self._examining = examining
         self._keeper = keeper
         self._once = Once(jobs.context)
-        self._turn = asyncio.Lock()  # the images of one job at a time lie in memory
+        self._turns: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # one image of each user lies in memory
         self.closed = False
 
     def handlers(self) -> Handlers:
@@ -70,22 +67,40 @@ class Saver:
     async def _take(self, home: NodeId, order: TakeCheckpoint) -> Manifest:
         job, serial = order.by.job, (order.by.generation, order.number)
         self._running(job, home)
+        owner = Owner(self._jobs.permissions.looker, self._jobs.records.owner(job))
+        uid = owner.account.uid if owner.account else ROOT
+        check_whose(self._jobs, order, uid)
         self._keeper.obey(home, order.by)
         if (entry := self._keeper.store.of(job).get(serial)) is not None:
             return entry.manifest
-        async with self._turn, self._keeper.filling(job, serial) as place:
-            archive.need_room(place, 0)
-            images = new_images(self._jobs)
+        async with self._turns[uid], self._keeper.filling(job, serial) as place:
+            archive.need_room(place, 0, self._keeper.room(owner))
+            images = await new_images(self._jobs, owner)
             try:
-                manifest, at = await self._save(home, order, images)
+                manifest, at = await self._save(home, order, images, owner)
                 about_of(manifest)
-                size = await asyncio.to_thread(archive.write, images, place, manifest)
+                manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
+                packing = archive.Packing(str(images), manifest, self._keeper.room(owner))
+                manifest = await owner.do(archive.write, packing, *open_archives(place, manifest, new=True))
             finally:
                 await asyncio.to_thread(shutil.rmtree, images, True)
+            if manifest.base is None:
+                await asyncio.to_thread((place / archive.BASE).unlink, True)
             faults.point("checkpoint.packed")
-            entry = Entry(replace(manifest, size_bytes=size), at, await self._keeper.why_not(manifest, home))
+            entry = Entry(manifest, at, await self._keeper.why_not(manifest, home, owner))
             await self._keeper.finish(home, order.by, entry)
-        return entry.manifest
+        return manifest
+
+    def _base(self, new: Manifest, place: Path) -> Base | None:
+        """Link the last whole archive into the place of a new one, if that may build on it."""
+        store = self._keeper.store
+        if not (entries := store.of(new.job)):
+            return None
+        base = entries[max(entries)].manifest.whole
+        fits = (
+            base.zstd == new.zstd and base.serial[0] == new.serial[0] and new.serial[1] - base.serial[1] < WHOLE_EVERY
+        )
+        return base if fits and store.link_base(new.job, base, place) else None
 
     def _running(self, job: JobId, home: NodeId) -> tuple[LocalCopy, Pod]:
         held, pod = self._jobs.held.get(job), self._jobs.running_pod(job)
@@ -93,28 +108,28 @@ class Saver:
             raise NotMovable(f"It does not run on {self._context.info.name} just now.", "See: omview jobs")
         return held, pod
 
-    async def _save(self, home: NodeId, order: TakeCheckpoint, images: Path) -> tuple[Manifest, float]:
+    async def _save(self, home: NodeId, order: TakeCheckpoint, images: Path, owner: Owner) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
         examined = await self._examining.examine(Examine(job, "close"), home)
         if fatal := next((check for check in examined.checks if check.fatal), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint)
-        sockets = await asyncio.to_thread(read_sockets, self._running(job, home)[1].root_pid)
+        fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)
         held, pod = self._running(job, home)
         ties, seen = records.ties(job), records.files(job)
-        # "close" leaves the connections of the running job whole: only a restarted copy finds them closed.
-        tcp = "keep" if ties.own_net else fate_of_connections(*sockets, "close")
-        with OpenFiles(pod.root_pid, seen.apart, images, self._context.config.checkpoint_files) as files:
-            # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
-            freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, images, tcp, files))
-            cut = await asyncio.shield(freezing)
-            await asyncio.to_thread(files.finish, seen.home is None)
+        tcp = "keep" if ties.own_net else fate
+        saving = Saving(pod.root_pid, seen.apart, str(images), self._context.config.checkpoint_files, seen.home is None)
+        # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
+        freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, owner))
+        cut = await asyncio.shield(freezing)
+        files = cut.files
+        await owner.do(open_files.finish, files)
         manifest = Manifest(
             job=job,
             serial=(order.by.generation, order.number),
             key=secrets.token_bytes(32),
             zstd=order.zstd and compression.known(),
             size_bytes=0,
-            image_bytes=size_of(images),
+            image_bytes=0,
             freeze_s=cut.freeze_s,
             about=order.about,
             ties=pack(ties),
@@ -128,13 +143,13 @@ class Saver:
         )
         return manifest, cut.at
 
-    async def _freeze(self, held: LocalCopy, pod: Pod, images: Path, tcp: str, files: OpenFiles) -> Cut:
+    async def _freeze(self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, owner: Owner) -> Cut:
         record, at, began = held.machine.held, time.time(), self._context.now()
         try:
-            await pod.dump(images, DUMP_S * self._context.patience(), tcp, scratch=Scratch())
+            await pod.dump(Path(saving.images), DUMP_S * self._context.patience(), tcp, scratch=Scratch())
             faults.point("checkpoint.frozen")
             taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
-            await asyncio.to_thread(files.save)
+            files = await owner.do(open_files.save, saving)
             if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
                 raise CheckpointFailed("A move that was taken back let it go on too early.", "Try again.")
         except CheckpointFailed as error:
@@ -143,10 +158,10 @@ class Saver:
         finally:
             if held.pod is pod:
                 await held.let_go(record.pod, "frozen")
-        return Cut(at, self._context.now() - began, taken, (out, err, tty))
+        return Cut(at, self._context.now() - began, taken, (out, err, tty), files)
 
 
-def _lasting(needs: Needs, files: OpenFiles) -> Needs:
+def _lasting(needs: Needs, files: Found) -> Needs:
     """Reduce needs from just before the cut to what the job had at the cut, and a restart does not put back."""
     needed = tuple(file for file in needs.files if file.path in files.read)
     directories = tuple(path for path in files.working if not place_of(path))

@@ -2,12 +2,15 @@
 
 checkpoints/JOB/note                 the job's home and generation; outlives the job, so that it never begins again
 checkpoints/JOB/G.N/archive.img      see `archive.py`
+checkpoints/JOB/G.N/base.img         the whole archive that it adds to, if any: a hard link
 checkpoints/JOB/G.N/entry            has the archive's key, under this node's vault key; written last
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import os
 import shutil
 import time
 from pathlib import Path
@@ -17,8 +20,8 @@ import msgspec
 from omcore.errors import OmError
 from omcore.jobs.store import replace_file
 from omcore.protocol.codec import pack, unpack
-from omcore.protocol.messages import Manifest, Serial
-from omcore.recovery.archive import ARCHIVE
+from omcore.protocol.messages import Base, Manifest, Serial
+from omcore.recovery.archive import ARCHIVE, BASE
 from omcore.trust.private_files import sync_path
 from omcore.trust.vault import seal, unseal, vault_key
 from omcore.types import JobId, NodeId
@@ -95,10 +98,30 @@ class Store:
     def place(self, job: JobId, serial: Serial) -> Path:
         return self._root / job / f"{serial[0]}.{serial[1]}"
 
+    def users_of(self, job: JobId, whole: Base) -> list[Serial]:
+        """Return the checkpoints that need this archive."""
+        return [serial for serial, entry in self.of(job).items() if entry.manifest.whole == whole]
+
+    def link_base(self, job: JobId, base: Base, place: Path) -> bool:
+        """Give a new checkpoint its base; False if that is not here, or the file system has no hard links."""
+        for serial in self.users_of(job, base):
+            path = self.place(job, serial) / files_of(self.of(job)[serial].manifest)[-1]
+            with contextlib.suppress(OSError):
+                if path.stat().st_size == base.size_bytes:
+                    os.link(path, place / BASE)
+                    return True
+        return False
+
+    def size_of(self, job: JobId) -> int:
+        """Return the bytes of a job's archives."""
+        manifests = [entry.manifest for entry in self.of(job).values()]
+        return sum({one.serial: one.size_bytes for each in manifests for one in (each, each.whole)}.values())
+
     def finish(self, entry: Entry) -> None:
         """Make a checkpoint whole whose archive is in its place.  Blocking; raises OSError, OmError."""
         place = self.place(entry.manifest.job, entry.manifest.serial)
-        sync_path(place / ARCHIVE)
+        for name in files_of(entry.manifest):
+            sync_path(place / name)
         write_synced(place / ENTRY, seal(pack(entry), vault_key(self._state)))
         sync_path(place.parent)
 
@@ -112,6 +135,23 @@ class Store:
             self.entries.pop(job, None)
         (self.place(job, serial) / ENTRY).unlink(missing_ok=True)
         return self.place(job, serial)
+
+
+def files_of(manifest: Manifest) -> tuple[str, ...]:
+    """Return the names of a checkpoint's archives; the whole one is last."""
+    return (ARCHIVE, BASE) if manifest.base else (ARCHIVE,)
+
+
+def open_archives(place: Path, manifest: Manifest, new: bool = False) -> list[int]:
+    """Return descriptors of them, for a user who may not look into the store; `new` creates the first."""
+    found = []
+    with contextlib.ExitStack() as undo:
+        for name in files_of(manifest):
+            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL if new and name == ARCHIVE else os.O_RDONLY
+            found.append(os.open(place / name, flags, 0o600))
+            undo.callback(os.close, found[-1])
+        undo.pop_all()
+    return found
 
 
 def write_synced(path: Path, data: bytes) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections import Counter
 
 from omcore.errors import OmError, PeerUnreachable
 from omcore.handoff.records import How
@@ -76,7 +77,13 @@ class Supervisor:
 
     def tick(self, now: float) -> None:
         self._note_ends()
-        for job in () if self.restorer.closed else self._all():
+        jobs = [] if self.restorer.closed else self._all()
+        reading = Counter(job.home.meta.uid for job in jobs if job.input.end > job.input.start)
+        for job in jobs:
+            if job.over:
+                job.input.forget(job.input.end)
+            elif self._jobs.permissions.system:
+                job.input.share(reading[job.home.meta.uid])
             if job.taking is None and not job.restarting:
                 self._look(job, now)
             if job.home.end is None and job.home.streams.heard:

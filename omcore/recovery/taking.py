@@ -10,10 +10,10 @@ from omcore.errors import OmError, PeerUnreachable, Refused
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
-from omcore.protocol.codec import pack
 from omcore.protocol.messages import KeepCheckpoint, Manifest, Nothing, TakeCheckpoint
 from omcore.recovery.calls import ask_long, in_words
 from omcore.recovery.keeper import Keeper
+from omcore.recovery.owners import trusted
 from omcore.recovery.protected import QUIET_S, Counted, Protected
 from omcore.text import clean, mib
 from omcore.transfer import compression
@@ -74,7 +74,7 @@ class Taker:
         with in_words(context):
             await self._enlist(job, runner)
             job.write(replace(job.ledger, last=job.ledger.last + 1, keepers=job.ledger.keepers | {context.me}))
-            take = TakeCheckpoint(by, job.ledger.last, pack(home.about()), compression.known())
+            take = TakeCheckpoint(by, job.ledger.last, job.about(), compression.known(), changes=True)
             manifest = await ask_long(context, runner, take, Manifest)
             if (manifest.job, manifest.serial, manifest.about) != (by.job, (by.generation, take.number), take.about):
                 raise Refused(f"{context.cluster.name(runner)} answers with another checkpoint.")
@@ -90,9 +90,8 @@ class Taker:
             new, refusal = await self._spread(job, manifest, new)
             job.write(replace(job.ledger, counted=_worth_keeping((new, *older), job.policy.keep)))
         names = ", ".join(map(context.cluster.name, new.keepers))
-        text = (
-            f"{home.meta.name} stood still for {manifest.freeze_s:.2f} s; {mib(manifest.size_bytes)} kept on {names}."
-        )
+        size = mib(manifest.size_bytes) + (" of changes" if manifest.base else "")
+        text = f"{home.meta.name} stood still for {manifest.freeze_s:.2f} s; {size} kept on {names}."
         if warning := self._warning(job, manifest, new, refusal):
             text += f" {warning}"
         return text
@@ -102,6 +101,8 @@ class Taker:
         here = self._keeper.entry(job.by, manifest.serial).why_not
         alone = len(new.keepers) - bool(here) < 2
         warning = (f"It cannot go on on {self._context.info.name}: {here}." if here else refusal) if alone else ""
+        if alone and not warning and self._context.others():
+            warning = "No other node that answers may keep it."
         if warning and not job.alone:
             job.say("error", f"{job.home.meta.name} outlives a reboot, but not the loss of its machine. {warning}")
         job.alone = bool(warning)
@@ -139,7 +140,8 @@ class Taker:
     def _may_keep(self, job: Protected, node: NodeId) -> bool:
         """A keeper can read the job's memory, so it must be a node to which the job could move."""
         context = self._context
-        return context.is_up(node) and context.role(node) is Role.WORK and not self._settings.why_not(job.home, node)
+        works = context.is_up(node) and context.role(node) is Role.WORK
+        return works and trusted(self._jobs, node, job.home.meta.uid) and not self._settings.why_not(job.home, node)
 
 
 def _worth_keeping(counted: tuple[Counted, ...], keep: int) -> tuple[Counted, ...]:

@@ -23,6 +23,11 @@ asking: ContextVar[list[int] | None] = ContextVar("asking", default=None)
 """Holds the user for whom this task works; see `working_for`."""
 
 
+def room_for(own: int, free: int, share: float) -> int:
+    """Return how much more a user gets of something that all use: his `share` of what the others have left."""
+    return int(share * (own + free)) - own
+
+
 class Bucket:
     """Limits how fast somebody may ask: `most` at once, then `per_s` a second.  Time in seconds is an argument."""
 

@@ -15,9 +15,12 @@ import os
 import re
 import secrets
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
 from pathlib import Path
-from typing import IO
+from typing import IO, Annotated
+
+import msgspec
 
 from omcore.errors import NotTrusted
 from omcore.trust.private_files import create_private, read_private, sync_path
@@ -30,6 +33,9 @@ CHUNK = 1 << 20
 _GROWTH = 8192  # of a chunk that cannot be compressed
 _FRAME = struct.Struct(">IB")
 _IMAGE = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")
+
+Sizes = list[tuple[str, Annotated[int, msgspec.Meta(ge=0)]]]
+"""Name and bytes of each image."""
 
 
 def vault_key(state: Path) -> bytes:
@@ -75,28 +81,17 @@ class _Cipher:
             raise NotTrusted("the parked images are damaged, or of another job") from None
 
 
-def put_away(images: Path, to: Path, key: bytes, whose: str, pack: Callable[[bytes], bytes] = bytes) -> int:
+def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:
     """Write all images of a directory into the file `to`, whole and on the disk or not at all; its bytes.
 
-    `whose` must be said again to get them back.  `pack` compresses a chunk.  Blocking; raises OSError.
+    `whose` must be said again to get them back.  Blocking; raises OSError.
     """
-    files = sorted(path for path in images.iterdir() if _IMAGE.fullmatch(path.name))
-    sizes = [(path.name, path.stat().st_size) for path in files]
+    sizes = sizes_of(images)
     temporary = to.with_name(to.name + NEW)
     temporary.unlink(missing_ok=True)
     try:
         with open(temporary, "xb", opener=_private) as file:
-            salt = secrets.token_bytes(_SALT)
-            file.write(_MAGIC + salt)
-            cipher = _Cipher(key, salt, whose.encode())
-            cipher.write(file, json.dumps(sizes).encode(), last=False)
-            for path, (_, size) in zip(files, sizes, strict=True):
-                for chunk in _chunks(path, size):
-                    cipher.write(file, pack(chunk), last=False)
-            cipher.write(file, b"", last=True)
-            file.flush()
-            os.fsync(file.fileno())
-            written = file.tell()
+            written = encrypt(file, sizes, chunks_of(images, sizes), key, whose)
         temporary.replace(to)
     finally:
         temporary.unlink(missing_ok=True)
@@ -104,40 +99,83 @@ def put_away(images: Path, to: Path, key: bytes, whose: str, pack: Callable[[byt
     return written
 
 
-def _chunks(path: Path, size: int) -> Iterator[bytes]:
-    with open(path, "rb") as file:
-        while size:
-            chunk = file.read(min(size, CHUNK))
-            if not chunk:
-                raise OSError(5, "an image became shorter while it was parked")
-            size -= len(chunk)
-            yield chunk
+def sizes_of(images: Path) -> Sizes:
+    """List the images of a directory."""
+    return sorted((path.name, path.stat().st_size) for path in images.iterdir() if _IMAGE.fullmatch(path.name))
 
 
-def take_out(file_path: Path, images: Path, key: bytes, whose: str, unpack: Callable[[bytes], bytes] = bytes) -> None:
+def chunks_of(images: Path, sizes: Sizes) -> Iterator[bytes]:
+    """Read these images; no chunk has bytes of two."""
+    for name, size in sizes:
+        with open(images / name, "rb") as file:
+            while size:
+                chunk = file.read(min(size, CHUNK))
+                if not chunk:
+                    raise OSError(5, "an image became shorter while it was parked")
+                size -= len(chunk)
+                yield chunk
+
+
+def encrypt(file: IO[bytes], sizes: Sizes, chunks: Iterable[bytes], key: bytes, whose: str) -> int:
+    """Write the chunks of these images, which may be compressed, into an empty file, synced; returns its bytes."""
+    salt = secrets.token_bytes(_SALT)
+    file.write(_MAGIC + salt)
+    cipher = _Cipher(key, salt, whose.encode())
+    cipher.write(file, json.dumps(sizes).encode(), last=False)
+    for chunk in chunks:
+        cipher.write(file, chunk, last=False)
+    cipher.write(file, b"", last=True)
+    file.flush()
+    os.fsync(file.fileno())
+    return file.tell()
+
+
+def take_out(file_path: Path, images: Path, key: bytes, whose: str) -> None:
     """Put the images back into an empty directory.  Blocking; raises OSError, or NotTrusted where anything was altered.
 
     After an error the directory holds a part of them: it must go.
     """
     with open(file_path, "rb") as file:
-        head = file.read(len(_MAGIC) + _SALT)
-        if len(head) != len(_MAGIC) + _SALT or not head.startswith(_MAGIC):
-            raise NotTrusted(f"{file_path} holds no images")
-        cipher = _Cipher(key, head[len(_MAGIC) :], whose.encode())
-        listed, _ = cipher.read(file)
-        for name, size in json.loads(listed):
-            if not _IMAGE.fullmatch(name):
+        lay_out(decrypt(file, key, whose), images)
+
+
+def decrypt(
+    file: IO[bytes], key: bytes, whose: str, unpack: Callable[[bytes], bytes] = bytes
+) -> Iterator[tuple[str, bytes]]:
+    """Yield each chunk with the name of its image; an image begins with an empty one.  Raises NotTrusted."""
+    head = file.read(len(_MAGIC) + _SALT)
+    if len(head) != len(_MAGIC) + _SALT or not head.startswith(_MAGIC):
+        raise NotTrusted(f"{file.name} holds no images")
+    cipher = _Cipher(key, head[len(_MAGIC) :], whose.encode())
+    try:
+        sizes = msgspec.json.decode(cipher.read(file)[0], type=Sizes)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise NotTrusted("the parked images are damaged") from error
+    for name, left in sizes:
+        yield name, b""
+        while left:
+            data, last = cipher.read(file)
+            data = unpack(data)
+            if last or not 0 < len(data) <= left:
                 raise NotTrusted("the parked images are damaged")
-            with open(images / name, "xb", opener=_private) as image:
-                left = size
-                while left:
-                    data, last = cipher.read(file)
-                    data = unpack(data)
-                    if last or not 0 < len(data) <= left:
-                        raise NotTrusted("the parked images are damaged")
-                    left -= image.write(data)
-        if not cipher.read(file)[1]:
-            raise NotTrusted("the parked images are damaged")
+            left -= len(data)
+            yield name, data
+    if not cipher.read(file)[1]:
+        raise NotTrusted("the parked images are damaged")
+
+
+def lay_out(chunks: Iterable[tuple[str, bytes]], images: Path) -> None:
+    """Write what `decrypt` yields into a directory."""
+    for name, own in groupby(chunks, lambda one: one[0]):
+        with new_image(images, name) as image:
+            image.writelines(data for _, data in own)
+
+
+def new_image(images: Path, name: str) -> IO[bytes]:
+    """Create an image; raises OSError, or NotTrusted for a name that no image has."""
+    if not _IMAGE.fullmatch(name):
+        raise NotTrusted("the parked images are damaged")
+    return open(images / name, "xb", opener=_private)
 
 
 def seal(data: bytes, key: bytes) -> bytes:

@@ -23,7 +23,7 @@ def main() -> None:
     if "whole" in sys.argv:
         sys.path.insert(0, os.path.dirname(above))
         helper = __import__("omcore.users.helper_main", fromlist=["serve"])
-        for name in ("checkpoint", "adoption", "files"):
+        for name in ("checkpoint", "adoption", "files", "recovery"):
             helper.DEEDS.update(__import__(f"omcore.{name}.as_user", fromlist=["deeds"]).deeds(helper.become))
         helper.serve()
     package = type(sys)("omcore")

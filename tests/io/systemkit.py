@@ -45,6 +45,14 @@ _HIDE = "mount -t proc -o hidepid=2 proc /proc && "
 LIMITED = ["setpriv", f"--bounding-set=-all,{_CAPABILITIES}", "--inh-caps=-all", "--no-new-privs"]
 _BIND = 'mount --bind "$0/passwd" /etc/passwd && mount --bind "$0/group" /etc/group && '
 _COVER = "{{ for i in $(seq 2000); do [ -e {0}/cover ] && exec mount -t tmpfs none {0}; sleep 0.05; done & }} && "
+_AS_USER = """
+import ctypes, os, pwd, runpy
+os.initgroups(pwd.getpwuid({0}).pw_name, {0})
+os.setresgid({0}, {0}, {0})
+os.setresuid({0}, {0}, 0)
+ctypes.CDLL(None).setfsuid(0)
+runpy.run_module("omview", run_name="__main__", alter_sys=True)
+"""
 
 
 def in_own_world(
@@ -123,11 +131,11 @@ async def system_cluster(**nodes: Mapping[str, object]) -> AsyncIterator[list[En
 
 def _empty_stores(root: Path) -> None:
     """Have users delete what came with their jobs: an engine with few rights may not look into their stores."""
-    for store in root.glob("*/data/files/*"):
+    for store in (*root.glob("*/data/files/*"), *root.glob("*/data/set-aside/*")):
 
         def empty(store: Path = store) -> None:
             for path in store.iterdir():
-                path.unlink()
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
             store.chmod(0o755)
 
         assert as_child(credentials(int(store.name)), empty) == 0
@@ -182,16 +190,14 @@ async def as_user(engine: Engine, uid: int, prepare: Callable[[], object] = lamb
 async def omview(engine: Engine, uid: int, *words: str, before: Sequence[str] = (), fails: str = "") -> str:
     """Type a command as this user on the engine's node; all that it prints.  It must succeed, or say `fails`.
 
-    `before`: what confines it.  It may read all files, because the tests' Python may lie where only root can.
+    `before`: what confines it.  It opens files as root, because the tests' Python may lie where only root can.
     """
     home = engine.places.runtime.parent
     with suppress(FileExistsError):
         os.symlink(engine.places.runtime, home / "omview")
-    reads = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
-    user = ("setpriv", f"--reuid={uid}", f"--regid={uid}", "--init-groups", *reads) if uid else ()
     done = await asyncio.to_thread(
         subprocess.run,
-        [*before, *user, sys.executable, "-P", "-m", "omview", *words],
+        [*before, sys.executable, "-P", "-c", _AS_USER.format(uid), *words],
         env={"PATH": os.environ["PATH"], "HOME": str(home), "XDG_RUNTIME_DIR": str(home), "PYTHONPATH": str(SOURCES)},
         cwd="/",
         stdin=subprocess.DEVNULL,

@@ -153,7 +153,7 @@ async def test_a_namesake_on_another_disk_is_never_touched(
     ash: Engine, birch: Engine, work: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await meet(ash, birch)
-    monkeypatch.setattr("omcore.recovery.keeper.identity", lambda _: "of another machine")
+    monkeypatch.setattr("omcore.recovery.open_files.identity", lambda _: os.urandom(8).hex())
     job = await Job.start(ash, work, "out = open('out', 'wb', 0)", on="birch", restart="ask")
     assert f"its files in {work} are on a disk of birch" in await job.checkpoint()
     await birch.reboot()

@@ -15,7 +15,7 @@ from omcore.errors import CheckpointFailed, OmError, Refused, UsageError
 from omcore.protocol import messages, requests
 from omcore.recovery import archive
 from omcore.recovery.open_files import OpenFiles
-from omcore.types import Actor, CheckpointPolicy, CheckpointView, JobId, replace
+from omcore.types import CheckpointPolicy, CheckpointView, JobId, replace
 from omview.cli.checkpoints import number_at
 from tests.io.enginekit import Engine, meet, spec, until
 from tests.io.test_doubts import Reader
@@ -37,7 +37,7 @@ async def test_three_nodes_keep_the_newest_encrypted_until_the_job_ends(
     assert kept[0].size_bytes < 1 << 23
     key = ash.node.jobs.recovery.keeper.store.of(job.id)[0, 3].manifest.key
     files = [path.read_bytes() for path in found(root, "*/state/checkpoints/*/*/*")]
-    assert len(files) == 12
+    assert len(files) == 18
     assert not any(secret in data or key in data for data in files)
     with pytest.raises(Refused, match="runs on ash"):
         await cedar.client.restore(requests.Restore(job.id, sure=True))
@@ -100,7 +100,7 @@ async def test_the_older_one_stays_good_when_the_next_ones_fail(
     await job.do("out.truncate(0)")
     assert job.protected.view().failed
     assert "no new checkpoint" in job.home.view().note
-    os.truncate(ash.places.state / "checkpoints" / job.id / "0.2" / archive.ARCHIVE, 100_000)
+    os.truncate(ash.places.state / "checkpoints" / job.id / "0.2" / archive.ARCHIVE, 100)
     await ash.reboot()
     await job.lost()
     assert "from checkpoint 1" in (await job.restore()).text
@@ -134,9 +134,7 @@ async def test_a_move_waits_for_the_freeze_and_a_new_engine_ends_one(
     assert await job.do("6 * 7") == "42"
 
 
-async def test_what_cannot_take_part_is_refused_with_a_reason(
-    ash: Engine, birch: Engine, work: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_cannot_take_part_is_refused_with_a_reason(ash: Engine, birch: Engine, work: Path) -> None:
     await meet(ash, birch)
     run = replace(spec("true", detach=True), checkpoints=CheckpointPolicy(60))
     for wrong, reason in (
@@ -147,10 +145,6 @@ async def test_what_cannot_take_part_is_refused_with_a_reason(
     ):
         with pytest.raises(OmError, match=reason):
             await ash.client.start(wrong)
-    with monkeypatch.context() as patch:
-        patch.setattr(ash.node.permissions, "system", True)
-        with pytest.raises(Refused, match="serves all users"):
-            await ash.node.jobs.starting.run(run, Actor(0, ""), 0)
     plain = await ash.client.start(spec("sleep", "600", detach=True))
     with pytest.raises(UsageError, match="has no checkpoints"):
         await birch.client.checkpoint(plain.job)

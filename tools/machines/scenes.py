@@ -263,6 +263,7 @@ def checkpoint(first: Machine, second: Machine) -> None:
     ana.say("run --detach --on m2 --checkpoint 1h --name kept -- python3 steady.py")
     goes_on("kept", lambda: ana.counted("kept"))
     ana.say("checkpoint kept")
+    assert "of changes" in (said := ana.say("checkpoint kept")), said
     second.cut()
     second.start()
     second.wait()

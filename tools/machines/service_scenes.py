@@ -119,6 +119,29 @@ def reboot(first: Machine, second: Machine) -> None:
         ana.say(f"kill {name}")
 
 
+def blackout(first: Machine, second: Machine) -> None:
+    """m1 loses its power; after the boot the service lets ana's job go on, with each number once in its file"""
+    ana, _ = users(first, second)
+    ana.say(f"run --detach --checkpoint 1h --name saved -- sh -c 'exec python3 {FOLDER}/steady.py >saved.out'")
+
+    def counted() -> list[int]:
+        return in_order("saved", first.run("cat saved.out || true"))
+
+    for _ in range(2):
+        goes_on("saved", counted)
+        said = ana.say("checkpoint saved")
+    assert "of changes" in said, said
+    goes_on("saved", counted)
+    first.run("sync")
+    first.cut()
+    first.start()
+    first.wait()
+    until("it is restored", lambda: '"restored"' in first.tries(f"{SERVICE} audit --json", "root")[1], 300)
+    goes_on("saved", counted)
+    first.run("test -s /var/cache/omview/set-aside/$(id -u)/*$PWD/saved.out")
+    ana.say("kill saved")
+
+
 def roots_own(first: Machine, second: Machine) -> Cluster:
     """Root's own engines as a cluster beside the service, which has too few rights to run programs of root."""
     program = f"XDG_RUNTIME_DIR=/run/user/0 OMVIEW_CRIU=/var/cache/omview/criu {SERVICE}"
@@ -151,4 +174,4 @@ def hour(first: Machine, second: Machine) -> None:
     print(f"      {moves} moves in {MINUTES:g} minutes", flush=True)
 
 
-SCENES = (service, classic, limits, adopted, unasked, reboot, hour)
+SCENES = (service, classic, limits, adopted, unasked, reboot, blackout, hour)

@@ -6,12 +6,13 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from omcore.types import JobId, NodeId
+from omcore.types import Actor, JobId, NodeId
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 _Generation = Annotated[int, msgspec.Meta(ge=0, le=1 << 20)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 _Job = Annotated[JobId, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]  # it becomes part of a path
+_Key = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 Serial = tuple[_Generation, _Count]
 """Names a checkpoint of a job: the generation that took it, and its number."""
@@ -25,13 +26,26 @@ class Authority(msgspec.Struct, frozen=True):
     token: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
 
 
+class Base(msgspec.Struct, frozen=True):
+    """A whole archive, to which later ones add what has changed; the fields are those of its `Manifest`."""
+
+    serial: Serial
+    key: _Key
+    zstd: bool
+    size_bytes: _Count
+    image_bytes: _Count
+
+    def __repr__(self) -> str:
+        return f"Base({self.serial})"
+
+
 class Manifest(msgspec.Struct, frozen=True):
     """All that belongs to a checkpoint beside its archive.  Answer to `TakeCheckpoint`."""
 
     names_files: ClassVar[bool] = True
     job: _Job
     serial: Serial
-    key: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]  # of the archive
+    key: _Key  # of the archive
     zstd: bool  # else zlib
     size_bytes: _Count
     image_bytes: _Count
@@ -45,6 +59,12 @@ class Manifest(msgspec.Struct, frozen=True):
     apart: tuple[str, ...]  # places for scratch files that its pod had for itself
     taken: _Count  # of its input
     acked: tuple[_Count, _Count, _Count]  # its output from here on is in the image
+    base: Base | None = None  # None: the archive is whole
+
+    @property
+    def whole(self) -> Base:
+        """The whole archive that this checkpoint needs: its base, or its own."""
+        return self.base or Base(self.serial, self.key, self.zstd, self.size_bytes, self.image_bytes)
 
     def __repr__(self) -> str:
         return f"Manifest({self.job}, {self.serial})"
@@ -76,6 +96,7 @@ class AskStandings(msgspec.Struct, frozen=True):
     """What do you know of this job?  None: of all jobs of which you keep checkpoints."""
 
     job: _Job | None = None
+    user: str = ""  # of his jobs only
 
 
 class Standings(msgspec.Struct, frozen=True):
@@ -91,6 +112,7 @@ class TakeCheckpoint(msgspec.Struct, frozen=True):
     number: _Count
     about: bytes
     zstd: bool  # home can unpack that
+    changes: bool = False  # home knows archives with a base
 
 
 class KeepCheckpoint(msgspec.Struct, frozen=True):
@@ -110,6 +132,7 @@ class SendCheckpoint(msgspec.Struct, frozen=True):
     serial: Serial
     address: str = ""
     key: bytes = b""
+    has_base: bool = False  # else that is sent, too
 
     def __repr__(self) -> str:
         return f"SendCheckpoint({self.by.job}, {self.serial})"
@@ -147,3 +170,4 @@ class CheckpointOrder(msgspec.Struct, frozen=True):
     """A front end's `Checkpoint` or `Restore`, encoded, for the node that carries it out; answered by `Forwarded`."""
 
     request: bytes
+    actor: Actor | None = None

@@ -111,7 +111,7 @@ TABLE = (
     Row(101, moves.AskCriuLog, OWNER, looks=True),
     Row(86, moves.AskRebalance, ANYBODY, looks=True),
     Row(78, moves.AskDecisions, ANYBODY, looks=True),
-    # checkpoints: an engine of all users refuses these
+    # checkpoints
     Row(180, checkpoints.Checkpoint, OWNER),
     Row(181, checkpoints.ListCheckpoints, ANYBODY, looks=True),
     Row(182, checkpoints.Restore, OWNER),

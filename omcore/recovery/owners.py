@@ -1,0 +1,74 @@
+"""Whose a checkpoint is, and which nodes may have it, where one engine serves all users."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from pathlib import Path
+
+from omcore.errors import Refused
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.ownership import account_for
+from omcore.jobs.registry import Jobs
+from omcore.paths import IMAGES_MODE, RUNTIME_MODE, make_public
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
+from omcore.recovery.as_user import Owner
+from omcore.trust.private_files import sync_path
+from omcore.types import Actor, NodeId
+from omcore.users.rules import ROOT, listed
+
+ASIDE = "set-aside"
+
+
+def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
+    """Return what the job of a checkpoint is; raises `RemoteProtocolError`."""
+    return checked_about(unpack(told.about, About))
+
+
+def owner_of(jobs: Jobs, home: NodeId, manifest: Manifest) -> Owner:
+    """Return as whom the job would run here; raises `Refused` where this node takes no such job from that home."""
+    about = about_of(manifest)
+    return Owner(jobs.permissions.looker, account_for(jobs, home, Actor(about.uid, about.user), manifest.job))
+
+
+def check_whose(jobs: Jobs, told: Manifest | TakeCheckpoint, uid: int) -> None:
+    """Raise `Refused` if a checkpoint of this user's job names another one: it would go on with his rights."""
+    if jobs.permissions.system and about_of(told).uid != uid:
+        raise Refused("That checkpoint names another owner than its job has.", "See: omview audit")
+
+
+def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
+    """Test if a node may get the memory of this user's job although it does not run it."""
+    context, permissions = jobs.context, jobs.permissions
+    number = context.cluster.number(node)
+    if node == context.me:
+        return True
+    if uid == ROOT:
+        return permissions.takes_root(node, number)
+    return permissions.may_pull(node, number) or listed(context.config.homes, node, number)
+
+
+async def new_images(jobs: Jobs, owner: Owner) -> Path:
+    """Make a directory in memory; by its name a starting engine deletes it."""
+    path = jobs.images / f"checkpoint-{secrets.token_hex(8)}"
+    if owner.account is None:
+        path.mkdir(mode=0o700)
+    else:
+        await asyncio.to_thread(jobs.permissions.directory, owner.account, str(path))
+    return path
+
+
+def aside_of(jobs: Jobs, owner: Owner) -> Path:
+    """Make the directory for what restarts cut off this owner's files.  Blocking; raises OSError, `OmError`."""
+    paths = jobs.context.paths
+    if owner.account is None:
+        (path := paths.state / ASIDE).mkdir(mode=0o700, exist_ok=True)
+    else:
+        path = make_public(make_public(paths.data, RUNTIME_MODE) / ASIDE, IMAGES_MODE) / str(owner.account.uid)
+        with contextlib.suppress(FileExistsError):
+            jobs.permissions.directory(owner.account, str(path))
+        sync_path(paths.data)
+    sync_path(path.parent)
+    return path
