@@ -286,7 +286,7 @@ class Node(Parts):
         """Send a message of the peer table to a node, ourselves included; it may be lost."""
         if node == self.me:
             asyncio.get_running_loop().call_soon(self._dispatch, node, message)
-        elif not isinstance(message, messages.Hello) and self.cluster.other_version(node):
+        elif self.cluster.cannot_hear(node, message):
             self.transport.dropped(node, Drop.VERSION)
         else:
             self.transport.send(node, PEER.encode(message))

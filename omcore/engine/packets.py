@@ -7,9 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 from omcore.engine.gossip_loop import GossipLoop
-from omcore.errors import NotTrusted, ProtocolError
+from omcore.errors import NotTrusted, PeerUnreachable, ProtocolError
 from omcore.protocol import messages
+from omcore.protocol.codec import UPDATE
 from omcore.protocol.messages import GOSSIP_KIND, PEER
+from omcore.runtime.cluster import too_old
 from omcore.runtime.context import LOOK_ONLY, Context
 from omcore.transport.base import Packet, Transport
 from omcore.trust.guard import Guard, Verdict
@@ -74,6 +76,8 @@ class Packets:
                 call = PEER.decode(data)
                 if self._may_ask(sender, call):
                     self._context.calls.received(sender, call)
+            elif kind is None and self._excused(sender):
+                self._transport.dropped(sender, Drop.VERSION)
             elif self._guard.judge(sender, kind, self._context.now()) is not Verdict.OK:
                 return
             elif kind is messages.Gossip:
@@ -84,9 +88,19 @@ class Packets:
             self._guard.drop(sender, Verdict.MALFORMED, self._context.now())
             log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
 
+    def _excused(self, sender: NodeId) -> bool:
+        """Whether a message of an unknown kind may be an honest one of a later version."""
+        info, ours = self._context.cluster.infos.get(sender), self._context.info
+        other = info is not None and info.version not in ("", ours.version)
+        return other and self._guard.judge(sender, messages.Answer, self._context.now()) is Verdict.OK
+
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
         """Whether to work on a question; a no is told where the one who asks may be an honest engine."""
         kind = PEER.kinds.get(call.body[0]) if call.body else None
+        if kind is None and self._excused(sender):
+            text = too_old(self._context.info.name, self._context.info.version)
+            self._context.post(sender, messages.Answer(call.number, b"", PeerUnreachable.__name__, text, UPDATE))
+            return False
         verdict = self._guard.judge(sender, kind, self._context.now(), question=True)
         if verdict in NO:
             text = NO[verdict].format(name=self._context.info.name)

@@ -18,11 +18,15 @@ from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.protocol import raw_text
 
 PROTO = 2
-"""Version of everything between nodes, and between engine and front ends; another version is refused with one sentence.
+"""Version of everything between nodes, and between engine and front ends.
 
-To be raised with every change after which an older engine would misread something, the gossip's bytes included.
-1 to 2: the entries of a board's message stand in columns.
+New messages and new last fields need no step.  A step allows a new form, which its engines use only among themselves.
+The step after it may drop the old form.
 """
+_FIRST_RELEASED = 2
+FIRST_KINDS = frozenset((*range(1, 91), *range(112, 120), *range(210, 215)))
+"""The messages that omview 0.1.0 knows.  It cuts off a node that sends others; later versions do not."""
+UPDATE = "Update the older omview: omview help install"
 
 MAX_PEER_BYTES = 256 * 1024
 MAX_CONTROL_BYTES = 4 * 1024 * 1024
@@ -39,6 +43,11 @@ _NOT_OF_THAT_SHAPE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 _FOREIGN = re.compile(rb"\xf4\x8f[\xbe\xbf]")
 """How the characters of `raw_text` begin in UTF-8."""
+
+
+def understands(proto: int) -> bool:
+    """Whether we work with that version of the protocol: ours, or one a step away."""
+    return proto >= _FIRST_RELEASED and abs(proto - PROTO) <= 1
 
 
 def _any_text(value: object, change: Callable[[str], str]) -> object:

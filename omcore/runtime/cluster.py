@@ -13,7 +13,8 @@ from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.language.node_names import usable_name
 from omcore.language.node_settings import checked as settings_within
 from omcore.linux.firewall import FIREWALLS, PORTS, firewall_here, opening
-from omcore.protocol.codec import PROTO, from_json, to_json
+from omcore.protocol.codec import FIRST_KINDS, PROTO, from_json, to_json, understands
+from omcore.protocol.messages import PEER, Hello
 from omcore.text import clean
 from omcore.types import EventView, NodeId, NodeInfo, Series, replace
 
@@ -43,6 +44,11 @@ def save_known(state: Path, infos: Iterable[NodeInfo]) -> None:
     temporary = path.with_suffix(".new")
     temporary.write_bytes(to_json(tuple(infos)))
     os.replace(temporary, path)
+
+
+def too_old(name: str, version: str) -> str:
+    """The sentence for a node that does not know a question."""
+    return f"{name} has omview {version}, which is too old for that."
 
 
 def checked(info: NodeInfo) -> NodeInfo:
@@ -141,11 +147,18 @@ class Cluster:
         return True
 
     def other_version(self, node: NodeId) -> str:
-        """Return a sentence if a node speaks another version of the protocol; "" if not, as far as is known."""
+        """Return a sentence if a node is over one step of the protocol away; "" if not, as far as is known."""
         info = self.infos.get(node)
-        if info is None or info.proto in (0, PROTO):
+        if info is None or not info.proto or understands(info.proto):
             return ""
         return f"{self.name(node)} speaks version {info.proto} of the protocol, this node {PROTO}."
+
+    def cannot_hear(self, node: NodeId, message: object) -> str:
+        """Return a sentence if this message must not be sent to a node; "" if it may."""
+        info = self.infos.get(node)
+        if info is not None and info.version == "0.1.0" and PEER.number(type(message)) not in FIRST_KINDS:
+            return too_old(self.name(node), info.version)
+        return "" if isinstance(message, Hello) else self.other_version(node)
 
     def name(self, node: NodeId | int) -> str:
         """Return the name of a node, with its number if two nodes share the name."""

@@ -67,7 +67,7 @@ class Context:
         self._turns = Turns()
         self.tasks = Tasks()
         self.spawn = self.tasks.spawn
-        self.calls = Calls(self.post, answer, secrets.randbits(30), cluster.other_version, self.patience)
+        self.calls = Calls(self.post, answer, secrets.randbits(30), cluster.cannot_hear, self.patience)
         self.settings = NodeSettings()  # what people set of this node while it runs
         self.warnings: tuple[str, ...] = ()  # people see them until they are taken back
         self.sample = LoadSample()  # of this machine, a second old at most

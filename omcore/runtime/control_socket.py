@@ -20,7 +20,7 @@ from typing import Any
 from omcore import __version__
 from omcore.errors import ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
-from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, PROTO
+from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, understands
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
 from omcore.users.accounts import person_of
@@ -270,7 +270,7 @@ class _Connection:
         await self.share.wait_turn()
         async with asyncio.timeout(HELLO_S):
             _, hello, _ = await self._read()
-        if not isinstance(hello, Hello) or hello.proto != PROTO:
+        if not isinstance(hello, Hello) or not understands(hello.proto):
             self.writer.write(frame(0, Failed("ProtocolError", "This engine speaks another version of omview.")))
             await self.writer.drain()
             return False

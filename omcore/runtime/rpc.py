@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from omcore import errors
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError
+from omcore.protocol.codec import UPDATE
 from omcore.protocol.messages import PEER, Answer, Call
 from omcore.runtime.foreign_words import said_by
 from omcore.types import NodeId
@@ -33,7 +34,7 @@ class Calls:
         send: Callable[[NodeId, object], None],
         answer: Answerer,
         first: int,
-        hopeless: Callable[[NodeId], str] = lambda node: "",
+        hopeless: Callable[[NodeId, object], str] = lambda node, question: "",
         patience: Callable[[NodeId], float] = lambda node: 1.0,
     ) -> None:
         self._send = send
@@ -52,8 +53,8 @@ class Calls:
 
         Slow nodes get more time.  The hint of a `foreign` node's error says whose it is.
         """
-        if why := self._hopeless(node):
-            raise PeerUnreachable(why, "Update the older omview: omview version")
+        if why := self._hopeless(node, question):
+            raise PeerUnreachable(why, UPDATE)
         number, self._next = self._next, (self._next + 1) & 0x7FFFFFFF
         future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting[node, number] = future

@@ -14,7 +14,7 @@ import msgspec
 
 from omcore import stored
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
-from omcore.protocol.codec import PROTO
+from omcore.protocol.codec import PROTO, understands
 from omcore.trust.keys import ClusterKey, NodeKey, node_id
 from omcore.trust.passes import Role, cluster_id, parse
 from omcore.trust.private_files import read_private, replace_private
@@ -182,7 +182,7 @@ def handle_join(
 
     On Joined the roster has the new entry: save it, give the transport its new peers, and spread the entry.
     """
-    if join.proto != PROTO:
+    if not understands(join.proto):
         return JoinRefused(f"this cluster speaks protocol {PROTO}, you speak {join.proto}", "update the older omview")
     invite = invites.get(invitation, now)
     if invite is None:

@@ -214,7 +214,7 @@ def test_a_user_who_asks_too_fast_waits() -> None:
 
 
 async def test_a_face_of_another_version_is_told_so(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(control_socket, "PROTO", PROTO + 1)
+    monkeypatch.setattr("omcore.protocol.codec.PROTO", PROTO + 2)
     with pytest.raises(ProtocolError, match="another version"):
         await connect(path)
 

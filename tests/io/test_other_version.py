@@ -1,4 +1,4 @@
-"""A member that speaks another version of the protocol: said once, in one sentence, and nothing of it is misread."""
+"""A member that speaks another version of the protocol works with ours one step away; beyond that, one sentence."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
 ]
-SENTENCE = f"speaks version {PROTO + 1} of the protocol, this node {PROTO}."
+SENTENCE = f"speaks version {PROTO + 2} of the protocol, this node {PROTO}."
 
 
 def speak(engine: Engine, to: Engine, proto: int) -> None:
     """Let an engine be of another version from now on, and greet the other one."""
     node = engine.node
-    info = replace(node.info, proto=proto, serial=node.info.serial + 1)
+    info = replace(node.info, proto=proto, version=f"0.{proto}", serial=node.info.serial + 1)
     node.duplicate_key.said(info.serial)
     node.cluster.update_me(info)
     node.greeting.greet([to.node.me])
@@ -37,7 +37,7 @@ async def test_a_peer_of_another_version_gets_one_sentence_and_comes_back_when_u
     await pair(ash, birch)
     assert ash.node.cluster.infos[birch.node.me].proto == PROTO
     monkeypatch.setattr(birch.node.gossip, "tick", lambda now: [])  # what it gossips comes from the test
-    speak(birch, ash, PROTO + 1)
+    speak(birch, ash, PROTO + 2)
     await ash.until(lambda view: view.events[0].text == SENTENCE)
     before = ash.node.guard.dropped.copy()
     for seen in range(40):  # its gossip looks like nonsense to us, and is not held against it
@@ -54,6 +54,20 @@ async def test_a_peer_of_another_version_gets_one_sentence_and_comes_back_when_u
     speak(birch, ash, PROTO)  # updated
     await ash.names("ash", "birch")
     assert await ash.node.calls.ask(birch.node.me, messages.AskRoster(0), messages.RosterPage, 5.0)
+
+
+async def test_questions_of_a_later_version_are_answered_and_not_held_against_it(
+    ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    speak(birch, ash, PROTO + 1)
+    await until(lambda: ash.node.cluster.infos[birch.node.me].proto == PROTO + 1)
+    monkeypatch.delitem(messages.PEER.kinds, messages.PEER.number(messages.AskRoster))
+    for _ in range(25):
+        with pytest.raises(PeerUnreachable, match=r"ash has omview .* too old for that"):
+            await birch.node.calls.ask(ash.node.me, messages.AskRoster(0), messages.RosterPage, 5.0)
+    monkeypatch.undo()
+    assert await birch.node.calls.ask(ash.node.me, messages.AskRoster(0), messages.RosterPage, 5.0)
 
 
 def dropped(at: Engine, of: Engine) -> dict[Drop, int]:

@@ -25,7 +25,7 @@ def omview(there: There, *words: str, **env: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.protocol.codec.PROTO = 1"])
+@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.protocol.codec.PROTO = 4"])
 def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(cedar: There, change: str) -> None:
     omview(cedar, "run", "-d", "--", "sleep", "100")
     (before,) = json.loads(omview(cedar, "jobs", "--json"))

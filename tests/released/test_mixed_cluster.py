@@ -1,0 +1,75 @@
+"""A cluster in the middle of an update: node1 is today's, and node2 is of another version."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.conftest import lab_of_three, shared
+from tests.e2e.kit import Cluster, counted, finish
+from tests.released.surface import ROOT
+
+__all__ = ["shared"]
+pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
+RELEASED = "5f3bac1"
+
+
+@pytest.fixture(scope="module")
+def mixed(shared: Path) -> Iterator[Cluster]:
+    yield from lab_of_three(shared)
+
+
+def install(mixed: Cluster, commit: str) -> tuple[str, ...]:
+    """Unpack a commit beside our libraries; returns its `omview`."""
+    packed = subprocess.run(["git", "-C", ROOT, "archive", commit, "omcore", "omview"], capture_output=True)
+    if packed.returncode:
+        pytest.skip("it takes the history of git")
+    place = mixed.shared / commit
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", place], check=True)
+    (packages,) = place.glob("lib/*/site-packages")
+    (packages / "libraries.pth").write_text(pytest.__path__[0] + "/..")
+    subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
+    if commit != RELEASED:
+        (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
+        with open(packages / "omcore/protocol/codec.py", "a") as file:
+            file.write("PROTO += 1")
+    return str(place / "bin/python"), "-P", "-m", "omview"
+
+
+def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
+    """Move a job as soon as a restarted engine takes orders again."""
+    for _ in range(60):
+        if mixed.omview(home, "can-move", job, "--to", to).returncode == 0:
+            break
+    mixed.migrate(job, to, home)
+
+
+@pytest.mark.parametrize(("commit", "version"), [(RELEASED, "0.1.0"), ("HEAD", "9.0")])
+def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commit: str, version: str) -> None:
+    other = install(mixed, commit)
+    mixed.omview("node2", "serve", "--stop")
+    assert (started := mixed.on("node2", *other, "serve", "--daemon")).returncode == 0, started.stderr
+    name = f"ours-{commit}"
+    ours = mixed.ticker(name, 3)
+    words = mixed.words("node2", *other, "run", "--name", f"its-{commit}", "python3", "ticker.py", f"stop-{name}", "4")
+    its = subprocess.Popen(words, cwd=mixed.shared, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+    mixed.until(f"its-{commit}", state="running")
+    for to in ("node2", "node3", "node2"):
+        moves(mixed, name, to)
+    for to in ("node1", "node2"):
+        moves(mixed, f"its-{commit}", to, "node2")
+    assert f"omview {version} still runs" in mixed.omview("node2", "nodes").stderr
+    if commit == RELEASED:
+        assert "too old for that" in mixed.omview("node1", "migrate", f"{name}/77", "node3").stderr
+    assert mixed.omview("node2", "serve", "--restart").returncode == 0
+    moves(mixed, name, "node1")
+    moves(mixed, f"its-{commit}", "node3", "node2")
+    mixed.stop(name)
+    for job, status in ((ours, 3), (its, 4)):
+        ended, out, _ = finish(job)
+        assert ended == status
+        counted(out)
