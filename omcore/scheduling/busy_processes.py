@@ -30,7 +30,7 @@ from omcore.users.accounts import is_ordinary
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
 """A younger child ends soon, as most of `make` and `xargs` do.  The CPU time is three times a move's cost."""
-CROWDED_BUSY_S, CROWDED_CPU_S = 6.0, 0.3
+CROWDED_BUSY_S, CROWDED_CPU_S = 4.0, 0.15
 """One that has waited so long for so little CPU gains even if it ends soon."""
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
 NEW_S = 3.0  # until the meters tell a new job's children apart
