@@ -48,7 +48,7 @@ def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
     mixed.migrate(job, to, home)
 
 
-@pytest.mark.parametrize(("commit", "version"), [(RELEASED, "0.1.0"), ("HEAD", "9.0")])
+@pytest.mark.parametrize(("commit", "version"), [(RELEASED, "older omview"), ("HEAD", "9.0")], ids=["released", "ahead"])
 def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commit: str, version: str) -> None:
     other = install(mixed, commit)
     mixed.omview("node2", "serve", "--stop")
@@ -62,7 +62,7 @@ def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commi
         moves(mixed, name, to)
     for to in ("node1", "node2"):
         moves(mixed, f"its-{commit}", to, "node2")
-    assert f"omview {version} still runs" in mixed.omview("node2", "nodes").stderr
+    assert f"{version} still runs" in mixed.omview("node2", "nodes").stderr
     if commit == RELEASED:
         assert "too old for that" in mixed.omview("node1", "migrate", f"{name}/77", "node3").stderr
     assert mixed.omview("node2", "serve", "--restart").returncode == 0
