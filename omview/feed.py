@@ -16,7 +16,7 @@ from omview.model.output import Printed
 
 if TYPE_CHECKING:
     from omcore.client import Client
-    from omcore.protocol.requests import Decisions, SessionsSeen
+    from omcore.protocol.requests import SessionsSeen
 
 Connect = Callable[[], Awaitable["Client"]]
 T = TypeVar("T")
@@ -120,7 +120,7 @@ class Feed:
 
     async def sessions(self, take: Callable[[SessionsSeen], None], failed: Callable[[str], None]) -> None:
         """Pass the logins of all nodes to `take` every two seconds, until cancelled or the engine goes."""
-        await self._poll(lambda: self.client.sessions(), take, failed)
+        await self.poll(lambda: self.client.sessions(), take, failed)
 
     async def node(self, number: int, take: Callable[[HardwareView | None, SessionsSeen | None], None]) -> None:
         """Pass the details of one node to `take` every two seconds; None if it did not answer."""
@@ -128,10 +128,6 @@ class Feed:
             client = self.client
             take(*await asyncio.gather(_or_none(client.hardware(number)), _or_none(client.sessions(number))))
             await asyncio.sleep(POLL_S)
-
-    async def decisions(self, take: Callable[[Decisions], None], failed: Callable[[str], None]) -> None:
-        """Pass the balancers' decisions to `take` every two seconds, until cancelled or the engine goes."""
-        await self._poll(lambda: self.client.decisions(), take, failed)
 
     async def output(
         self, job: JobId, printed: Printed, last_bytes: int, pause_s: float, changed: Callable[[], None] = lambda: None
@@ -147,9 +143,10 @@ class Feed:
                 return
             await asyncio.sleep(MORE_S if piece.more else pause_s)
 
-    async def _poll(
+    async def poll(
         self, ask: Callable[[], Awaitable[T]], take: Callable[[T], None], failed: Callable[[str], None]
     ) -> None:
+        """Pass an answer to `take` every two seconds, until cancelled or the engine goes."""
         while True:
             try:
                 take(await ask())

@@ -35,6 +35,7 @@ class Travel:
         self.jumped = False  # to a typed moment, for which History has yet to choose its span
         self.past: PastView | None = None
         self.error = ""
+        self._told_at = 0.0
         self._asked = 0.0  # the end of what was asked for last
 
     def set(self, at: float | None) -> None:
@@ -69,7 +70,7 @@ class Travel:
             self._ask(self.at)
             if self.past is None or self.at < self.past.start:
                 return None
-        moves = tuple((move, look.moments.of_move(move, look.now)) for move in look.view.moves)
+        moves = tuple([(move, self._told_at - move.started_age_s) for move in self.past.moves] or look.moves())
         view = past_view.view_then(look.view, self.past, self.at, moves)
         return replace(
             look,
@@ -106,7 +107,7 @@ class Travel:
             try:
                 span = (BEFORE + AFTER) * MINUTE_S
                 self.past = await self._feed.client.past(span, BEFORE + AFTER, now - end, True)
-                self.error = ""
+                self.error, self._told_at = "", self._clock()
             except OmError as error:
                 self.error, self._asked = error.text, 0.0
             self._redraw()

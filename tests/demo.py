@@ -472,7 +472,7 @@ class DemoClient(Client):
         rows = tuple(BoardRow(one.number, one.state, one.age_s, one.sample.load) for one in self.shown.nodes)
         yield BoardView(1, self.shown.nodes[0].name, rows, len(rows), 3.0)
 
-    async def decisions(self, everybody: bool = True) -> Decisions:
+    async def decisions(self, everybody: bool = True, *, job: str = "", age_s: float = 0.0) -> Decisions:
         return self.decided
 
     async def sessions(self, node: int = 0) -> SessionsSeen:

@@ -253,9 +253,9 @@ class Client:
         """All moves that would help the cluster now, with before and after; touches nothing."""
         return await self._one(requests.AskRebalance(), RebalanceView)
 
-    async def decisions(self, everybody: bool = True) -> requests.Decisions:
-        """What the balancers decided lately, newest first."""
-        return await self._one(requests.AskDecisions(everybody), requests.Decisions)
+    async def decisions(self, everybody: bool = True, *, job: str = "", age_s: float = 0.0) -> requests.Decisions:
+        """What the balancers decided until `age_s` ago, newest first; with `job`, a name or id, only about that."""
+        return await self._one(requests.AskDecisions(everybody, job, age_s), requests.Decisions)
 
     # -- processes
 

@@ -32,6 +32,7 @@ from omcore.migration.reachability import Reachability
 from omcore.migration.to_home import ToHome
 from omcore.monitor.alerts import Alerting
 from omcore.monitor.busiest import LookingBack
+from omcore.monitor.decisions import Decisions
 from omcore.monitor.diagnostics import Insight
 from omcore.monitor.follow import Follow
 from omcore.monitor.gauges import Gauging
@@ -187,8 +188,8 @@ class Parts(ABC):
             self.finder,
             self.guard,
             self.reachability,
-            decided=lambda: self.balancer.decisions(),
         )
+        self.decisions = Decisions(context, self.journal, lambda: self.balancer.decisions())
         self.alerts = Alerting(
             context,
             rules,
@@ -229,6 +230,7 @@ class Parts(ABC):
             self.hardware,
             self.busiest,
             self.diagnostics,
+            self.decisions,
             self.alerts,
             to_home,
             self.attach,

@@ -60,7 +60,8 @@ class LookingBack:
         await self._journal.write()
         shared = await asyncio.to_thread(self._journal.file.between, past.start, until)
         events = sorted((*past.events, *shared), key=lambda event: -event.at)
-        return replace(past, events=caller.sight.events(events))
+        moves = await self._journal.moves_until(until) if wanted.figures else ()
+        return replace(past, events=caller.sight.events(events), moves=caller.sight.moves(moves))
 
     async def keep(self, at: int, nodes: Sequence[Figures], events: Sequence[PastEvent]) -> None:
         """Write a minute that is over to the history, with the programs that were busiest."""

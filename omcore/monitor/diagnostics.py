@@ -1,9 +1,9 @@
-"""The engine's inside for people: load boards, decisions of balancers, network traffic, security settings."""
+"""The engine's inside for people: load boards, network traffic, security settings."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 from omcore.discovery.finder import Finder
 from omcore.errors import OmError, RemoteProtocolError
@@ -18,7 +18,6 @@ from omcore.trust.guard import Guard
 from omcore.types import (
     BoardRow,
     BoardView,
-    DecisionView,
     Dropped,
     NetView,
     NodeId,
@@ -31,14 +30,13 @@ from omcore.types import (
 ANSWER_S = 1.0
 """Somebody waits for the whole list. What is asked for is in memory: nodes with five tasks a core answer within 0.1 s,
 and a question that was dropped is repeated after 0.5 s."""
-MOST_DECISIONS = 1000
 DAY_MS = 86_400_000
 MAX_LOAD = 1_000_000
 STATES = tuple(NodeState)
 
 
 class Insight:
-    """Answers `omview board`, `decisions`, `net` and `doctor --security`."""
+    """Answers `omview board`, `net` and `doctor --security`."""
 
     def __init__(
         self,
@@ -48,16 +46,13 @@ class Insight:
         finder: Finder,
         guard: Guard,
         reachability: Reachability,
-        decided: Callable[[], tuple[DecisionView, ...]],
     ) -> None:
-        """`decided` returns the latest decisions of this node's balancer."""
         self._context = context
         self._transport = transport
         self._listening = listening
         self._finder = finder
         self._guard = guard
         self._reachability = reachability
-        self._decided = decided
         self._began = time.monotonic()
 
     def handlers(self) -> Handlers:
@@ -65,7 +60,6 @@ class Insight:
             nodes={messages.AskBoard: lambda _, __: self.answer()},
             front_ends={
                 requests.AskBoards: lambda _, request: self.boards(request.everybody),
-                requests.AskDecisions: lambda _, request: self.decisions(request.everybody),
                 requests.AskNet: self._net,
                 requests.AskSecurity: lambda _, __: self.security(),
             },
@@ -89,22 +83,6 @@ class Insight:
                 yield self._board(node, told)
             except OmError as error:
                 yield BoardView(context.cluster.number(node), context.cluster.name(node), error=error.text)
-
-    async def decisions(self, everybody: bool) -> requests.Decisions:
-        """Return the latest decisions of this node's balancer, or of all."""
-        context, cluster = self._context, self._context.cluster
-        others = context.others() if everybody else ()
-        answers = await context.ask_all(others, messages.AskDecisions(), messages.Decisions, ANSWER_S)
-        found = [
-            *self._decided(),
-            *(
-                replace(view, node=cluster.number(node))
-                for node, told in answers.told.items()
-                for view in told.decisions
-            ),
-        ]
-        found.sort(key=lambda view: view.age_s)
-        return requests.Decisions(tuple(found[:MOST_DECISIONS]), tuple(map(cluster.name, answers.silent)))
 
     def _board(self, key: NodeId, answer: messages.BoardRows) -> BoardView:
         cluster = self._context.cluster

@@ -1,4 +1,4 @@
-"""The cluster's log on disk: events and ended moves of this node, and copies of those of all others.
+"""The cluster's log on disk: events, ended moves and decisions of this node, and copies of those of all others.
 
 Each node numbers its own lines.  Another node asks for those after the last number that it has (`news.py`), so it
 catches up after any time away.  Times in the file are by this machine's clock; between nodes ages travel.
@@ -7,7 +7,9 @@ catches up after any time away.  Times in the file are by this machine's clock; 
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Sequence
+from enum import IntEnum
 from pathlib import Path
 
 import msgspec
@@ -16,25 +18,48 @@ from omcore.errors import RemoteProtocolError
 from omcore.monitor.database import Database
 from omcore.monitor.history import KEEP_S, TOLD_EVENTS
 from omcore.protocol.codec import pack, unpack
-from omcore.types import EventView, MoveView, PastEvent
+from omcore.types import DecisionView, EventView, MoveView, PastEvent
 
 FILE = "events.sqlite"
 OWN = 0  # in place of this node's number, which may change
-MOST_LINES = 10_000  # of each node, so that none can push out those of the others
+LEAST_ID = 8  # letters; a shorter word would fit some job of 30 days by chance
+
+
+class Kind(IntEnum):
+    """What a line is, as the column `move` has it."""
+
+    EVENT = 0
+    MOVE = 1
+    SENT = 2  # a balancer chose another node for a job
+    LEFT = 3  # it left a job, or all, where they were
+
+
+MOST_LINES = {Kind.EVENT: 10_000, Kind.MOVE: 5_000, Kind.SENT: 5_000, Kind.LEFT: 2_000}
+"""Of each node and kind, so that none can push out the others."""
+
+Noted = EventView | MoveView | DecisionView
+_TYPES: dict[int, type[Noted]] = {Kind.EVENT: EventView, Kind.MOVE: MoveView}
 
 _TABLES = """
 create table if not exists line (node integer, serial integer, at real, move integer, what blob, unique (node, serial));
 create index if not exists line_at on line (move, at);
+create index if not exists line_kind on line (node, move, serial);
 """
 
 
 class LogLine(msgspec.Struct, frozen=True):
-    """An event, or an ended move; the ages inside `what` mean nothing."""
+    """An event, an ended move or a decision; the age of `what` means nothing."""
 
     node: int
     serial: int
     at: float  # Unix seconds; of a move its start
-    what: EventView | MoveView
+    what: Noted
+
+    @property
+    def kind(self) -> Kind:
+        if isinstance(self.what, DecisionView):
+            return Kind.LEFT if self.what.dest is None else Kind.SENT
+        return Kind.MOVE if isinstance(self.what, MoveView) else Kind.EVENT
 
 
 class EventFile(Database):
@@ -45,14 +70,17 @@ class EventFile(Database):
 
     def add(self, lines: Sequence[LogLine], now: float) -> None:
         """Store lines of one node, and drop its oldest ones."""
-        rows = [(one.node, one.serial, one.at, isinstance(one.what, MoveView), pack(one.what)) for one in lines]
+        rows = [(one.node, one.serial, one.at, one.kind, pack(one.what)) for one in lines]
         with self._trying(), self._lock, self._open() as db:
             db.executemany("insert or ignore into line (node, serial, at, move, what) values (?, ?, ?, ?, ?)", rows)
-            db.execute("delete from line where move in (0, 1) and at < ?", (now - KEEP_S,))
-            db.execute(
-                "delete from line where node = :node and serial <= "
-                "(select serial from line where node = :node order by serial desc limit 1 offset :most)",
-                {"node": lines[0].node, "most": MOST_LINES},
+            db.execute("delete from line where move in (0, 1, 2, 3) and at < ?", (now - KEEP_S,))
+            db.executemany(
+                "delete from line where node = :node and move = :kind and serial <= (select serial from line "
+                "where node = :node and move = :kind order by serial desc limit 1 offset :most)",
+                [
+                    {"node": lines[0].node, "kind": kind, "most": MOST_LINES[kind]}
+                    for kind in {one.kind for one in lines}
+                ],
             )
 
     def serials(self) -> dict[int, int]:
@@ -65,9 +93,11 @@ class EventFile(Database):
         """Return this node's next lines, oldest first."""
         return self._lines("node = ? and serial > ? order by serial limit ?", OWN, serial, count)
 
-    def latest(self, count: int, *, moves: bool) -> list[LogLine]:
-        """Return the newest moves or events of all nodes."""
-        return self._lines("move = ? order by at desc limit ?", moves, count)
+    def latest(self, count: int, kind: Kind, until: float = math.inf, job: str = "") -> list[LogLine]:
+        """Return the newest lines of all nodes up to a time; with `job` only those of which `is_about` holds."""
+        where = "move = ? and at <= ? and instr(what, ?) order by at desc limit ?"  # spares decoding most others
+        lines = self._lines(where, kind, until, job.encode(errors="replace"), MOST_LINES[kind] if job else count)
+        return [line for line in lines if is_about(line.what, job)][:count]
 
     def between(self, start: float, until: float) -> list[PastEvent]:
         """Return the events of a time, newest first."""
@@ -78,10 +108,17 @@ class EventFile(Database):
             if isinstance(one.what, EventView)
         ]
 
-    def _lines(self, where: str, *values: float) -> list[LogLine]:
+    def _lines(self, where: str, *values: float | bytes) -> list[LogLine]:
         found = []
         with self._trying(), self._lock:
-            for node, serial, at, move, what in self._open().execute(f"select * from line where {where}", values):
+            for node, serial, at, kind, what in self._open().execute(f"select * from line where {where}", values):
                 with contextlib.suppress(RemoteProtocolError):  # of another release
-                    found.append(LogLine(node, serial, at, unpack(what, MoveView) if move else unpack(what, EventView)))
+                    found.append(LogLine(node, serial, at, unpack(what, _TYPES.get(kind, DecisionView))))
         return found
+
+
+def is_about(what: Noted, job: str) -> bool:
+    """Test if a move or decision concerns the job with this name, id or short id; "" stands for any."""
+    if not job or isinstance(what, EventView):
+        return not job
+    return what.name == job or (len(job) >= LEAST_ID and (what.job or "").startswith(job))

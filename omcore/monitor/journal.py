@@ -1,4 +1,4 @@
-"""What happened in the whole cluster: notes this node's events and moves, takes in those of others, recalls both."""
+"""What happened in the whole cluster: notes events, moves and decisions, takes in those of others, recalls both."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
-from omcore.monitor.events import OWN, EventFile, LogLine
+from omcore.monitor.events import OWN, EventFile, Kind, LogLine, Noted
 from omcore.monitor.history import Past, Recorder
 from omcore.runtime.cluster import MAX_EVENTS
 from omcore.runtime.context import Context
-from omcore.types import EventView, MoveView, PastEvent, Step, replace
+from omcore.types import DecisionView, EventView, MoveView, PastEvent, Step, replace
 
 MOVES_SHOWN = 50
+MOVES_READ, LEFT_READ = 200, 50  # from the disk, for one question
 SAME_S = 10.0  # ids of moves begin anew with an engine, so their times must agree, too
 _NOTICED_BY_EACH = frozenset(("lost", "joined", "left", "alert"))
 
@@ -41,7 +42,7 @@ class Journal:
             LogLine(OWN, 0, one.at, EventView(0, 0.0, one.kind, one.subject, one.text))
             for one in self._past.latest(MAX_EVENTS)
         ]
-        self._show([*noticed, *self.file.latest(MAX_EVENTS, moves=False), *self.file.latest(MOVES_SHOWN, moves=True)])
+        self._show([*noticed, *self.file.latest(MAX_EVENTS, Kind.EVENT), *self.file.latest(MOVES_SHOWN, Kind.MOVE)])
 
     def note(self, event: EventView) -> None:
         """Keep an event of this node.  What it thinks of other nodes is not passed on: each judges for itself."""
@@ -52,7 +53,11 @@ class Journal:
         else:
             self._add(time.time(), event)
 
-    def _add(self, at: float, what: EventView | MoveView) -> LogLine:
+    def decided(self, decision: DecisionView) -> None:
+        """Keep a decision of this node's balancer, once it is known what came of it."""
+        self._add(time.time() - decision.age_s, decision)
+
+    def _add(self, at: float, what: Noted) -> LogLine:
         # By the clock, so that numbers go on rising when the file was lost.
         self.serials[OWN] = max(self.serials.get(OWN, 0) + 1, time.time_ns() // 1000)
         self._unwritten.append(LogLine(OWN, self.serials[OWN], at, what))
@@ -100,14 +105,30 @@ class Journal:
         """Return these moves, and the kept ones that their homes tell of no more; newest first."""
         now = time.time()
         starts = {move.id: now - move.started_age_s for move in moves}
-        kept = (
-            replace(move, id=f"{move.id}@{at:.0f}", started_age_s=max(0.0, now - at))
-            for at, move in self._moves
-            if abs(starts.get(move.id, 0.0) - at) > SAME_S
-        )
+        kept = (_aged(move, at, now) for at, move in self._moves if abs(starts.get(move.id, 0.0) - at) > SAME_S)
         return tuple(sorted((*moves, *kept), key=lambda move: move.started_age_s))
+
+    async def moves_until(self, until: float, job: str = "") -> tuple[MoveView, ...]:
+        """Return the last moves that began before a Unix time, newest first."""
+        lines, now = await asyncio.to_thread(self.file.latest, MOVES_READ, Kind.MOVE, until, job), time.time()
+        return tuple(_aged(one.what, one.at, now) for one in lines if isinstance(one.what, MoveView))
+
+    async def decisions_until(self, until: float, job: str = "") -> list[DecisionView]:
+        """Return the last decisions before a Unix time.  Jobs that were left alone never crowd out those that went."""
+        lines = await asyncio.to_thread(self.file.latest, MOVES_READ, Kind.SENT, until, job)
+        lines += await asyncio.to_thread(self.file.latest, LEFT_READ, Kind.LEFT, until, job)
+        now, here = time.time(), self._context.info.number
+        return [
+            replace(one.what, node=here if one.node == OWN else one.node, age_s=max(0.0, now - one.at))
+            for one in lines
+            if isinstance(one.what, DecisionView)
+        ]
 
     async def close(self) -> None:
         """Write the rest."""
         await self.write()
         self.file.close()
+
+
+def _aged(move: MoveView, at: float, now: float) -> MoveView:
+    return replace(move, id=f"{move.id}@{at:.0f}", started_age_s=max(0.0, now - at))

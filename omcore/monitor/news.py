@@ -9,19 +9,22 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from itertools import accumulate
 
 from omcore.errors import OmError, RemoteProtocolError
 from omcore.monitor import gauges
+from omcore.monitor.decisions import plain_decision
 from omcore.monitor.events import OWN, LogLine
 from omcore.monitor.history import KEEP_S
 from omcore.monitor.journal import Journal
 from omcore.protocol import messages
+from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.runtime.context import Context
 from omcore.runtime.foreign_words import plain_name
 from omcore.runtime.handlers import Handlers
 from omcore.text import NODE_LIMIT, USER_LIMIT, clean
 from omcore.trust.passes import Role
-from omcore.types import KNOWS_NEWS, EventView, Gauges, JobId, MoveView, NodeId, Step, replace
+from omcore.types import KNOWS_NEWS, DecisionView, EventView, Gauges, JobId, MoveView, NodeId, Step, replace
 from omcore.users.permissions import Permissions
 from omcore.users.visibility import gauges_seen
 
@@ -111,7 +114,7 @@ class News:
             self._keep(node, told.gauges and gauges.checked(told.gauges))
             self._told_at[node], serials[number] = context.now(), told.last
             await self._journal.take(lines)
-            if len(lines) > PAGE // 2:  # there may be more
+            if len(lines) > PAGE // 4:  # there may be more
                 self._asked_at[node] -= IDLE_S
         except OmError as error:
             log.debug("no news told by=%s error=%s", context.cluster.name(node), error)
@@ -131,19 +134,28 @@ class News:
         sight, now = self._permissions.sight(None), time.time()
         events: list[EventView] = []
         moves: list[tuple[int, MoveView]] = []
+        decisions: list[tuple[int, DecisionView]] = []
+        sizes = accumulate(len(pack(line.what)) for line in lines)
+        lines = lines[: max(1, sum(size < MAX_PEER_BYTES // 2 for size in sizes))]
         for line in lines:
             if isinstance(line.what, EventView):
                 events.append(replace(_plain_event(line.what), serial=line.serial, age_s=now - line.at))
+            elif isinstance(line.what, DecisionView):
+                decisions.append((line.serial, replace(line.what, age_s=now - line.at)))
             else:
                 (move,) = sight.moves([replace(_plain_move(line.what), started_age_s=now - line.at)])
                 moves.append((line.serial, move))
         last = lines[-1].serial if lines else after
-        return messages.News(gauges_seen(sight.eye, own), last, sight.events(events), tuple(moves))
+        return messages.News(gauges_seen(sight.eye, own), last, sight.events(events), tuple(moves), tuple(decisions))
 
 
 def checked_lines(told: messages.News, node: int, after: int, now: float) -> list[LogLine]:
     """Return the cleaned lines of another node's answer; raises `RemoteProtocolError` if it cannot be true."""
-    if node == OWN or len(told.events) + len(told.moves) > PAGE or not after <= told.last <= 2**62:
+    if (
+        node == OWN
+        or len(told.events) + len(told.moves) + len(told.decisions) > PAGE
+        or not after <= told.last <= 2**62
+    ):
         raise RemoteProtocolError("news out of bounds")
     lines = [LogLine(node, one.serial, now - max(0.0, one.age_s), _plain_event(one)) for one in told.events]
     lines += (
@@ -151,6 +163,7 @@ def checked_lines(told: messages.News, node: int, after: int, now: float) -> lis
         for serial, one in told.moves
         if _has_ended(one)
     )
+    lines += (LogLine(node, serial, now - max(0.0, one.age_s), plain_decision(one)) for serial, one in told.decisions)
     return [line for line in lines if after < line.serial <= told.last and line.at > now - KEEP_S]
 
 

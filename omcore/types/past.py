@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types.ids import JobId
+from omcore.types.moves import MoveView
 
 
 class EventView(msgspec.Struct, frozen=True):
@@ -76,3 +77,4 @@ class PastView(msgspec.Struct, frozen=True):
     guests: tuple[float | None, ...]
     events: tuple[PastEvent, ...]  # newest first
     oldest: float | None  # since when there is anything; None: there is nothing yet
+    moves: tuple[MoveView, ...] = ()  # the last ones until its end; told only with all figures

@@ -8,9 +8,10 @@ import time
 import click
 
 from omcore.client import Client
+from omcore.errors import UsageError
 from omcore.protocol.requests import Decisions
 from omcore.text import clean
-from omcore.types import ClusterView, Considered, DecisionView, MoveView, Step, Thought, Weighed
+from omcore.types import ClusterView, Considered, DecisionView, MoveView, Step, Thought, Weighed, replace
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import find_job, node_name
@@ -18,37 +19,49 @@ from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_line, print_table
 from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
-from omview.model.decisions import decision_fields, measured, move_decided
+from omview.model.decisions import RESULTS, decision_fields, measured, move_decided
+from omview.model.move_log import asked_by
+from omview.model.typed import moment
 
 SHOWN = 5
 FOLLOW_S = 1.0
 REMEMBERED = 4000  # decisions that are not said again
 STYLES = {Thought.ACCEPTED: "good", Thought.REFUSED: "bad", Thought.ACCEPTABLE: ""}
 
+until = click.option(
+    "--until", metavar="TIME", default="", help="The last ones before then: 03:00, 'yesterday 22:15', 2h."
+)
+
 
 @click.command()
 @click.option("--here", is_flag=True, help="Only what this node decided.")
 @click.option("--follow", "-f", is_flag=True, help="Go on printing decisions as they are made, until ^C.")
+@until
 @as_json
-def decisions(here: bool, follow: bool, as_json: bool) -> None:
+def decisions(here: bool, follow: bool, until: str, as_json: bool) -> None:
     """Show which jobs the balancers of all nodes moved and why, and why nothing could leave a node that is too full.
 
-    Nodes balance by themselves after: omview node all balance on. Kept in memory: the last 200 of each node.
+    Nodes balance by themselves after: omview node all balance on. Decisions are kept on disk for 30 days.
     With --follow --json each decision is one JSON object on a line of its own.
     """
+    age_s = _age_s(until)
+    if follow and until:
+        raise UsageError("--follow and --until do not go together.", "leave one of them out")
     if follow:
         with_client(lambda client: _follow(client, here, as_json))
         return
 
     async def look(client: Client) -> tuple[ClusterView, Decisions]:
-        return await first_view(client), await client.decisions(not here)
+        return await first_view(client), await client.decisions(not here, age_s=age_s)
 
     view, found = with_client(look)
+    view = replace(view, moves=found.moves + view.moves)
     if as_json:
         print_json([decision_fields(view, one, _move(view, one)) for one in found.decisions])
         return
     if not found.decisions:
-        click.echo("Nothing was decided yet. Nodes balance by themselves after: omview node all balance on")
+        when = "until then" if until else "yet"
+        click.echo(f"Nothing was decided {when}. Nodes balance by themselves after: omview node all balance on")
     else:
         print_table(
             [
@@ -63,6 +76,11 @@ def decisions(here: bool, follow: bool, as_json: bool) -> None:
         )
     for name in found.silent:
         click.echo(f"{name} did not answer.", err=True)
+
+
+def _age_s(until: str) -> float:
+    now = time.time()
+    return now - moment(until, now) if until else 0.0
 
 
 async def _follow(client: Client, here: bool, as_json: bool) -> None:
@@ -95,28 +113,57 @@ def _line(view: ClusterView, one: DecisionView) -> str:
 
 @click.command()
 @click.argument("job")
+@until
 @as_json
-def why(job: str, as_json: bool) -> None:
+def why(job: str, until: str, as_json: bool) -> None:
     """Explain the last decisions about a job: what was known of each node, how old, and what spoke against it.
 
     Also why this job and not another one there, and what came of the move beside what was expected of it.
+    Moves that a person or a drain asked for are named, too. The job may have ended up to 30 days ago.
     """
-
-    async def look(client: Client) -> tuple[ClusterView, Decisions]:
-        return await first_view(client), await client.decisions()
-
-    view, found = with_client(look)
-    wanted = find_job(view, job)
-    lately = [one for one in found.decisions if one.job == wanted.id][:SHOWN]
+    age_s = _age_s(until)
+    view, found, name = with_client(lambda client: _about(client, job, age_s))
+    view = replace(view, moves=found.moves + view.moves)
+    went = [one for one in found.decisions if one.dest is not None][:SHOWN]
+    lately = [one for at, one in enumerate(found.decisions) if at < SHOWN or one in went]
     if as_json:
         print_json([decision_fields(view, one, _move(view, one)) for one in lately])
         return
     if not lately:
-        click.echo(f"No balancer decided anything about {wanted.name} lately; `omview decisions` shows the others.")
-    for at, one in enumerate(lately):
+        click.echo(f"No balancer decided anything about {name} lately; `omview decisions` shows the others.")
+    story: list[tuple[float, DecisionView | MoveView]] = [(one.age_s, one) for one in lately]
+    story += [(move.started_age_s, move) for move in found.moves if move.by != "balancer"][:SHOWN]
+    for at, (_, one) in enumerate(sorted(story, key=lambda pair: pair[0])):
         if at:
             click.echo()
-        _explain(view, one)
+        _explain(view, one) if isinstance(one, DecisionView) else click.echo(_ordered(view, one))
+
+
+async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str]:
+    """Return what is known about a job, and its name.  One that no list has any more is looked for in the log."""
+    view = await first_view(client)
+    try:
+        job = find_job(view, word)
+    except UsageError:
+        found = await client.decisions(job=clean(word, 200), age_s=age_s)
+        if not word or not found.moves or any(one.name == word for one in view.jobs):
+            raise
+        return view, found, found.moves[0].name
+    found = await client.decisions(job=job.id, age_s=age_s)
+    own = tuple(one for one in found.decisions if one.job == job.id)  # an older engine tells all
+    return view, replace(found, decisions=own), job.name
+
+
+def _ago(age_s: float) -> str:
+    at = time.time() - age_s
+    return f"{fmt.age(age_s)} ago" + (f" ({fmt.day(at)} {fmt.clock(at, False)})" if age_s >= 3600 else "")
+
+
+def _ordered(view: ClusterView, move: MoveView) -> str:
+    """Return a line about a move that no balancer decided."""
+    way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
+    result = f"{RESULTS[move.step]}, {move.error or f'frozen {freeze(move.freeze_s)}'}"
+    return clean(f"{_ago(move.started_age_s)}: a move {way} was asked for {asked_by(move)}: {result}", 400)
 
 
 def _row(view: ClusterView, one: DecisionView) -> list[Cell | str]:
@@ -139,14 +186,14 @@ def _load(view: ClusterView, one: DecisionView) -> str:
 
 
 def _move(view: ClusterView, one: DecisionView) -> MoveView | None:
-    """Return the move that followed a decision, as long as the job's home remembers it."""
+    """Return the move that followed a decision."""
     return move_decided(one, -one.age_s, [(move, -move.started_age_s) for move in view.moves])
 
 
 def _explain(view: ClusterView, one: DecisionView) -> None:
     node = node_name(view, one.node)
     went = "stayed" if one.dest is None else f"went to {node_name(view, one.dest)}"
-    said = f"{fmt.age(one.age_s)} ago on {node}, load {_load(view, one)}: {one.name} {went}: {one.why}"
+    said = f"{_ago(one.age_s)} on {node}, load {_load(view, one)}: {one.name} {went}: {one.why}"
     click.echo(clean(said, 400))
     if one.gain_s is not None:
         click.echo(f"expected gain {gain(one.gain_s)}, its move counted in")

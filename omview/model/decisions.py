@@ -61,6 +61,13 @@ class Entry(msgspec.Struct, frozen=True):
     user: str = ""  # whose job, or who came and went
     nodes: tuple[str, ...] = ()  # by name: where it was, and where it went or was to go
 
+    @property
+    def word(self) -> str:
+        """`what` as lists say it: a bare "left" would read as if the job had gone."""
+        if self.decision is None or self.decision.dest is not None:
+            return self.what
+        return "left alone" if self.decision.job else "no move"
+
 
 def last_about(job: JobView, entries: Iterable[Entry]) -> Entry | None:
     """Return the newest entry about a job, decisions first; `entries` are newest first."""
@@ -138,7 +145,8 @@ def _of_decision(one: DecisionView, view: ClusterView, now: float) -> Entry:
     name = one.name or source
     key = f"d{one.node}.{one.job or ''}.{round(at)}"
     if one.dest is None:
-        return Entry(key, at, fmt.ZERO, "faint", "left", name, f"on {source}", one.why, False, one)
+        where = f"on {source}" if one.job else f"load {fmt.load(per_core(view, one.node, one.load))}"
+        return Entry(key, at, fmt.ZERO, "faint", "left", name, where, one.why, False, one)
     where = f"{source} → {node_name(view, one.dest)}"
     if failed(one):
         return Entry(key, at, "×", "busy", "not moved", name, where, one.outcome, True, one)
@@ -168,7 +176,7 @@ def move_of(entry: Entry, moves: Iterable[tuple[MoveView, float]]) -> MoveView |
 
 
 def move_decided(one: DecisionView, at: float, moves: Iterable[tuple[MoveView, float]]) -> MoveView | None:
-    """Return the move that followed a decision, as long as the job's home remembers it."""
+    """Return the move that followed a decision."""
     return _nearest([(abs(began - at), move) for move, began in moves if (move.job, move.dest) == (one.job, one.dest)])
 
 

@@ -89,5 +89,7 @@ ENTRIES: Vocabulary[Entry] = Vocabulary(
         "node": lambda entry: entry.nodes or entry.subject,
     },
     flags={"decided": lambda entry: entry.decision is not None},
-    search=lambda entry, needle: _any(needle, entry.what, entry.subject, entry.where, entry.why, entry.user),
+    search=lambda entry, needle: _any(
+        needle, entry.what, entry.word, entry.subject, entry.where, entry.why, entry.user
+    ),
 )

@@ -34,6 +34,10 @@ def explaining(move: MoveView, began: float, entries: Sequence[Entry], view: Clu
         if entry.decision is not None and move_of(entry, [(move, began)]) is not None:
             return entry
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
-    who = {"you": "by a person", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")
-    why = f"The move {way} was asked for {who}. {fmt.with_hint(move.error, move.hint)}".strip()
+    why = f"The move {way} was asked for {asked_by(move)}. {fmt.with_hint(move.error, move.hint)}".strip()
     return Entry(move.id, began + (move.total_s or 0.0), "", "", RESULTS[move.step], move.name, "", why, True)
+
+
+def asked_by(move: MoveView) -> str:
+    """Return who wanted a move: "by a drain"."""
+    return {"you": "by a person", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")

@@ -127,7 +127,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         width = LIST_WIDTH if beside else sheet.width - 1
         sheet.title(2, y, width - 4, "What was decided and what happened", [("newest first", "muted")])
         self._list(sheet, y + 1, bottom - low, width)
-        entry = self._entries[self._at]
+        entry, look = self._entries[self._at], self.with_kept_moves(look)
         if beside:
             x = LIST_WIDTH + 3
             draw_answer(sheet, x, y, sheet.width - x - 2, bottom - y, entry, look)
@@ -176,7 +176,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         look = self.om.look()
         if look is None or not self._entries:
             return
-        moves = look.moves()
+        moves = self.with_kept_moves(look).moves()
         name = time.strftime("omview-decisions-%Y-%m-%d-%H%M%S.jsonl", time.localtime(self.om.clock()))
         lines = [json_text(logic.entry_fields(one, look.view, logic.move_of(one, moves))) for one in self._entries]
         try:

@@ -56,7 +56,8 @@ class MigrationScreen(FilteredScreen, LogScreen):
         return self._filter
 
     def listed(self) -> list[Moved]:
-        view = self.om.view
+        look = self.om.look()
+        view = (self.om.travel.look(look) or look).view if look else None
         return [named(move, view) for some in self._moves(view) for move in some] if view else []
 
     def _moves(self, view: ClusterView) -> tuple[list[MoveView], list[MoveView]]:

@@ -7,12 +7,15 @@ from typing import TYPE_CHECKING
 from textual.screen import ModalScreen
 from textual.worker import Worker
 
+from omcore.types import replace
 from omview.model.decisions import Entry, entries
 from omview.screens.base import OmScreen
 from omview.widgets.draw_context import Look
 
 if TYPE_CHECKING:
     from omcore.protocol.requests import Decisions
+
+AHEAD_S = 300.0  # beyond a past moment, so that steps forward find their decisions here
 
 
 class AskingScreen(OmScreen):
@@ -54,9 +57,31 @@ class LogScreen(AskingScreen):
         self.told: Decisions | None = None
         self.error = ""
         self._arrived = 0.0
+        self._job = ""  # whose decisions are wanted, however old
+
+    def on_screen_resume(self) -> None:
+        if self.om.asked_why is not None:
+            self._job, self.told = self.om.asked_why.id, None
+        super().on_screen_resume()
 
     async def follow(self) -> None:
-        await self.om.feed.decisions(self._take, self._failed)
+        await self.om.feed.poll(self._fetch, self._take, self._failed)
+
+    async def _fetch(self) -> Decisions:
+        client, at = self.om.feed.client, self.om.travel.at
+        told = await client.decisions(age_s=0.0 if at is None else max(0.0, self.om.clock() - at - AHEAD_S))
+        if not self._job or any(one.job == self._job for one in told.decisions):
+            return told
+        older = await client.decisions(job=self._job)
+        about = tuple(one for one in older.decisions if one.job == self._job)
+        self._job = self._job if about else ""
+        return replace(told, decisions=told.decisions + about, moves=told.moves + older.moves)
+
+    def with_kept_moves(self, look: Look) -> Look:
+        """Return the picture with the older moves, too, that explanations speak of."""
+        late = look.now - self._arrived
+        kept = (replace(one, started_age_s=one.started_age_s + late) for one in (self.told.moves if self.told else ()))
+        return replace(look, view=replace(look.view, moves=(*look.view.moves, *kept)))
 
     def _take(self, told: Decisions) -> None:
         first = self.told is None

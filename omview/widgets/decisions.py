@@ -29,7 +29,7 @@ def entry_line(sheet: Sheet, y: int, width: int, entry: Entry, now: float, *, ch
     loud = "text" if entry.loud else "faint"
     x = sheet.put(2, y, fmt.stamp(entry.at, now), "faint") + 1
     x = sheet.put(x, y, entry.sign, entry.spec) + 1
-    sheet.put(x, y, fmt.cut(entry.what, 10), "text" if entry.loud else "muted")
+    sheet.put(x, y, fmt.cut(entry.word, 10), "text" if entry.loud else "muted")
     x += 11
     subject = 12 if width < 90 else 16
     sheet.put(x, y, fmt.cut_middle(entry.subject, subject), "text b" if entry.loud else "muted")

@@ -266,7 +266,7 @@ def between_line(sheet: Sheet, y: int, entry: Entry | int, look: Look) -> None:
     if isinstance(entry, int):
         sheet.ink(plan["job"], y, [(f"… {entry} more on ", "faint"), (key_for("go.decisions"), "accent b")])
         return
-    x, what = plan["from → to"], f"left alone {entry.where}" if entry.decision else entry.what
+    x, what = plan["from → to"], f"{entry.word} {entry.where}" if entry.decision and entry.decision.job else entry.word
     sheet.put(plan["time"], y, fmt.stamp(entry.at, look.now), "faint")
     sheet.put(plan["job"], y, fmt.cut_middle(entry.subject, x - plan["job"] - 1), "muted")
     sheet.put(x, y, fmt.cut(f"{what}: {entry.why}", sheet.width - x - 2), entry.spec if entry.loud else "faint")

@@ -18,10 +18,23 @@ from omcore.client.metrics import render
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.language.fields import NODES
 from omcore.language.query import parse
-from omcore.monitor import gauges, news
+from omcore.monitor import events, gauges, news
+from omcore.monitor.events import EventFile, Kind, LogLine
 from omcore.protocol import messages
 from omcore.sensors.gpus import GpuSensor
-from omcore.types import ClusterView, EventView, Gauges, GpuView, ProcKey, Step, replace
+from omcore.types import (
+    ClusterView,
+    DecisionView,
+    EventView,
+    Gauges,
+    GpuView,
+    JobId,
+    ProcKey,
+    Rule,
+    Step,
+    Weighed,
+    replace,
+)
 from omcore.users.actions import start_of
 from tests import demo
 from tests.io.enginekit import Engine, ash, attached, birch, meet, root, spec, until
@@ -55,6 +68,7 @@ async def test_events_and_moves_of_another_node_outlive_it_and_a_restart(ash: En
     view = await ash.until(lambda view: True)
     assert (kinds(view), [(move.job, move.step) for move in view.moves]) == (["moved", "started"], [(job, Step.DONE)])
     assert [event.node for event in (await ash.client.past(3600, 60)).events if event.kind == "moved"] == [2]
+    assert [move.job for move in (await ash.client.past(3600, 60, 0.0, True)).moves] == [job]
 
 
 async def test_a_node_catches_up_in_pages_while_nobody_looks(ash: Engine, birch: Engine) -> None:
@@ -62,7 +76,7 @@ async def test_a_node_catches_up_in_pages_while_nobody_looks(ash: Engine, birch:
     for text in texts:
         birch.node.cluster.event("started", "sleep", text)
     await meet(ash, birch)
-    await until(lambda: len(ash.node.journal.file.latest(1000, moves=False)) == len(texts))
+    await until(lambda: len(ash.node.journal.file.latest(1000, Kind.EVENT)) == len(texts))
     assert sorted(one.text for one in (await ash.client.past(3600, 60)).events if one.node) == sorted(texts)
 
 
@@ -79,6 +93,27 @@ async def test_a_member_that_only_looks_gets_gpus_but_no_events_and_no_programs(
     view = await birch.until(lambda view: [node.name for node in view.nodes if busy(node)] == ["ash"])
     told = await birch.node.context.ask(ash.node.me, messages.AskNews(0, True), messages.News, 10)
     assert (kinds(view), told.events, told.gauges and told.gauges.programs) == ([], (), None)
+
+
+async def test_large_decisions_come_in_pages_and_are_found_by_job_and_time(ash: Engine, birch: Engine) -> None:
+    weighed = (Weighed(JobId("a" * 32), 1.0, 1, None, "\x1b" + "x" * 900, "job7" * 20),) * 40
+    for hour in range(news.PAGE):
+        one = DecisionView(9, 3600.0 * hour, Rule.BALANCE, 2.0, "", JobId(f"{hour:032}"), f"job{hour}", 1)
+        birch.node.decisions.keep(replace(one, weighed=weighed))
+    await meet(ash, birch)
+    await ash.until(lambda _: len(ash.node.journal.file.latest(1000, Kind.SENT)) == news.PAGE)
+    (found,) = (await ash.client.decisions(job="job7")).decisions
+    assert (found.node, round(found.age_s / 3600), found.weighed[0].why[:5]) == (2, 7, "\\x1bx")
+    assert (await ash.client.decisions(age_s=2.5 * 3600)).decisions[0].name == "job3"
+    assert not (await ash.client.decisions(everybody=False)).decisions
+
+
+def test_jobs_that_were_left_alone_push_out_no_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(events.MOST_LINES, Kind.LEFT, 2)
+    file, left = EventFile(tmp_path), DecisionView(1, 0.0, Rule.BALANCE, 2.0, "")
+    file.add([LogLine(0, at, at, left if at > 1 else replace(left, dest=2)) for at in range(1, 9)], 9.0)
+    assert [line.serial for line in file.own_after(0, 99)] == [1, 7, 8]
+    file.close()
 
 
 def test_news_of_others_are_bounded_and_cleaned() -> None:

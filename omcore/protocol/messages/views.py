@@ -4,7 +4,18 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import Actor, EventView, Gauges, HardwareView, MoveView, NodeThen, ProcKey, SessionEvent, SessionView
+from omcore.types import (
+    Actor,
+    DecisionView,
+    EventView,
+    Gauges,
+    HardwareView,
+    MoveView,
+    NodeThen,
+    ProcKey,
+    SessionEvent,
+    SessionView,
+)
 
 
 class AskBoard(msgspec.Struct, frozen=True):
@@ -98,3 +109,4 @@ class News(msgspec.Struct, frozen=True):
     last: int
     events: tuple[EventView, ...] = ()  # `serial` is the number of the line
     moves: tuple[tuple[int, MoveView], ...] = ()
+    decisions: tuple[tuple[int, DecisionView], ...] = ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import NO_CHOICE, DecisionView, Files, JobId, MoveChoice, Pace
+from omcore.types import NO_CHOICE, DecisionView, Files, JobId, MoveChoice, MoveView, Pace
 
 
 class AskPlan(msgspec.Struct, frozen=True):
@@ -110,6 +110,8 @@ class AskDecisions(msgspec.Struct, frozen=True):
     """What did the balancers decide lately, here or on all nodes?  Answers one `Decisions`."""
 
     everybody: bool = True
+    job: str = ""  # only about the job with this name or id
+    age_s: float = 0.0  # only what is at least so old
 
 
 class Decisions(msgspec.Struct, frozen=True):
@@ -117,3 +119,4 @@ class Decisions(msgspec.Struct, frozen=True):
 
     decisions: tuple[DecisionView, ...]
     silent: tuple[str, ...] = ()
+    moves: tuple[MoveView, ...] = ()  # ended ones of that job and time, whoever asked for them
