@@ -92,10 +92,11 @@ class Follower:
 class _Served:
     """Another node that follows our list."""
 
-    def __init__(self, watch: int, until: float) -> None:
+    def __init__(self, watch: int, until: float, have: int) -> None:
+        """`have`: its last page, maybe of our life before; it would drop pages with lower numbers as repeats."""
         self.watch = watch
         self.until = until
-        self.serial = 0
+        self.serial = max(0, min(have, 2**62))
         self.renewed = 0  # serial at its last question: at the next one it should have all up to this
         self.fresh = True
 
@@ -256,7 +257,7 @@ class ProcessLists:
         """Note that another node follows our list; True if it has just begun, then call `begin`."""
         served = self._served.get(sender)
         if served is None or served.watch != message.watch:
-            self._served[sender] = _Served(message.watch, now + EXPIRE_S)
+            self._served[sender] = _Served(message.watch, now + EXPIRE_S, message.have)
             return True
         served.until = now + EXPIRE_S
         if message.have < served.renewed:

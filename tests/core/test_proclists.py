@@ -308,3 +308,17 @@ async def test_two_faces_share_one_scan() -> None:
     assert pair.sensors[1].scans == 1
     for face in faces:
         await face.close()
+
+
+async def test_the_rows_of_a_rebooted_node_go_with_its_first_answer() -> None:
+    pair = Pair()
+    face = Face(pair.lists[1])
+    for pid in range(100, 120):
+        pair.sensors[2].now[pid] = row(2, pid)
+        await until_equal(pair, face)
+    pair.sensors[2] = Sensor(2, 2)
+    pair.lists[2] = ProcessLists(2, pair.sensors[2], pair.sender(2), 900, others(2))
+    booted = pair.now
+    await until_equal(pair, face)
+    assert pair.now - booted < RENEW_S + 2
+    await face.close()
