@@ -7,13 +7,14 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 
+from omcore.gossip.codec import without_gpus
 from omcore.gossip.look_only import modest
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
 from omcore.protocol.messages import GOSSIP_KIND
 from omcore.runtime.context import Context
 from omcore.transport.base import Transport
 from omcore.trust.passes import Role
-from omcore.types import NodeId
+from omcore.types import KNOWS_GPUS, NodeId
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +57,8 @@ class GossipLoop:
                 case Send(to, data):
                     node = self._context.cluster.numbers.get(to)
                     if node is not None and not self._context.cluster.other_version(node):
-                        self._transport.send(node, bytes((GOSSIP_KIND,)) + data)
+                        older = self._context.cluster.infos[node].knows < KNOWS_GPUS
+                        self._transport.send(node, bytes((GOSSIP_KIND,)) + (without_gpus(data) if older else data))
                 case NodeLost(number):
                     self._event("lost", number, "not heard of any more; its jobs are not started again")
                 case NodeBack(number, after_loss):

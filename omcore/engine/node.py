@@ -54,7 +54,7 @@ from omcore.trust.guard import Verdict
 from omcore.trust.keys import NODE_KEY
 from omcore.trust.state import State, open_state
 from omcore.types import (
-    KNOWS_NEWS,
+    KNOWS_GPUS,
     Drop,
     LoadSample,
     NodeId,
@@ -385,6 +385,8 @@ class Node(Parts):
     def _record(self, now: float) -> None:
         """Keep the figures for the charts of days; a minute is written beside the loop."""
         gpus = {self.cluster.number(node): gauges.gpu_percent for node, gauges in self.context.gauges.items()}
+        board = self.gossip.view(now)
+        gpus |= {number: sample.gpu.busy_percent for number, _, sample, _ in board if sample and sample.gpu}
         figures = [
             Figures(
                 number,
@@ -395,7 +397,7 @@ class Node(Parts):
                 sample.jobs_guest if sample else 0,
                 gpus.get(number) if state is not NodeState.LOST else None,
             )
-            for number, state, sample, _ in self.gossip.view(now)
+            for number, state, sample, _ in board
         ]
         over = self.recorder.add(time.time(), figures)
         if over is not None:
@@ -407,7 +409,8 @@ class Node(Parts):
         here, guest, away = self.jobs.jobs.counts()
         sample = self.host.sample(now, own, guests)
         speed = self.context.settings.speed or self.speed
-        self.context.sample = replace(sample, speed=speed, jobs_here=here, jobs_guest=guest, jobs_away=away)
+        gpu = gauges.gpu if (gauges := self.gauging.latest) else None
+        self.context.sample = replace(sample, speed=speed, gpu=gpu, jobs_here=here, jobs_guest=guest, jobs_away=away)
         self.gossip.refresh(self.sample, now)
 
     # -- answers to other nodes
@@ -441,5 +444,5 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_NEWS,
+        knows=KNOWS_GPUS,
     )

@@ -307,7 +307,7 @@ class Board:
         now, own = self._ms(t), self._own
         oldest = now - self._keep_ms()
         slots, whens = map(self._cast.slots.get, window.numbers, repeat(-1)), map(sub, repeat(now), window.ages_ms)
-        told = codec.split_figures(window.figures)
+        told = codec.split_figures(window)
         for slot, serial, when, new in zip(slots, window.serials, whens, told, strict=True):
             held = born[slot]
             step = serial - serials[slot] & 0xFFFF

@@ -2,6 +2,7 @@
 
     b"B"  type  count:u16  urgent:u16  ages: count * u32 (ms)  numbers: count * u32  serials: count * u16
     figures: count * 38 bytes
+    for each entry of a node with GPUs:  index:u16  13 bytes
 
 Entry 0 is the sender's own, the next `urgent` ones are urgent news (type WINDOW_URGENT: the own one too).  All
 numbers are little-endian and unsigned or half/single floats; ages are relative, so no clocks need agree and
@@ -19,7 +20,7 @@ from struct import Struct, pack, unpack_from
 import msgspec
 
 from omcore.errors import LocalProtocolError, RemoteProtocolError
-from omcore.types import LoadSample
+from omcore.types import GpuLoad, LoadSample
 
 KIND = 0x42
 WINDOW, WINDOW_URGENT, PULL = 0, 1, 2
@@ -30,6 +31,9 @@ FIGURES = Struct("<eeeBBIIeeIffHHH")
 FIGURES_SIZE = FIGURES.size
 ENTRY_FIGURES = Struct(f"{FIGURES_SIZE}s")
 ENTRY_SIZE = 10 + FIGURES_SIZE
+# cards | use | memory used, total | temperature | power
+GPU = Struct("<BBIIBH")
+ENTRY_GPU = Struct(f"<H{GPU.size}s")
 WINDOW_LIMIT = 4096
 ABSURD_AGE_MS = 24 * 3600 * 1000  # no right node passes on what is a day old
 
@@ -61,11 +65,13 @@ class Window(msgspec.Struct, frozen=True):
     figures: bytes
     urgent: int
     own_urgent: bool
+    gpus: dict[int, bytes] = {}  # by the index of the entry
 
 
 def pack_figures(s: LoadSample) -> bytes:
     """38 bytes for one sample: loads to 0.1 %, CPU to 0.5 %, memory to 64 KiB; greater values are capped.
 
+    GPUs add 13 bytes.
     Raises LocalProtocolError for NaN, infinity or a negative figure: a sensor's bug, not to be spread.
     """
     figures = (s.load, s.load_own, s.load_guest, s.cpu_percent, s.wait_percent or 0.0, s.cores, s.speed)
@@ -82,13 +88,34 @@ def pack_figures(s: LoadSample) -> bytes:
         min(0xFFFFFFFF, int(s.uptime_s)),
         *(min(NET_MAX, value) for value in rates[1:]),
         *(min(0xFFFF, value) for value in counts[2:]),
+    ) + (_pack_gpu(s.gpu) if s.gpu else b"")
+
+
+def _pack_gpu(gpu: GpuLoad) -> bytes:
+    def capped(value: float, most: int) -> int:
+        return round(max(0, min(most, value)))  # a driver's nonsense must not stop the load figures
+
+    return GPU.pack(
+        max(1, capped(gpu.cards, 0xFF)),
+        NO_WAIT if gpu.busy_percent is None else capped(2 * gpu.busy_percent, 200),
+        *(capped(size / MEMORY_UNIT, 0xFFFFFFFF) for size in (gpu.mem_used_bytes, gpu.mem_total_bytes)),
+        capped(gpu.temperature_c, 0xFF),
+        capped(gpu.power_w, 0xFFFF),
     )
+
+
+def _unpack_gpu(data: bytes) -> GpuLoad:
+    cards, busy, used, total, degrees, watts = GPU.unpack(data)
+    percent = None if busy == NO_WAIT else busy / 2
+    return GpuLoad(cards, percent, used * MEMORY_UNIT, total * MEMORY_UNIT, float(degrees), float(watts))
 
 
 @lru_cache(maxsize=1024)  # boards are looked at more often than figures change; 0.6 MB when it is full
 def unpack_figures(figures: bytes) -> LoadSample:
-    """The sample in 38 checked bytes."""
-    (load, own, guest, cpu, wait, used, total, cores, speed, uptime, net_in, net_out, *jobs) = FIGURES.unpack(figures)
+    """The sample in the checked bytes of one entry."""
+    (load, own, guest, cpu, wait, used, total, cores, speed, uptime, net_in, net_out, *jobs) = FIGURES.unpack_from(
+        figures
+    )
     return LoadSample(
         load=load,
         load_own=own,
@@ -105,6 +132,7 @@ def unpack_figures(figures: bytes) -> LoadSample:
         jobs_here=jobs[0],
         jobs_guest=jobs[1],
         jobs_away=jobs[2],
+        gpu=_unpack_gpu(figures[FIGURES_SIZE:]) if len(figures) > FIGURES_SIZE else None,
     )
 
 
@@ -119,12 +147,22 @@ def pack_window(
     """One message: own entry first, then `urgent` urgent ones, then the rest."""
     count = len(figures)
     columns = pack(f"<BBHH{2 * count}I{count}H", *_head(count, urgent, own_urgent), *ages_ms, *numbers, *serials)
-    return columns + b"".join(figures)
+    joined = b"".join(figures)
+    if len(joined) == count * FIGURES_SIZE:
+        return columns + joined
+    gpus = (ENTRY_GPU.pack(at, one[FIGURES_SIZE:]) for at, one in enumerate(figures) if len(one) > FIGURES_SIZE)
+    return b"".join((columns, *(one[:FIGURES_SIZE] for one in figures), *gpus))
 
 
-def split_figures(figures: bytes) -> Iterator[bytes]:
-    """The 38 bytes of each entry of a checked message."""
-    return chain.from_iterable(ENTRY_FIGURES.iter_unpack(figures))
+def without_gpus(data: bytes) -> bytes:
+    """Any message of the gossip as engines before `KNOWS_GPUS` take it."""
+    return data[: HEAD.size + HEAD.unpack_from(data)[2] * ENTRY_SIZE] if data[0] == KIND else data
+
+
+def split_figures(window: Window) -> Iterator[bytes]:
+    """The bytes of each entry of a checked message."""
+    each = chain.from_iterable(ENTRY_FIGURES.iter_unpack(window.figures))
+    return (one + window.gpus.get(at, b"") for at, one in enumerate(each)) if window.gpus else each
 
 
 def pack_pull() -> bytes:
@@ -143,19 +181,30 @@ def unpack_message(data: bytes, sender: int) -> Window | None:
         if len(data) != HEAD.size or count or urgent:
             raise RemoteProtocolError("board: a pull with a tail")
         return None
-    if not 1 <= count <= WINDOW_LIMIT or urgent >= count or len(data) != HEAD.size + count * ENTRY_SIZE:
+    end = HEAD.size + count * ENTRY_SIZE
+    if not 1 <= count <= WINDOW_LIMIT or urgent >= count or len(data) < end:
         raise RemoteProtocolError(f"board: {count=} {urgent=} in {len(data)} bytes")
     columns = unpack_from(f"<{2 * count}I{count}H", data, HEAD.size)
     ages_ms = columns[:count]
     if max(ages_ms) > ABSURD_AGE_MS:
         raise RemoteProtocolError(f"board: an entry {max(ages_ms) / 1000:.0f} s old")
-    figures = data[HEAD.size + 10 * count :]
+    figures = data[HEAD.size + 10 * count : end]
     for at, allowed in _COLUMNS:
         if figures[at::FIGURES_SIZE].translate(None, allowed):
             raise RemoteProtocolError(f"board: bad figure at byte {at}")
     if columns[count] != sender:
         raise RemoteProtocolError("board: the first entry is not the sender's own")
-    return Window(ages_ms, columns[count : 2 * count], columns[2 * count :], figures, urgent, type_ == WINDOW_URGENT)
+    numbers, serials = columns[count : 2 * count], columns[2 * count :]
+    return Window(ages_ms, numbers, serials, figures, urgent, type_ == WINDOW_URGENT, _checked_gpus(data[end:], count))
+
+
+def _checked_gpus(tail: bytes, count: int) -> dict[int, bytes]:
+    if len(tail) % ENTRY_GPU.size or len(tail) > count * ENTRY_GPU.size:
+        raise RemoteProtocolError(f"board: {len(tail)} bytes behind {count} entries")
+    gpus: dict[int, bytes] = dict(ENTRY_GPU.iter_unpack(tail))
+    if gpus and not all(at < count and gpu[0] and gpu[1] in _WAIT_OK for at, gpu in gpus.items()):
+        raise RemoteProtocolError("board: bad figures of GPUs")
+    return gpus
 
 
 def _head(count: int, urgent: int, own_urgent: bool) -> tuple[int, int, int, int]:

@@ -39,5 +39,5 @@ def _own_entry(data: bytes, sender: int) -> bytes:
     window = codec.unpack_message(data, sender)
     if window is None:
         return data
-    own = (window.ages_ms[:1], window.numbers[:1], window.serials[:1], [window.figures[: codec.FIGURES_SIZE]])
+    own = (window.ages_ms[:1], window.numbers[:1], window.serials[:1], [next(codec.split_figures(window))])
     return codec.pack_window(*own, 0, window.own_urgent)

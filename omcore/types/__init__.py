@@ -52,11 +52,13 @@ from omcore.types.moves import (
 )
 from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView, PeerNet
 from omcore.types.nodes import (
+    KNOWS_GPUS,
     KNOWS_NEWS,
     VIEW_ONLY,
     DiskView,
     DoctorLine,
     Gauges,
+    GpuLoad,
     GpuView,
     HardwareView,
     LoadSample,
@@ -100,11 +102,13 @@ __all__ = [
     "Dropped",
     "EventView",
     "FILES",
+    "KNOWS_GPUS",
     "KNOWS_NEWS",
     "Files",
     "Forecast",
     "HomeDoor",
     "Gauges",
+    "GpuLoad",
     "GpuView",
     "HardwareView",
     "PastFigures",

@@ -14,6 +14,8 @@ from omcore.types.past import PastProgram
 
 KNOWS_NEWS = 1
 """From this `NodeInfo.knows` on an engine answers questions for news and job output, and renices."""
+KNOWS_GPUS = 2
+"""From this one on it reads GPUs in messages of the load board."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""
@@ -25,6 +27,17 @@ class NodeState(StrEnum):
     UP = "up"
     STALE = "stale"  # news older than it should be; figures are shown with their age
     LOST = "lost"  # not heard for so long that the detector gave it up
+
+
+class GpuLoad(msgspec.Struct, frozen=True):
+    """All graphics cards of a node together; None or 0 where no driver tells."""
+
+    cards: int
+    busy_percent: float | None = None  # the mean
+    mem_used_bytes: int = 0
+    mem_total_bytes: int = 0
+    temperature_c: float = 0.0  # of the hottest
+    power_w: float = 0.0
 
 
 class LoadSample(msgspec.Struct, frozen=True):
@@ -45,6 +58,7 @@ class LoadSample(msgspec.Struct, frozen=True):
     jobs_here: int = 0  # jobs running here whose home is here
     jobs_guest: int = 0
     jobs_away: int = 0
+    gpu: GpuLoad | None = None  # None also where an older engine has passed the sample on
 
 
 class PastFigures(msgspec.Struct, frozen=True, array_like=True):
@@ -111,6 +125,20 @@ class Gauges(msgspec.Struct, frozen=True):
         """The mean use of all GPUs that tell it."""
         known = [gpu.busy_percent for gpu in self.gpus if gpu.busy_percent is not None]
         return sum(known) / len(known) if known else None
+
+    @property
+    def gpu(self) -> GpuLoad | None:
+        """All GPUs together; None if there is none."""
+        if not self.gpus:
+            return None
+        return GpuLoad(
+            len(self.gpus),
+            self.gpu_percent,
+            sum(gpu.mem_used_bytes or 0 for gpu in self.gpus),
+            sum(gpu.mem_total_bytes or 0 for gpu in self.gpus),
+            max(gpu.temperature_c or 0.0 for gpu in self.gpus),
+            sum(gpu.power_w or 0.0 for gpu in self.gpus),
+        )
 
     @property
     def fullest(self) -> DiskView | None:
@@ -192,6 +220,13 @@ class NodeView(msgspec.Struct, frozen=True):
     can_guest: bool = True
     why_not: str = ""  # why it takes no guests, in words
     gauges: Gauges | None = None  # None: it has not told them lately
+
+    @property
+    def gpu(self) -> GpuLoad | None:
+        """Its GPUs by the load board, else by its gauges; None if it has none, or is lost."""
+        if self.state is NodeState.LOST:
+            return None
+        return self.sample.gpu or (self.gauges.gpu if self.gauges else None)
 
     @property
     def view_only(self) -> bool:

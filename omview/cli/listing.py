@@ -313,8 +313,12 @@ def _print_nodes(nodes: Sequence[NodeView], warnings: Sequence[str]) -> None:
         Column("", keep=9),
     )
     rows = [_node_row(node) for node in nodes]
-    if any(node.gauges and node.gauges.gpus for node in nodes):
-        more = Column("GPU%", "right", keep=2), Column("GPU-MEMORY", "right", keep=6)
+    if any(node.gpu for node in nodes):
+        more = (
+            Column("GPU%", "right", keep=2),
+            Column("GPU-MEMORY", "right", keep=6),
+            Column("GPU-HEAT", "right", keep=8),
+        )
         rows = [[*row[:-1], *_gpu_cells(node), row[-1]] for row, node in zip(rows, nodes, strict=True)]
         print_table((*columns[:-1], *more, columns[-1]), rows)
     else:
@@ -323,12 +327,12 @@ def _print_nodes(nodes: Sequence[NodeView], warnings: Sequence[str]) -> None:
         click.echo(f"! {warning}", err=True)
 
 
-def _gpu_cells(node: NodeView) -> tuple[str, str]:
-    if node.gauges is None or not node.gauges.gpus:
-        return ("?", "?") if node.gauges is None else ("-", "-")
-    gpus = node.gauges.gpus
-    used, total = sum(gpu.mem_used_bytes or 0 for gpu in gpus), sum(gpu.mem_total_bytes or 0 for gpu in gpus)
-    return percent(node.gauges.gpu_percent), f"{memory(used)}/{memory(total)}" if total else "?"
+def _gpu_cells(node: NodeView) -> tuple[str, ...]:
+    if (gpu := node.gpu) is None:
+        return ("?" if node.gauges is None else "-",) * 3
+    size = f"{memory(gpu.mem_used_bytes)}/{memory(gpu.mem_total_bytes)}" if gpu.mem_total_bytes else "?"
+    heat = "/".join(f"{value:.0f}{unit}" for value, unit in ((gpu.temperature_c, "C"), (gpu.power_w, "W")) if value)
+    return percent(gpu.busy_percent), size, heat or "?"
 
 
 def _node_row(node: NodeView) -> list[Cell | str]:

@@ -151,7 +151,7 @@ class ProcList:
             left = bool(gone)
         self._view, self._how, self._jobs, self._extras = view, how, jobs, extras
         self.total = len(known) + len(extras)
-        self.has_gpus = any(node.gauges and node.gauges.gpus for node in view.nodes if self.only in (None, node.number))
+        self.has_gpus = any(node.gpu for node in view.nodes if self.only in (None, node.number))
         self.tagged.renew(self._seen, known)
         return True, came, left
 

@@ -291,7 +291,7 @@ class HistoryScreen(FilteredScreen):
             ("moves", moves, 3.0, "move", fmt.percent, total.moving),
         ]
         if gpus := [one.gpu_percent for one in self._known(past, look) if one.gpu_percent]:
-            used = logic.mean(node.gauges.gpu_percent for node in self.listed() if node.gauges)
+            used = logic.mean(node.gpu.busy_percent for node in self.listed() if node.gpu)
             rows.insert(1, ("gpu", list(map(logic.mean, zip(*gpus, strict=True))), 100.0, "calm", _share, used))
         if height >= 6:
             y += 1

@@ -116,8 +116,8 @@ def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]
         ("load", (mark + fmt.load(sample.load), f"{level(sample.load)} b{fade}"), arrow),
         ("cpu", (mark + fmt.percent(sample.cpu_percent), "text" + fade), "%"),
     ]
-    if node.gauges and node.gauges.gpus:
-        rows.append(("gpu", (mark + fmt.percent(node.gauges.gpu_percent), "text" + fade), "%"))
+    if node.gpu:
+        rows.append(("gpu", (mark + fmt.percent(node.gpu.busy_percent), "text" + fade), "%"))
     if look.past:
         return [*rows, *((name, ("?", "muted"), "not kept") for name in ("wait", "net ↓", "net ↑"))]
     if sample.wait_percent is not None:

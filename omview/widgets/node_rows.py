@@ -38,7 +38,7 @@ class _Plan(msgspec.Struct, frozen=True):
 
 
 def _gpu(node: NodeView) -> str:
-    return "?" if node.gauges is None else fmt.percent(node.gauges.gpu_percent) if node.gauges.gpus else ""
+    return fmt.percent(node.gpu.busy_percent) if node.gpu else "?" if node.gauges is None else ""
 
 
 def _disk(node: NodeView) -> str:

@@ -155,7 +155,7 @@ class FakeClient(Client):
         for board in self.seen if everybody else self.seen[:1]:
             yield board
 
-    async def decisions(self, everybody: bool = True) -> Decisions:
+    async def decisions(self, everybody: bool = True, *, job: str = "", age_s: float = 0.0) -> Decisions:
         return self.decided
 
     async def sessions(self, node: int = 0) -> SessionsSeen:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.gossip import codec
-from omcore.types import LoadSample
+from omcore.types import GpuLoad, LoadSample
 
 floats = st.floats(0, 1e4)
 sizes = st.integers(0, 2**47)
@@ -157,3 +157,18 @@ def test_entries_that_pass_hold_only_sane_figures(figures: bytes, age_ms: int) -
             assert 0 <= value < inf
         assert s.cpu_percent <= 100
         assert s.cores > 0
+
+
+def test_gpus_stand_behind_all_entries_and_are_checked() -> None:
+    def of_two(*samples: LoadSample) -> bytes:
+        return codec.pack_window((0, 0), (1, 2), (0, 0), [codec.pack_figures(one) for one in samples], 0, False)
+
+    plain, busy = LoadSample(), LoadSample(gpu=GpuLoad(8, 71.5, 31 << 30, 640 << 30, 83.0, 5600.0))
+    data = of_two(plain, busy)
+    window = codec.unpack_message(data, 1)
+    assert window is not None
+    assert list(map(codec.unpack_figures, codec.split_figures(window))) == [plain, busy]
+    assert codec.without_gpus(data) == of_two(plain, plain)
+    for bad in (data[:-1], data[:-15] + b"\2" + data[-14:], data[:-12] + b"\xc9" + data[-11:]):
+        with pytest.raises(RemoteProtocolError):
+            codec.unpack_message(bad, 1)
