@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import EngineUnreachable
 from omcore.protocol.requests import Decisions
-from omcore.types import Considered, DecisionView, Rule, Thought, replace
+from omcore.types import Considered, DecisionView, JobId, MoveView, Rule, Step, Thought, replace
 from tests.cli.fake import WORKER, FakeClient, Omview
 
 FIELDS = "node age_s rule load job name to why gain_s outcome considered weighed move"
@@ -101,3 +101,12 @@ def test_follow_says_each_decision_once_the_oldest_first(
             "worker -> birch  load: it is less loaded there",
             "nothing stays  memory: no job may leave: it is locked",
         ]
+
+
+def test_why_finds_last_nights_moves_of_a_job_that_no_list_has(client: FakeClient, omview: Omview) -> None:
+    went = replace(MOVED, job=JobId("f" * 32), name="night", age_s=30_000.0)
+    drained = MoveView("m", JobId("f" * 32), "night", "ana", 2, 1, Step.DONE, 20_000.0, freeze_s=0.5, by="drain")
+    client.decided = Decisions((*[replace(went, dest=None, age_s=9.0)] * 9, went), moves=(drained,))
+    text = omview("why", "night").out
+    assert text.index("was asked for by a drain: moved, frozen 0.50 s") < text.index("night went to birch")
+    assert "That is no time" in omview("why", "night", "--until", "dawn").err
