@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +21,12 @@ FOUR = """
 for n in 1 2 3 4; do sh -c "trap 'echo one >/tmp/four.$$.$n; exit $n' USR1; while :; do :; done" & pids[n]=$!; done
 trap '' USR1
 for n in 1 2 3 4; do wait ${pids[n]}; echo $? $(cat /tmp/four.$$.$n); done
+"""
+NODE = """
+const net = require("net"), server = net.createServer(far => far.pipe(far)).listen(0, "127.0.0.1", () => {
+    const near = net.connect(server.address().port, "127.0.0.1", () => near.write("0"));
+    near.on("data", n => { console.log(`${n}`); setTimeout(() => near.write(`${+n + 1}`), 500); });
+});
 """
 ONLY_SSH = """flush ruleset
 table inet mine {
@@ -201,26 +208,27 @@ def suspend(first: Machine, second: Machine) -> None:
         ana.say("kill sleeper")
 
 
+def opening(ana: Cluster, to: Machine, program: str) -> str:
+    """The command for a firewall that can-move names."""
+    until("can-move says no", lambda: ana.tries(f"can-move steady --to {to.name}")[0])
+    command = re.search(f"sudo {program} .*", said := ana.tries(f"can-move steady --to {to.name}")[1])
+    assert command, said
+    return command[0]
+
+
 def firewall(first: Machine, second: Machine) -> None:
     """behind firewalld m2 dials for its guest; with nftables on m1 as well, the commands of can-move open the way"""
     ana = Cluster(first, second)
     if ana.runs_on("steady") != "m1":
         ana.hop("steady", first)
-
-    def opening(to: Machine, program: str) -> str:
-        until("can-move says no", lambda: ana.tries(f"can-move steady --to {to.name}")[0])
-        command = re.search(f"sudo {program} .*", said := ana.tries(f"can-move steady --to {to.name}")[1])
-        assert command, said
-        return command[0]
-
     second.run("systemctl start firewalld", "root")
     try:
         ana.hop("steady", second)
         first.run("cat >/etc/nftables.conf && systemctl enable --now nftables", "root", ONLY_SSH)
-        first.run(opening(first, "sed"))
+        first.run(opening(ana, first, "sed"))
         ana.hop("steady", first)
         first.run("cat >/etc/nftables.conf && systemctl reload nftables", "root", ONLY_SSH)
-        command = opening(second, "firewall-cmd")
+        command = opening(ana, second, "firewall-cmd")
         assert ana.tries("migrate steady m2")[0]
         assert ana.runs_on("steady") == "m1"
         second.run(command)
@@ -228,6 +236,46 @@ def firewall(first: Machine, second: Machine) -> None:
     finally:
         first.run("systemctl disable --now nftables", "root")
         second.run("systemctl stop firewalld", "root")
+
+
+def ufw(first: Machine, second: Machine) -> None:
+    """with ufw on both machines, the command of can-move opens the way"""
+    ana = Cluster(first, second)
+    ana.begin("steady")
+    to = second if ana.runs_on("steady") == "m1" else first
+    try:
+        for machine in (first, second):
+            machine.run("ufw allow 22,4632/tcp && ufw --force enable", "root")
+        to.run(opening(ana, to, "ufw"))
+        ana.hop("steady", to)
+    finally:
+        for machine in (first, second):
+            machine.run("ufw --force reset", "root")
+
+
+def rings(first: Machine, second: Machine) -> None:
+    """Node.js moves there and back with its io_uring, and with a connection to itself"""
+    ana = Cluster(first, second)
+    ana.say(f"run --detach --name node -- node -e {shlex.quote(NODE)}")
+    try:
+        goes_on("node", lambda: ana.counted("node"))
+        first.run(f"grep io_uring /proc/{ana.job('node')['pid']}/maps")
+        for to in (second, first):
+            ana.hop("node", to)
+    finally:
+        ana.say("kill node")
+
+
+def apparmor(first: Machine, _: Machine) -> None:
+    """AppArmor loads the profile that doctor recommends on Ubuntu, and jobs run under it"""
+    first.run("mkdir -p ubuntu/sys/kernel; echo 1 >ubuntu/sys/kernel/apparmor_restrict_unprivileged_userns")
+    ask = "from omcore.remedies import *; print(user_namespaces(Path('ubuntu'))[1])"
+    own, _then, roots = first.run(f'{FOLDER}/bin/python -c "{ask}"').partition("; then as root: ")
+    first.run(own)
+    first.run(roots, "root")
+    first.run(f"{OMVIEW} serve --restart")
+    assert "omview-1000" in (said := first.run(f"{OMVIEW} run -- cat /proc/self/attr/current")), said
+    assert "a program was saved and restored" in (said := first.run(f"{OMVIEW} doctor")), said
 
 
 def power(first: Machine, second: Machine) -> None:
@@ -295,4 +343,20 @@ def restart(first: Machine, second: Machine) -> None:
     ana.say("kill leaves")
 
 
-SCENES = (joins, doctor, clocks, logout, suspend, spreads, firewall, restart, power, connections, checkpoint, boots)
+SCENES = (
+    joins,
+    doctor,
+    clocks,
+    logout,
+    suspend,
+    spreads,
+    firewall,
+    ufw,
+    rings,
+    restart,
+    power,
+    connections,
+    checkpoint,
+    boots,
+    apparmor,
+)
