@@ -88,8 +88,8 @@ def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
 def _elsewhere() -> str:
     """Return how a machine without a Debian mirror gets CRIU."""
     brought = "`omview add` on a node that has one brings it along, or set OMVIEW_CRIU"
-    if shutil.which("apt-get"):
-        brought += "; or take Debian's from one of its mirrors: OMVIEW_DEBIAN_MIRROR=URL omview doctor --fix"
+    tools = "" if shutil.which("apt-get") else ", with the packages apt and dpkg"
+    brought += f"; or take Debian's from one of its mirrors{tools}: OMVIEW_DEBIAN_MIRROR=URL omview doctor --fix"
     return f"{remedies.install('criu')}; where that is older than 4.2, {brought}"
 
 

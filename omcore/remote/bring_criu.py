@@ -43,6 +43,13 @@ class Supply:
 
     def __init__(self) -> None:
         self._packing: asyncio.Future[Parcel | None] | None = None
+        self._fetching: asyncio.Future[None] | None = None
+
+    async def stock(self, say: Say) -> None:
+        """Get CRIU for this machine, if it has none: a job could not leave it otherwise."""
+        if self._fetching is None:
+            self._fetching = asyncio.ensure_future(_fetch(say))
+        await asyncio.shield(self._fetching)
 
     async def parcel(self, machine: str) -> Parcel | None:
         """Return a CRIU for such machines; None if there is none."""
@@ -53,8 +60,18 @@ class Supply:
         return await asyncio.shield(self._packing)
 
 
+async def _fetch(say: Say) -> None:
+    try:
+        if target := await asyncio.to_thread(place):
+            say("first getting CRIU for this machine")
+            await asyncio.to_thread(get_criu, target)
+    except (OmError, OSError):
+        say("this machine got no CRIU; omview doctor --fix says why")
+
+
 async def equip(session: Session, supply: Supply, say: Say) -> None:
     """Answer `omview seat --equip`.  A failure is reported, but does not keep the machine out of the cluster."""
+    await supply.stock(say)
     talk = Talk(session, say)
     machine = (await talk.answer(LOGIN_S)).get("lacks")
     if not machine:

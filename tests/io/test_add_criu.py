@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
@@ -84,3 +85,13 @@ async def test_without_one_to_give_apt_is_tried_there(
     assert "cedar: no CRIU came there: apt is not configured with a Debian mirror" in told
     assert LACKS in told
     assert left(there) == {".criu.lock"}
+
+
+async def test_this_machine_gets_its_own_first_and_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.delenv("OMVIEW_CRIU", raising=False)
+    fetched: list[Path] = []
+    monkeypatch.setattr(bring_criu, "get_criu", fetched.append)
+    supply = bring_criu.Supply()
+    await asyncio.gather(supply.stock(print), supply.stock(print))
+    assert fetched == [tmp_path / "omview/criu"]

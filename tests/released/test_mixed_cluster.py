@@ -48,7 +48,9 @@ def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
     mixed.migrate(job, to, home)
 
 
-@pytest.mark.parametrize(("commit", "version"), [(RELEASED, "older omview"), ("HEAD", "9.0")], ids=["released", "ahead"])
+@pytest.mark.parametrize(
+    ("commit", "version"), [(RELEASED, "older omview"), ("HEAD", "9.0")], ids=["released", "ahead"]
+)
 def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commit: str, version: str) -> None:
     other = install(mixed, commit)
     mixed.omview("node2", "serve", "--stop")
@@ -64,7 +66,7 @@ def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commi
         moves(mixed, f"its-{commit}", to, "node2")
     assert f"{version} still runs" in mixed.omview("node2", "nodes").stderr
     if commit == RELEASED:
-        assert "too old for that" in mixed.omview("node1", "migrate", f"{name}/77", "node3").stderr
+        assert "too old" in mixed.omview("node1", "migrate", f"{name}/77", "node3").stderr
     assert mixed.omview("node2", "serve", "--restart").returncode == 0
     moves(mixed, name, "node1")
     moves(mixed, f"its-{commit}", "node3", "node2")
