@@ -8,7 +8,7 @@ import time
 
 from omcore import faults
 from omcore.linux import ptrace
-from omcore.shim import exec, processes
+from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import (
     anonymous_memory,
@@ -44,7 +44,7 @@ class Dumping(JobCopy):
         if self.scratch.apart and not call["scratch"]:
             text = f"its files in {' and '.join(self.scratch.apart)} would stay behind: an engine is too old for them"
             raise Refused(text, "Update omview at its home and at the destination.")
-        found = processes.tasks()
+        found = part.tasks_without_senders()
         if left := processes.strays(found, self.root):
             names = ", ".join(f"{task.pid} ({task.name})" for task in left[:3])
             raise Refused(

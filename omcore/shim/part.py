@@ -50,6 +50,7 @@ read go </proc/$PPID/fd/{_TOLD}
 """Ends with an error, and CRIU then lets the part go on, where nobody is left who could tell it to."""
 _PARENT_S, _STOPS_S = 2.0, 5.0
 _PAUSE_S = 0.0002
+_NAME = "omview-part"
 
 
 class Refused(Exception):
@@ -68,10 +69,23 @@ def send_off(root: int, line: int, host: Host, hardening: Hardening, own_time: i
         return
     try:
         _keep_only(line, host.root)
-        syscalls.set_name(b"omview-part")
+        syscalls.set_name(_NAME.encode())
         Departure(root, line, host, hardening, own_time, usual).serve()
     finally:
         os._exit(0)
+
+
+def tasks_without_senders() -> list[processes.Task]:
+    """The pod's processes once the forks of `send_off` are gone: one lives on for a moment after it has hung up."""
+    until = time.monotonic() + _STOPS_S
+    while True:
+        found = processes.tasks()
+        senders = [task for task in found if (task.ppid, task.name) == (1, _NAME)]
+        if all(task.state in "ZX" for task in senders):
+            return [task for task in found if task not in senders]
+        if time.monotonic() > until:
+            return found
+        time.sleep(_PAUSE_S)
 
 
 def deputy_state(pid: int) -> str:
