@@ -81,6 +81,7 @@ class DrainView(msgspec.Struct, frozen=True):
     expected_s: float = 0.0  # for all that can
     began_s: float = 0.0  # ago
     away: int = 0  # its own jobs on other nodes: their terminals are here
+    networks: int = 0  # its own jobs with `--net home`, wherever they run: their connections are here
 
     @property
     def staying(self) -> tuple[DrainRow, ...]:

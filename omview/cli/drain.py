@@ -173,6 +173,8 @@ class _Teller:
                 "Their terminals and outputs wait for it" if now.away != 1 else "Its terminal and output wait for it"
             )
             click.echo(f"{_jobs(now.away)} of {name} on other nodes go on while it is off. {terminals}.")
+        if self._what in ("drain", "plan") and now.networks:
+            click.echo(f"The connections of {_jobs(now.networks)} with --net home break when {name} goes off.")
 
 
 DONE = {

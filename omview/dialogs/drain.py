@@ -184,6 +184,8 @@ def summary(name: str, plan: DrainView | None) -> str:
     if plan.away:
         text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes go on meanwhile."
         text = text.replace(" nodes go on", " nodes goes on") if plan.away == 1 else text
+    if plan.networks:
+        text += f" The connections of {fmt.count(plan.networks, 'job')} with --net home break when {name} goes off."
     return text
 
 
