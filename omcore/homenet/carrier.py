@@ -164,7 +164,7 @@ class Carrier:
             self._answers.append(asyncio.Event())
             self.line.send(LEAVE, pack(self._closing))
         while self._owed:
-            self.line.send(FRAMES, self._owed.pop(0))
+            self.line.send(FRAMES, memoryview(bytearray(self._owed.pop(0))))  # a local gateway writes into it
         self.regulate()
 
     async def _ask(self, kind: int, data: bytes = b"") -> None:

@@ -184,6 +184,7 @@ def _bounded_file() -> int:
 
 def _options(order: Open) -> list[str]:
     words = ["--foreground", "--quiet"]
+    words += ["--interface", "lo"]  # else Debian 13's ignores a family for which the home has no route at this moment
     words += ["--no-dhcp", "--no-dhcpv6", "--no-ndp", "--no-ra", "--map-guest-addr", "none"]
     for addresses in ((tap.JOB4, tap.GATEWAY4, tap.HOME4), (tap.JOB6, tap.GATEWAY6, tap.HOME6)):
         for option, address in zip(("--address", "--gateway", "--map-host-loopback"), addresses, strict=True):

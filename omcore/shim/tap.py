@@ -17,7 +17,8 @@ MAC = bytes.fromhex("026f6d000001")
 MTU = 65520
 # 192.0.0.0/29 is reserved for use inside one host (RFC 7335), so these hide no real machine.
 GATEWAY4, JOB4, NAMES4 = (bytes((192, 0, 0, last)) for last in (1, 2, 3))
-GATEWAY6, JOB6, NAMES6, HOME6 = (bytes.fromhex(f"fd6f6d7669657700{last:016x}") for last in (1, 2, 3, 4))
+JOB6, NAMES6, HOME6 = (bytes.fromhex(f"fd6f6d7669657700{last:016x}") for last in (2, 3, 4))
+GATEWAY6 = bytes.fromhex(f"fe80{1:028x}")  # passt needs a link-local address, and the home may have none
 LOOPBACK4 = bytes((127, 0, 0, 1))
 HOME4 = bytes((169, 254, 213, 2))
 """Stands for home's 127.0.0.1.  Both add the same to a checksum, so one can replace the other in a packet."""
@@ -25,6 +26,8 @@ HOME4 = bytes((169, 254, 213, 2))
 _SETTINGS = {
     # passt drops what its own socket does not take.  A small send buffer keeps that loss small.
     "ipv4/tcp_wmem": "4096 65536 262144",
+    # A larger window only lengthens the queue behind passt, which all connections of the job share.
+    "ipv4/tcp_rmem": "4096 131072 4194304",
     "ipv4/ip_unprivileged_port_start": "0",
 }
 _RTO_MIN_MS = 10  # and this repairs it soon: with the kernel's 200 ms an upload stalls for seconds
