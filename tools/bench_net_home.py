@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import statistics
 import sys
 import tempfile
@@ -18,10 +19,12 @@ from omcore.checkpoint.criu import find_criu
 from omcore.homenet.requirements import find_passt
 from omcore.paths import find_paths
 from tests.e2e.kit import Cluster
-from tests.e2e.netkit import HOME, SERVER, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
+from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
 from tools.benchlab import Number, compile_all, hosts
 
 HOPS, ROUNDS, IDLE_JOBS = 10, 3, 10
+WAYS = ("plain", "pasta", "home", "guest")
+BARE = (sys.executable, str(Path(__file__).with_name("bare_line.py")))
 CARRIERS = "homenet[.]relay|bin/pas[st]"
 """Command lines of the relay, passt and pasta."""
 
@@ -49,7 +52,7 @@ def mib(scene: Scene, pattern: str) -> float:
 
 def download(scene: Scene, way: str) -> tuple[float, float]:
     """Run iperf3 in one of four ways; return MB/s, and CPU seconds for each GB of what carries the traffic."""
-    command = ("sh", "-c", f"echo up; read go; iperf3 -c {SERVER} -R -t 3 -J | tr -d '\\n'; echo; read go; true")
+    command = ("sh", "-c", f"echo up; read go; iperf3 -c {SERVER} -R -t 2 -J | tr -d '\\n'; echo; read go; true")
     if way in ("home", "guest"):
         client = scene.job("iperf", "--on", "node1" if way == "home" else "node2", *command)
     else:
@@ -72,27 +75,37 @@ def _pasta() -> list[str]:
     return [*pasta, *stay_root, "-f", "-q", "--config-net", "--"]
 
 
+def bare_hops(scene: Scene) -> tuple[float, float]:
+    """Return the least CPU s/GB of what pasta does without: the socket to passt, and an encrypted line."""
+    taker = scene.beside("node2", *BARE, "take", GUEST)
+    line = float(scene.sh("node1", shlex.join((*BARE, "give", GUEST)))) + float(ended_well(taker))
+    return float(scene.sh("node1", shlex.join((*BARE, "pair")))), line
+
+
 def cost(scene: Scene) -> Iterator[Number]:
-    """Speed and CPU of a download."""
+    """Speed and CPU of a download, where nothing but the CPU limits it and at 1 Gbit/s."""
     scene.beside("node3", "iperf3", "-s", "--forceflush", "-i", "0", ready="listening")
-    ways = ("plain", "pasta", "home", "guest")
-    rounds = [{way: download(scene, way) for way in ways} for _ in range(ROUNDS)]
-    speed, cpu = ({way: statistics.median(one[way][at] for one in rounds) for way in ways} for at in (0, 1))
-    for way in ways:
-        print(f"      download, {way:6}{speed[way]:8.0f} MB/s {cpu[way]:6.2f} CPU s/GB", flush=True)
-    yield Number("CPU, job at home", cpu["home"], 1.2 * cpu["pasta"], "s/GB", "1.2 x pasta")
-    yield Number("CPU, guest", cpu["guest"], 2 * cpu["pasta"], "s/GB", "2 x pasta")
-    yield Number(
-        "guest's download, no cable", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.6, "s/GB", "60 % of plain"
-    )
+    rounds = [({way: download(scene, way) for way in WAYS}, bare_hops(scene)) for _ in range(ROUNDS)]
+    pair, line = (statistics.median(bare[at] for _, bare in rounds) for at in (0, 1))
+    print(f"      bare socket pair {pair:.2f} CPU s/GB, bare encrypted line {line:.2f} CPU s/GB")
+    yield from compared("no cable", [downloads for downloads, _ in rounds], pair, line)
     for node in ("node1", "node3"):
         scene.sh(
             node, "tc qdisc add dev eth0 root tbf rate 1gbit burst 512k latency 20ms", "tc qdisc del dev eth0 root"
         )
-    plain, guest = (download(scene, way)[0] for way in ("plain", "guest"))
-    yield Number(
-        "guest's download, 1 Gbit/s", 1e3 / guest, 1e3 / plain / 0.6, "s/GB", f"60 % of plain {plain:.0f} MB/s"
-    )
+    yield from compared("1 Gbit/s", [{way: download(scene, way) for way in WAYS}], pair, line)
+
+
+def compared(link: str, rounds: list[dict[str, tuple[float, float]]], pair: float, line: float) -> Iterator[Number]:
+    """Hold the medians of downloads against the goals, each beside what limits it."""
+    speed, cpu = ({way: statistics.median(one[way][at] for one in rounds) for way in WAYS} for at in (0, 1))
+    for way in WAYS:
+        print(f"      {link}, {way:6}{speed[way]:8.0f} MB/s {cpu[way]:6.2f} CPU s/GB", flush=True)
+    for way, times, hops in (("home", 1.2, pair), ("guest", 2, pair + line)):
+        why = f"{times} x pasta; pasta and the bare hops take {cpu['pasta'] + hops:.2f}"
+        yield Number(f"CPU, {way}, {link}", cpu[way], times * cpu["pasta"], "s/GB", why)
+    why = f"60 % of plain; it has {speed['guest'] / speed['plain']:.0%}, pasta {speed['pasta'] / speed['plain']:.0%}"
+    yield Number(f"guest's download, {link}", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.6, "s/GB", why)
 
 
 def hop(scene: Scene, name: str) -> list[tuple[float, float]]:

@@ -48,8 +48,12 @@ def _answer(peer: socket.socket, who: tuple[str, ...]) -> None:
                     for number in range(int(count)):
                         peer.sendall(block(number))
                     return
-                case [b"put"]:
-                    good = next(n for n in itertools.count() if stream.read(8 + len(BLOCK)) != block(n))
+                case [b"put", pause]:
+                    good = 0
+                    while stream.read(8 + len(BLOCK)) == block(good):
+                        good += 1
+                        if pause_s := float(pause):
+                            time.sleep(pause_s)
                     print("took", good, flush=True)
                     peer.sendall(b"%d\n" % good)
                     return
@@ -146,19 +150,19 @@ def crowd(host: str, port: str, stop: str) -> None:
             caller.result()
 
 
-def get(host: str, port: str, stop: str) -> None:
-    """Download at full speed."""
+def get(host: str, port: str, stop: str, pause_s: str = "0") -> None:
+    """Download at full speed.  A pause after each block keeps all buffers full, at little CPU."""
     with socket.create_connection((host, int(port)), SECONDS) as sock, sock.makefile("rb") as stream:
         sock.sendall(b"get %d\n" % 2**40)
-        for number in _rounds(stop):
+        for number in _rounds(stop, float(pause_s)):
             assert int.from_bytes(stream.read(8)) == number
             assert stream.read(len(BLOCK)) == BLOCK
 
 
-def put(host: str, port: str, stop: str) -> None:
-    """Upload at full speed."""
+def put(host: str, port: str, stop: str, pause_s: str = "0") -> None:
+    """Upload at full speed, or to a server that pauses after each block."""
     with socket.create_connection((host, int(port)), SECONDS) as sock:
-        sock.sendall(b"put\n")
+        sock.sendall(f"put {pause_s}\n".encode())
         for number in _rounds(stop):
             sock.sendall(block(number))
         sock.shutdown(socket.SHUT_WR)

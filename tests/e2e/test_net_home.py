@@ -55,7 +55,10 @@ def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
         scene.sh(f"node{number}", f"ip address add {address} nodad", undo=f"ip address del {address}")
     scene.beside("node3", *TRAFFIC, "serve", "7000")
     hosts = {"datagrams": SERVER, "call": "fd77::3", "get": SERVER, "put": "fd77::3"}
-    jobs = [scene.job(role, *TRAFFIC, role, host, "7000", scene.stop) for role, host in hosts.items()]
+    pause = {"get": ["0.02"], "put": ["0.02"]}
+    jobs = [
+        scene.job(role, *TRAFFIC, role, host, "7000", scene.stop, *pause.get(role, ())) for role, host in hosts.items()
+    ]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(scene.tour, hosts))
     for job in jobs:
@@ -82,6 +85,8 @@ def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> Non
     assert [scene.who("node3", HOME, port) for port in (8080, 8081)] == [REFUSED] * 2
     assert "127.0.0.1:8081:80" in omview("node1", "jobs").stdout
     assert scene.cluster.jobs()["web"]["ports"] == [{"address": "127.0.0.1", "home": 8081, "job": 80}]
+    assert omview("node1", "job", "web", "port", "[::]:8082:80").returncode == 0
+    assert scene.who("node1", "::1", 8082) == "fd6f:6d76:6965:7700::4"
     omview("node1", "kill", "web")
     eventually(lambda: not scene.sh("node1", "ss -Hltn sport 8081; pgrep -f 'pass[t].* --fd' || true"))
 
@@ -192,6 +197,10 @@ def test_a_job_without_traffic_has_no_passt_and_its_children_stay_with_it(scene:
     child = scene.sh("node1", "pgrep -xf 'sleep 4711'").strip()
     refused(scene.cluster.omview("node1", "migrate", child, "node2"), "network of its own", "Move all of the job")
     scene.cluster.migrate("family", "node2")
+    assert (
+        "with --net home break when node1 goes off"
+        in scene.cluster.omview("node1", "drain", "node1", "--dry-run").stdout
+    )
     say(job, "")
     ended_well(job)
 
