@@ -1,7 +1,7 @@
 """`make bench`: the numbers the project promises, each against its reference in the same run.
 
-Prints a table and ends with 1 if a promise is broken.  Runs in a lab of its own; about three minutes.
-bench.py [start] [hop] [idle] [tui]    only these
+Prints a table and ends with 1 if a promise is broken.  Runs in a lab of its own; about four minutes.
+bench.py [start] [hop] [idle] [plain] [tui]    only these
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from omcore import lab
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, gaps, hosts, wait_for, wait_for_gaps
-from tools.tui_cost import Cost, cpu_seconds, measure, pss_mib, tree
+from tools.tui_cost import Cost, cpu_seconds, pss_mib, tree
 
 LAB = "bench"
 STARTS = 9
@@ -29,6 +30,8 @@ IDLE_SECONDS = 20.0
 TUI_SECONDS = 20.0
 PROCESSES = 400
 NODES = 300
+PLAIN_PROCESSES = 300
+HTOP = ["htop", "-d", "10"]  # once a second as the app
 
 
 @contextmanager
@@ -65,9 +68,12 @@ def start() -> list[Number]:
 
     with crowd() as made:
         found = {f"omview {verb}": (median("--", OMVIEW, verb), 0.3) for verb in ("nodes", "ps")}
-        found["app, first frame"] = median("--until", "node4", "--", OMVIEW), 0.6
+        frame, key = ("--until", "node4", "--", OMVIEW), ("--keys", "?", "--until", "keys and signs", "--", OMVIEW)
+        found["app, first frame"] = median(*frame), 0.35
+        found["app, first key"] = median(*key), 1.0
         end_engine(made)
-        found["the same, with engine inside"] = median("--until", "node4", "--", OMVIEW), 0.6
+        found["engine inside, frame"] = median(*frame), 0.5
+        found["engine inside, key"] = median(*key), 1.0
     return [Number(f"{what}, median", took, most, "s", "promised") for what, (took, most) in found.items()]
 
 
@@ -104,21 +110,42 @@ def idle() -> list[Number]:
     ]
 
 
+def plain() -> list[Number]:
+    """The app with its engine inside on this machine itself, filled up with sleepers, and htop in the same seconds."""
+    found = []
+    with ExitStack() as undo, ThreadPoolExecutor() as beside:
+        for _ in range(PLAIN_PROCESSES - len(all_pids())):
+            undo.callback(undo.enter_context(subprocess.Popen(["sleep", "3600"])).kill)
+        room = undo.enter_context(tempfile.TemporaryDirectory())
+        places = [f"XDG_{name}={room}" for name in ("STATE_HOME", "CONFIG_HOME", "RUNTIME_DIR")]
+        offline = ["unshare", "--net", *(["--map-current-user"] if os.geteuid() else [])]
+        for screen in "13":
+            htop = beside.submit(cost_of, HTOP, 8)
+            ours, theirs = cost_of([*offline, "env", *places, OMVIEW], 8, screen), htop.result()
+            why = f"htop at 1 Hz, {len(all_pids())} processes"
+            found.append(
+                Number(f"one machine, screen {screen}", ours.cpu_percent, theirs.cpu_percent, "% of a core", why)
+            )
+    return found
+
+
+def cost_of(command: list[str], warm_s: float, keys: str = "", within: Sequence[str] = ()) -> Cost:
+    """Measure a program in a terminal, from a process of its own; `within` leads into a host of a lab."""
+    how = ("--secs", str(TUI_SECONDS), "--warm", str(warm_s), "--keys", keys)
+    words = [*within, PYTHON, "-m", "tools.tui_cost", *how, "--", *command]
+    return Cost(**json.loads(subprocess.check_output(words, stdin=subprocess.DEVNULL)))
+
+
 def tui() -> list[Number]:
     """The app with its engine inside, on four nodes with many processes, beside htop at 1 Hz on the same machine."""
-    with crowd() as made:
+    with crowd() as made, ThreadPoolExecutor() as beside:
         end_engine(made)
-        how = ("--secs", str(TUI_SECONDS), "--warm", "15", "--keys", "3")
-        ours = Cost(**json.loads(made.on("node1", PYTHON, "-m", "tools.tui_cost", *how, "--", OMVIEW)))
-        theirs, seen = measure(["htop", "-d", "10"], TUI_SECONDS, 5), all_pids()
-    many = measure([PYTHON, "-m", "tools.many_nodes", str(NODES)], TUI_SECONDS, 5)
-    if theirs is None or many is None:
-        raise SystemExit(f"{'the app' if theirs else 'htop'} ended early")
-    why = f"1.5 x htop at 1 Hz ({theirs.cpu_percent:.1f} %, {len(seen)} processes)"
+        htop = beside.submit(cost_of, HTOP, 15)
+        ours, theirs = cost_of([OMVIEW], 15, "3", made.words("node1")), htop.result()
+        why = f"htop at 1 Hz, {len(all_pids())} processes"
+    many = cost_of([PYTHON, "-m", "tools.many_nodes", str(NODES)], 5)
     return [
-        Number(
-            f"app with engine, {PROCESSES} processes", ours.cpu_percent, 1.5 * theirs.cpu_percent, "% of a core", why
-        ),
+        Number(f"app with engine, {PROCESSES} processes", ours.cpu_percent, theirs.cpu_percent, "% of a core", why),
         Number("the same, memory", ours.pss_mib, 70.0, "MiB PSS", "promised"),
         Number("the same, to the terminal", ours.bytes_per_s / 1000, 4.0, "kB/s", f"htop {theirs.bytes_per_s / 1000}"),
         Number(f"app alone, {NODES} nodes that change", many.cpu_percent, 10.0, "% of a core", "promised"),
@@ -135,10 +162,10 @@ def main() -> int:
     os.chdir(HERE.parent)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     compile_all()
-    chosen = sys.argv[1:] or ["start", "hop", "idle", "tui"]
+    chosen = sys.argv[1:] or ["start", "hop", "idle", "plain", "tui"]
     kept = True
     for name in chosen:
-        for number in {"start": start, "hop": hop, "idle": idle, "tui": tui}[name]():
+        for number in {"start": start, "hop": hop, "idle": idle, "plain": plain, "tui": tui}[name]():
             print(number, flush=True)
             kept = kept and number.kept
     return 0 if kept else 1

@@ -1,6 +1,6 @@
 """How long a command takes in a terminal until it ends, or until it has drawn a text: each time, in seconds.
 
-usage: python -m tools.how_long [--times 9] [--until TEXT] -- COMMAND...
+usage: python -m tools.how_long [--times 9] [--keys KEYS] [--until TEXT] -- COMMAND...
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ from tools.tui_cost import in_terminal
 MOST_S = 30.0
 
 
-def how_long(command: list[str], until: str = "") -> float:
+def how_long(command: list[str], until: str = "", keys: str = "") -> float:
     """Seconds from its start; as long as it may take at most where the text does not come."""
     begun = time.monotonic()
     with in_terminal(command) as terminal:
+        terminal.press(keys)
         alive = terminal.pump(begun + MOST_S, until)
         return time.monotonic() - begun if alive or not until else MOST_S
 
@@ -27,12 +28,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--times", type=int, default=9)
     parser.add_argument("--until", default="", metavar="TEXT")
+    parser.add_argument("--keys", default="", help="typed at once")
     parser.add_argument("command", nargs=argparse.REMAINDER)
     asked = parser.parse_args()
     command = asked.command[1:] if asked.command[:1] == ["--"] else asked.command
     if not command:
         parser.error("which command?")
-    print(*(f"{how_long(command, asked.until):.3f}" for _ in range(asked.times)))
+    print(*(f"{how_long(command, asked.until, asked.keys):.3f}" for _ in range(asked.times)))
     return 0
 
 
