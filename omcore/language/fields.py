@@ -20,6 +20,7 @@ class Seen(msgspec.Struct, frozen=True):
     job: JobView | None
     node: str
     home: str = ""
+    more: int = 0  # processes that are counted into the figures of `proc`
 
 
 def _node(seen: Seen) -> tuple[str, ...]:

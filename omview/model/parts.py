@@ -49,3 +49,44 @@ def parents(procs: Iterable[ProcView]) -> dict[JobId, tuple[int, int]]:
     """Return node and PID of the parent of each part: that of its deputy."""
     deputies = ((proc.command.split(), proc) for proc in procs if is_deputy(proc))
     return {JobId(words[1]): (proc.key.node, proc.ppid) for words, proc in deputies if len(words) > 1}
+
+
+def whole_jobs(procs: Iterable[ProcView], view: ClusterView, *, parts: bool) -> list[tuple[ProcView, int]]:
+    """Return the first process of each job with the figures of all, and how many others these are."""
+    members: dict[JobId, list[ProcView]] = {}
+    for proc in procs:
+        if proc.job and not is_deputy(proc):
+            members.setdefault(proc.job, []).append(proc)
+    families, found = Families(view), []
+    for job in view.jobs:
+        away = [proc for part in (families.parts_of(job) if parts else ()) for proc in members.get(part.id, ())]
+        own = members.get(job.id, [])
+        for root in (proc for proc in own if proc.root):  # two, while it moves
+            every = [proc for proc in own if proc.key.node == root.key.node] + away
+            whole = added_up(root, every)
+            if root.key.node == job.node:  # its node also counts children that are too short-lived for any list
+                cpu = (families.summed(job) if parts else job).cpu_percent
+                cpu_s = max(whole.cpu_time_s, job.cpu_s or 0.0)
+                whole = replace(whole, cpu_percent=whole.cpu_percent if cpu is None else cpu, cpu_time_s=cpu_s)
+            found.append((whole, len(every) - 1))
+    return found
+
+
+def added_up(row: ProcView, procs: Sequence[ProcView]) -> ProcView:
+    """Return a row with the sums of these processes, and the liveliest of their states."""
+    return replace(
+        row,
+        state=min((proc.state for proc in procs), key="RDSTtZI".find),
+        cpu_percent=sum(proc.cpu_percent for proc in procs),
+        rss_bytes=sum(proc.rss_bytes for proc in procs),
+        cpu_time_s=sum(proc.cpu_time_s for proc in procs),
+        threads=sum(proc.threads for proc in procs),
+        disk_bps=_known_sum([proc.disk_bps for proc in procs]),
+        net_bps=_known_sum([proc.net_bps for proc in procs]),
+        gpu_percent=sum(proc.gpu_percent for proc in procs),
+        gpu_bytes=sum(proc.gpu_bytes for proc in procs),
+    )
+
+
+def _known_sum(rates: list[int | None]) -> int | None:
+    return sum(filter(None, rates)) or (None if None in rates else 0)

@@ -16,7 +16,7 @@ from omview.model import processes as procs
 from omview.model.adoptable import Adoptable
 from omview.model.cluster import live_jobs, since
 from omview.model.machinery import is_hidden
-from omview.model.parts import parents
+from omview.model.parts import parents, whole_jobs
 from omview.model.processes import EXAMPLES, Filter, ProcBook
 from omview.model.tags import Tags
 
@@ -129,12 +129,12 @@ class ProcList:
         """Apply changes; return if there were any, which rows came, and if any left."""
         touched, followed = self.book.touched(), self.followed.proc.key if self.followed else None
         names = tuple((node.number, node.name) for node in view.nodes)
-        how = (self.filter.hides, self.jobs_only, self.only, followed, names, self.hides_machinery)
+        how = (self.filter.hides, self.jobs_only, self.by_program, self.only, followed, names, self.hides_machinery)
         if touched == set() and view is self._view and how == self._how:
             return False, [], False
         known, jobs = self.book.procs, {job.id: job for job in view.jobs}
         extras = {proc.key: proc for proc in procs.without_process(view, self.only)}
-        if touched is None or how != self._how:
+        if touched is None or how != self._how or self.jobs_only:
             old, self._seen = self._seen, self._see([*known.values(), *extras.values()], view)
             came, left = [key for key in self._seen if key not in old], True
         else:
@@ -156,11 +156,17 @@ class ProcList:
         return True, came, left
 
     def _see(self, some: Iterable[ProcView], view: ClusterView) -> dict[ProcKey, Seen]:
-        if self.hides_machinery:
+        more: dict[ProcKey, int] = {}
+        if self.jobs_only:  # parts keep their own rows, so a group would count them twice
+            whole = whole_jobs(some, view, parts=self.only is None and not self.by_program)
+            some, more = (proc for proc, _ in whole), {proc.key: count for proc, count in whole}
+        elif self.hides_machinery:
             some = (proc for proc in some if not is_hidden(proc))
         found = procs.see(some, view, self.filter.hides, self.jobs_only)
+        if more:
+            found = [replace(seen, more=more[seen.proc.key]) for seen in found]
         if self.followed is not None and (proc := self.book.procs.get(self.followed.proc.key)) is not None:
-            found += procs.see([proc], view, None)  # no filter hides it
+            found = procs.see([proc], view, None) + found  # no filter hides it
         return {seen.proc.key: seen for seen in found}
 
     def _grouped(self) -> list[Seen]:

@@ -15,7 +15,7 @@ from omcore.types import ClusterView, JobId, JobState, ProcDelta, ProcKey, ProcV
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import doubt_word, job_label, job_sign, live_jobs, movable, restorable_jobs
-from omview.model.parts import is_deputy
+from omview.model.parts import added_up, is_deputy
 from omview.model.recent_usage import Trails
 
 ORDERS = ("cpu", "mem", "time", "pid", "user", "node", "threads", "command")
@@ -201,22 +201,9 @@ def grouped(seen: Iterable[Seen], by_user: bool = False) -> dict[ProcKey, tuple[
     for name, some in programs.items():
         key = ProcKey(0, GROUP, zlib.crc32(name.encode(errors="replace")))
         users, nodes = {each.proc.user for each in some}, {each.node for each in some}
-        whole = ProcView(
-            key=key,
-            ppid=0,
-            user=users.pop() if len(users) == 1 else f"{len(users)} users",
-            state=min((each.proc.state for each in some), key="RDSTtZI".find),
-            cpu_percent=sum(each.proc.cpu_percent for each in some),
-            rss_bytes=sum(each.proc.rss_bytes for each in some),
-            cpu_time_s=sum(each.proc.cpu_time_s for each in some),
-            threads=sum(each.proc.threads for each in some),
-            name=name,
-            command=_busiest_names(some) if by_user else name,
-            disk_bps=sum(each.proc.disk_bps or 0 for each in some),
-            net_bps=sum(each.proc.net_bps or 0 for each in some),
-            gpu_percent=sum(each.proc.gpu_percent for each in some),
-            gpu_bytes=sum(each.proc.gpu_bytes for each in some),
-        )
+        user = users.pop() if len(users) == 1 else f"{len(users)} users"
+        empty = ProcView(key, 0, user, "", 0.0, 0, 0.0, 0, name, _busiest_names(some) if by_user else name)
+        whole = added_up(empty, [each.proc for each in some])
         found[key] = (Seen(whole, None, nodes.pop() if len(nodes) == 1 else f"{len(nodes)} nodes"), tuple(some))
     return found
 
@@ -327,7 +314,7 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
         key=proc.key,
         job=job.id if job else None,
         sign=("~", "busy") if stale else job_sign(job, here),
-        pid="" if proc.key.pid <= 0 else str(proc.key.pid),
+        pid="" if proc.key.pid <= 0 else f"{proc.key.pid}+{seen.more}" if seen.more else str(proc.key.pid),
         user=proc.user,
         node=(seen.node, "guest" if away else quiet),
         home=names.get(job.home, str(job.home)) if job and proc.root else "",
@@ -359,6 +346,6 @@ def traffic(bytes_per_second: int | None) -> str:
 
 
 def _label(seen: Seen, program: str) -> str:
-    if seen.job is not None and seen.proc.root and job_label(seen.job) != program.rpartition("/")[2]:
+    if seen.job is not None and job_label(seen.job) != program.rpartition("/")[2]:
         return f"{fmt.cut_middle(job_label(seen.job), 16)}: "
     return f"[{fmt.cut(seen.proc.container, 20)}] " if seen.proc.container else ""

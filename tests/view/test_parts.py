@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 from omcore.types import JobId, ProcKey, ProcView, replace
 from omview.model import parts, processes
 from tests import demo
-from tests.view.test_app import asked, running, shows
+from tests.view.test_app import asked, running, shows, text
 
 JOB = replace(demo.JOBS[0], name="four", node=1, home=1, pid=10, cpu_percent=99.0, rss_bytes=100)
 PART = replace(JOB, id=JobId("ab" * 16), name="four/64", node=2, pid=7, part_of=JOB.id)
@@ -54,3 +56,9 @@ async def test_h_gathers_the_parts_of_a_job_that_is_at_home() -> None:
     async with running(client, "3", "h") as (app, pilot):
         await shows(app, pilot, "home?")
         await shows(app, pilot, "four/64")
+
+
+async def test_with_jobs_only_a_script_has_the_figures_of_its_children_and_parts() -> None:
+    async with running(demo.DemoClient(VIEW, PROCS), "3", "J", "slash", *"cpu>150", "enter") as (app, pilot):
+        await shows(app, pilot, "1 of 4")
+        assert re.search(r"10\+2 .* R +198 +3B .* four: bash", text(app))
