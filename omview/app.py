@@ -19,7 +19,7 @@ from textual.app import App
 from textual.filter import NoColor
 from textual.screen import Screen
 
-from omcore.errors import OmError, UsageError
+from omcore.errors import OmError
 from omcore.types import (
     ClusterView,
     JobId,
@@ -31,17 +31,20 @@ from omview import format as fmt
 from omview.commands import key_for
 from omview.context import ProcessesToShow, Undo
 from omview.dialogs import job_actions
+from omview.driver import taking_over
 from omview.feed import Connect, EngineGone, Feed, HistoryArrived, ListFailed, SnapshotArrived
-from omview.keymap import Keys, changes, remapped
-from omview.keymap import mosmon as mosmon_keys
+from omview.first_frame import FirstFrame
+from omview.keymap import Keys, changes, in_force
 from omview.model.cluster import Book, Moments, doings, job_label, live_jobs, node_name, running_moves
+from omview.paint import SIXTEEN_THEME, Paint, needs_ascii, pick_theme
 from omview.saved_layouts import Memory, View
 from omview.screens.base import OmScreen
 from omview.screens.cluster import ClusterScreen
-from omview.theme import SIXTEEN_THEME, THEMES, Paint, Styles, needs_ascii, pick_theme
+from omview.theme import THEMES, Styles, tokens_of
 from omview.time_travel import Travel
 from omview.widgets.canvas import Canvas, tightened
 from omview.widgets.draw_context import Look, Toast
+from omview.widgets.frame import cluster_state
 from omview.widgets.sheet import Ink
 
 if TYPE_CHECKING:
@@ -92,12 +95,12 @@ class OmView(App[int]):
         keys: Keys | None = None,
         mosmon: bool = False,
         memory: Memory | None = None,
+        first: FirstFrame | None = None,
     ) -> None:
-        chosen = theme or pick_theme(os.environ)
-        if not theme and memory is not None and chosen == THEMES[0].name and memory.theme in {t.name for t in THEMES}:
-            chosen = memory.theme  # a terminal of few colours has its own
+        chosen = theme or pick_theme(os.environ, memory.theme if memory else "")
         signs = ascii or needs_ascii(os.environ)
-        super().__init__()
+        super().__init__(driver_class=taking_over(first) if first else None)
+        self._first = first  # until the app has drawn its own
         self.stylesheet = Styles(variables=self.get_css_variables())
         for each in THEMES:
             self.register_theme(each)
@@ -107,7 +110,10 @@ class OmView(App[int]):
         self.animation_level = "none"
         self.clock = clock
         self.memory = memory or Memory()
-        self._complaint = self._take_keys(keys or {}, mosmon)
+        wanted, self._complaint = in_force(keys or {}, mosmon)
+        commands.use(wanted)
+        if wanted is not commands.COMMANDS:
+            self.set_keymap(changes(commands.COMMANDS, wanted))
         self.engine_note = engine_note
         self.host = host
         self.view: ClusterView | None = None
@@ -137,26 +143,15 @@ class OmView(App[int]):
         self.moving_by_hand: set[JobId] = set()  # whose moves were asked for here: notes tell how far they are
         self._alerts: set[tuple[object, ...]] = set()  # those that were told of here
         self.theme = chosen
-        self.paint = Paint(self.current_theme, no_color=self.no_color, ascii_only=signs)
-
-    def _take_keys(self, keys: Keys, old_hand: bool) -> str:
-        """Apply this user's keys, and on request those of mosmon.  After a mistake the usual keys stay, with a note."""
-        commands.use(commands.COMMANDS)
-        if not keys and not old_hand:
-            return ""
-        try:
-            wanted = remapped(commands.COMMANDS, keys)
-        except UsageError as error:
-            return f"{error.text}: {error.hint}. The usual keys are in force."
-        wanted = mosmon_keys(wanted) if old_hand else wanted
-        commands.use(wanted)
-        self.set_keymap(changes(commands.COMMANDS, wanted))
-        return ""
+        self.paint = Paint(tokens_of(self.current_theme), no_color=self.no_color, ascii_only=signs)
 
     # ---- life
 
     def on_load(self) -> None:
         """Start the feed, so that the first news come while the first screen is made."""
+        if self._first is not None:
+            self.book = self._first.look.book
+            self.feed.pass_on(self._first.look.view)
         self.run_worker(self.feed.follow(), group="feed", exclusive=True)
 
     def on_mount(self) -> None:
@@ -186,7 +181,7 @@ class OmView(App[int]):
             stack[-1].redraw()
 
     def _repaint(self) -> None:
-        self.paint = Paint(self.current_theme, no_color=self.no_color, ascii_only=self._signs)
+        self.paint = Paint(tokens_of(self.current_theme), no_color=self.no_color, ascii_only=self._signs)
         for screen in self.screen_stack:
             for canvas in screen.query(Canvas):
                 canvas.show(canvas.sheet, self.paint)
@@ -194,7 +189,10 @@ class OmView(App[int]):
 
     def _display(self, screen: Screen[Any], renderable: RenderableType | None) -> None:
         """Textual's hook for output: write only the cells that changed."""
-        if not self.lent:
+        if self._first is not None and any(canvas.sheet.width for canvas in screen.query(Canvas)):
+            self._first.replaced.set()
+            self._first = None
+        if not self.lent and self._first is None:
             super()._display(screen, tightened(renderable))
 
     def on_key(self, event: events.Key) -> None:
@@ -293,15 +291,7 @@ class OmView(App[int]):
             return [("× ", "bad b"), (text, "bad")]
         if self.paused:
             return [("paused", "move b")]
-        stale = sum(node.state.value == "stale" for node in self.view.nodes) if self.view else 0
-        lost = sum(node.state.value == "lost" for node in self.view.nodes) if self.view else 0
-        if lost:
-            return [("× ", "bad b"), (fmt.count(lost, "node") + " lost", "bad")]
-        if stale:
-            return [("~ ", "busy b"), (fmt.count(stale, "node") + " stale", "busy")]
-        if self.view is not None and self.view.alerts:
-            return [("! ", "busy b"), (fmt.count(len(self.view.alerts), "alert"), "busy")]
-        return [("• ", "accent"), ("live", "muted")]
+        return cluster_state(self.view)
 
     def waiting_words(self) -> str:
         """The text shown before the first news."""

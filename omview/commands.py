@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 
 import msgspec
 
@@ -243,8 +244,10 @@ _in_use: list[Command] = list(COMMANDS)  # the table with the keys that this use
 def use(commands: Sequence[Command]) -> None:
     """Show the keys of these commands from now on; `keymap.remapped` made them."""
     _in_use[:] = commands
+    by_id.cache_clear()
 
 
+@cache
 def by_id(name: str, screen: str = "") -> Command:
     """Return the command with this id and the user's keys.  `screen` chooses among screens with different keys."""
     return next(command for command in _in_use if command.id == name and (not screen or screen in command.screens))

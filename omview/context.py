@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from omcore.types import ClusterView
     from omview.feed import Feed
     from omview.model.cluster import Book
+    from omview.paint import Paint
     from omview.saved_layouts import Memory
-    from omview.theme import Paint
     from omview.time_travel import Travel
     from omview.widgets.draw_context import Look, Toast
     from omview.widgets.sheet import Ink

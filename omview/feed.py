@@ -71,6 +71,11 @@ class Feed:
         """Try to connect now instead of waiting for the next attempt."""
         self._now.set()
 
+    def pass_on(self, view: ClusterView) -> None:
+        """Hand a picture of the cluster to the app."""
+        self.current = any(node.me and node.info.knows >= KNOWS_NEWS for node in view.nodes)
+        self._post(SnapshotArrived(view))
+
     async def follow(self) -> None:
         """Run for as long as the app does."""
         failures = 0
@@ -81,8 +86,7 @@ class Feed:
                 async with aclosing(cast(Any, self.client.snapshots())) as views:
                     async for view in views:
                         failures = 0
-                        self.current = any(node.me and node.info.knows >= KNOWS_NEWS for node in view.nodes)
-                        self._post(SnapshotArrived(view))
+                        self.pass_on(view)
             except OmError as error:
                 reason = error.text
             if self._connect is None:

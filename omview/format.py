@@ -158,7 +158,12 @@ def some(names: Sequence[str]) -> str:
 
 def cells(text: str) -> int:
     """The number of terminal cells that a text takes."""
-    if text.isascii() or max(text) < WIDE_FROM:
+    return len(text) if text.isascii() else _cells(text)
+
+
+@lru_cache(maxsize=4096)
+def _cells(text: str) -> int:
+    if max(text) < WIDE_FROM:
         return len(text)
     from rich.cells import cell_len  # 18 ms to import, which a listing in plain letters can do without
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from omcore.errors import UsageError
 from omcore.types import replace
-from omview.commands import ALL, MOVES, NAMES, NO_KEY, Command, key_name
+from omview.commands import ALL, COMMANDS, MOVES, NAMES, NO_KEY, Command, key_name
 
 Keys = Mapping[str, str | Mapping[str, str]]
 _WORDS = {name.lower(): key for key, name in NAMES.items()} | {"f1": "f1", "pgup": "pageup", "pgdn": "pagedown"}
@@ -119,3 +119,12 @@ def _key(word: str, id_: str) -> str:
 
 def _none(id_: str) -> tuple[str, ...]:
     raise UsageError(f"keys: {id_} needs a key", "leave the line out for the usual one")
+
+
+def in_force(keys: Keys, old_hand: bool) -> tuple[Sequence[Command], str]:
+    """Return the commands with this user's keys, and on request mosmon's; after a mistake the usual ones and a note."""
+    try:
+        wanted = remapped(COMMANDS, keys) if keys else COMMANDS
+    except UsageError as error:
+        return COMMANDS, f"{error.text}: {error.hint}. The usual keys are in force."
+    return mosmon(wanted) if old_hand else wanted, ""

@@ -1,63 +1,20 @@
-"""Colours: named tokens, the themes that define them, and `Paint`, which turns a token into a style.
-
-Drawing code names a colour by a *spec*: a token and flags, such as `"busy"`, `"text b"` or `"calm:2/3"` (two thirds of
-the way along the band that leads up to that colour).  The background is a token of its own.  No other module has
-colours.
-"""
+"""The themes of `paint.py` as Textual wants them, and the colours of Textual's own themes as tokens."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
-from rich.color import Color as RichColor
-from rich.style import Style
 from textual.color import Color
 from textual.css.stylesheet import Stylesheet
 from textual.theme import Theme
 
-_NAMES: Final = (
-    "bg surface panel line text muted faint accent sel selrow own guest move calm busy hot bad mem sys busybar hotbar "
-    "fill-calm fill-busy fill-hot fill-guest fill-mem h0 h1 h2 h3 h4 h5 h6 h7"
-).split()
-_NIGHT: Final = (
-    "#0b1117 #111a23 #182430 #26343f #dbe4ea #8fa1ad #627683 #62d6c4 #173f4a #13303a #5aa0ff #e2b6f7 #f5e3a1 #4e9fe0 "
-    "#f4ae45 #f2614a #ff6b6b #58c3c9 #5d7586 #f4ae45 #f2614a #1b4568 #6a4a12 #74281c #4d3a5e #17474f #101b25 #15293a "
-    "#193a58 #1e4f7d #2a6da8 #f3c969 #e88a3c #d64a34"
-).split()
-_DAY: Final = (
-    "#faf8f3 #f2efe7 #e7e3d8 #d0cabb #1d2a33 #55646e #7b868c #007466 #bfe3dc #d9ece7 #1463d8 #64277e #7d6a00 #3a80c0 "
-    "#9c5600 #a82a12 #b81f2e #0b6f70 #8796a0 #d98a1a #cf3d20 #bcd9f0 #f8dfae #f2b9a4 #dccbf0 #b9dfe1 #f2efe7 #dfe8ee "
-    "#c4dcef #9cc5e8 #6ba8da #f4d27a #e89a4e #c9482e"
-).split()
-_MONO: Final = (
-    "#0c0c0c #141414 #1e1e1e #3a3a3a #dedede #a0a0a0 #787878 #ffffff #4a4a4a #303030 #b0b0b0 #e0e0e0 #ffffff #a0a0a0 "
-    "#e8e8e8 #ffffff #ffffff #b0b0b0 #707070 #c8c8c8 #ffffff #404040 #707070 #909090 #505050 #404040 #141414 #1e1e1e "
-    "#2c2c2c #3c3c3c #505050 #a8a8a8 #cccccc #f0f0f0"
-).split()
-_SIXTEEN: Final = tuple(
-    int(n) for n in "0 0 0 8 7 7 8 14 4 4 12 13 11 12 11 9 9 14 8 11 9 12 11 9 13 14 0 0 4 4 6 11 3 9".split()
-)
-_BAND: Final = {
-    "calm": "fill-calm",
-    "busybar": "fill-busy",
-    "hotbar": "fill-hot",
-    "own": "fill-calm",
-    "guest": "fill-guest",
-    "move": "fill-busy",
-    "mem": "fill-mem",
-}
-_NO_COLOUR_BOLD: Final = frozenset({"accent", "move", "busy", "hot", "bad", "busybar", "hotbar"})
-_NO_COLOUR_DIM: Final = frozenset({"line", "faint", "sys"})
+from omview.paint import DEFAULT_THEME, SIXTEEN_THEME, TOKENS
 
 _HEAT_SHARES: Final = (0.06, 0.14, 0.25, 0.38, 0.55)  # of a foreign theme's first colour, up to a load of 1.0
 
-DEFAULT_THEME: Final = "om-night"
-SIXTEEN_THEME: Final = "om-16"
 
-
-def _theme(name: str, values: list[str], dark: bool = True) -> Theme:
-    token = dict(zip(_NAMES, values, strict=True))
+def _theme(name: str, dark: bool = True) -> Theme:
+    token = TOKENS[name]
     return Theme(
         name=name,
         primary=token["accent"],
@@ -75,15 +32,10 @@ def _theme(name: str, values: list[str], dark: bool = True) -> Theme:
     )
 
 
-def _contrast() -> list[str]:
-    changed = {"bg": "#000000", "faint": dict(zip(_NAMES, _NIGHT, strict=True))["muted"]}
-    return [changed.get(name, value) for name, value in zip(_NAMES, _NIGHT, strict=True)]
-
-
 THEMES: Final = (
-    _theme("om-night", _NIGHT),
-    _theme("om-day", _DAY, dark=False),
-    _theme("om-contrast", _contrast()),
+    _theme("om-night"),
+    _theme("om-day", dark=False),
+    _theme("om-contrast"),
     Theme(
         name=SIXTEEN_THEME,
         primary="ansi_bright_cyan",
@@ -113,7 +65,7 @@ THEMES: Final = (
             "screen-selection-foreground": "ansi_white",
         },
     ),
-    _theme("mono", _MONO),
+    _theme("mono"),
 )
 
 
@@ -130,23 +82,12 @@ class Styles(Stylesheet):
         self.parse()
 
 
-def pick_theme(environ: Mapping[str, str]) -> str:
-    """Return the theme for this terminal: that of sixteen colours if it has no more, or if NO_COLOR is set."""
-    term = environ.get("TERM", "")
-    many = "256" in term or "direct" in term or environ.get("COLORTERM", "") in {"truecolor", "24bit"}
-    return DEFAULT_THEME if many and "NO_COLOR" not in environ else SIXTEEN_THEME
-
-
-def needs_ascii(environ: Mapping[str, str]) -> bool:
-    """True if only ASCII can be drawn: on the Linux console, or without a UTF-8 locale."""
-    locale = environ.get("LC_ALL") or environ.get("LC_CTYPE") or environ.get("LANG") or ""
-    return environ.get("TERM", "") in {"linux", "vt100", "dumb"} or "utf" not in locale.lower()
-
-
 def tokens_of(theme: Theme) -> dict[str, str]:
     """Return the token colours of any Textual theme: its `om-…` variables, or a mapping of its own colours."""
+    if theme.ansi:
+        return {}
     if "om-bg" in theme.variables:
-        return {name: theme.variables[f"om-{name}"] for name in _NAMES}
+        return {name: theme.variables[f"om-{name}"] for name in TOKENS[DEFAULT_THEME]}
     base = theme.to_color_system().generate()
     ground, text = Color.parse(base["background"]), Color.parse(base["foreground"])
 
@@ -168,69 +109,3 @@ def tokens_of(theme: Theme) -> dict[str, str]:
         **{f"h{step}": ground.blend(Color.parse(primary), share).hex6 for step, share in enumerate(_HEAT_SHARES)},
         "h5": warning, "h6": Color.parse(warning).blend(Color.parse(error), 0.5).hex6, "h7": error,
     }  # fmt: skip
-
-
-class Paint:
-    """Styles of one theme.  `paint(spec, ground)` is cached, so drawing costs a dictionary look-up."""
-
-    def __init__(self, theme: Theme, *, no_color: bool = False, ascii_only: bool = False) -> None:
-        self.ascii_only = ascii_only
-        self.no_color = no_color
-        self.sixteen = theme.ansi
-        self._tokens = {} if theme.ansi else tokens_of(theme)
-        self._cache: dict[tuple[str, str], Style] = {}
-
-    def __call__(self, spec: str, ground: str) -> Style:
-        """Return the Rich style for a spec such as `text b` on a background such as `selrow`; "" is the plain one."""
-        style = self._cache.get((spec, ground))
-        if style is None:
-            style = self._cache[spec, ground] = self._make(spec, ground or "bg")
-        return style
-
-    def rgb(self, token: str) -> tuple[int, int, int]:
-        """Return a token as three bytes, for plotext; the sixteen colours as usual terminals show them."""
-        if self.sixteen:
-            return tuple(RichColor.from_ansi(_SIXTEEN[_NAMES.index(token)]).get_truecolor())  # type: ignore[return-value]
-        return Color.parse(self._tokens[token]).rgb
-
-    def _make(self, spec: str, ground: str) -> Style:
-        token, *flags = spec.split()
-        bold, italic = "b" in flags, "i" in flags
-        if self.sixteen and not self.no_color and token == "bg":
-            bold = False  # many terminals draw bold black as grey
-        chosen = ground in {"sel", "selrow", "accent"}
-        if self.no_color:
-            band = token.partition(":")[0]
-            return Style(
-                bold=bold or band in _NO_COLOUR_BOLD,
-                dim=not chosen and band in _NO_COLOUR_DIM,
-                italic=italic,
-                reverse=chosen or ground == "move",
-                underline="u" in flags,
-            )
-        return Style(
-            color=self._ink(token, chosen),
-            bgcolor=self._ground(ground),
-            bold=bold,
-            italic=italic,
-            underline="u" in flags,
-        )
-
-    def _ground(self, ground: str) -> RichColor:
-        ground = "sel" if ground == "button" else ground  # where there is no colour only the chosen one is reversed
-        if self.sixteen:
-            return RichColor.from_ansi(_SIXTEEN[_NAMES.index("bg" if ground == "strip" else ground)])
-        return RichColor.parse(self._tokens[ground])
-
-    def _ink(self, token: str, chosen: bool) -> RichColor:
-        name, _, part = token.partition(":")
-        if self.sixteen:
-            number = _SIXTEEN[_NAMES.index(name)]
-            if chosen:  # red, amber and grey cannot be read on blue
-                number = {9: 15, 11: 15, 8: 7, 12: 14}.get(number, number)
-            return RichColor.from_ansi(number)
-        colour = Color.parse(self._tokens[name])
-        if part:
-            step, of = (int(n) for n in part.split("/"))
-            colour = Color.parse(self._tokens[_BAND[name]]).blend(colour, 0.5 + 0.5 * step / of)
-        return RichColor.parse(colour.hex6)

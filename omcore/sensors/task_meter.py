@@ -7,9 +7,10 @@ from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
-from omcore.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, run_wait_ns, stat
+from omcore.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, run_wait_ns, stat
 
 _IDLE_RATE = 0.01
+_MOST_SKIPS = 7  # one that sleeps may still get another parent, or lose memory
 _PROCESSORS = os.cpu_count() or 1
 
 
@@ -24,6 +25,8 @@ class _Task(msgspec.Struct):
     rss_bytes: int
     read_at: float
     rate: float  # runnable tasks on average since the reading before
+    clock_ns: int = -1  # its CPU clock just before; -1: not read
+    skips: int = 0
 
 
 class TaskMeter:
@@ -46,11 +49,17 @@ class TaskMeter:
         """Read these processes; return the CPU seconds that they and their ended children used since the last call."""
         reaped = self._reaped(self._tasks.keys() - pids)
         for pid in self._due(pids, reaped):
+            clock_ns = cpu_ns(pid) if len(pids) > self._budget else -1
+            old = self._tasks.get(pid)
+            if old and 0 <= clock_ns == old.clock_ns and not old.rate and old.skips < _MOST_SKIPS:
+                old.read_at, old.skips = now, old.skips + 1
+                continue
             reading = stat(pid)
             if reading is None:
                 self._tasks.pop(pid, None)
             else:
                 self._note(pid, reading, reaped.get(pid, 0.0), now)
+                self._tasks[pid].clock_ns = clock_ns
         total = sum(task.own_s + task.reaped_s for task in self._tasks.values())
         used, first = max(0.0, total - self._used_s), self._last is None
         self._used_s, self._last = total, now

@@ -38,15 +38,28 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
     from omcore.config import load_config
     from omcore.launch import engine
     from omcore.paths import find_paths
-    from omview.app import OmView
+    from omview import commands
+    from omview.first_frame import show_first
+    from omview.keymap import in_force
     from omview.saved_layouts import Memory
 
     elsewhere = Elsewhere.host or Elsewhere.door
-    async with contextlib.nullcontext() if elsewhere else engine(), await connect() as client:
+    async with (
+        contextlib.nullcontext() if elsewhere else engine(),
+        await connect() as client,
+        contextlib.AsyncExitStack() as undo,
+    ):
         places = find_paths()
         memory = Memory.read(places.state / "face.json")
         if begin is not None:
             memory.begin_with(begin)
+        keys, told, early = load_config(places.config).keys, _told_to_end(), None
+        if not (elsewhere or slow or begin or "TEXTUAL_DRIVER" in os.environ):
+            commands.use(in_force(keys, mosmon)[0])
+            if early := await show_first(client, memory, first, plain):
+                undo.callback(early.close)
+        from omview.app import OmView
+
         app = OmView(
             client,
             connect=connect,
@@ -54,40 +67,36 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
             ascii=plain,
             slow=slow,
             mosmon=mosmon,
-            keys=load_config(places.config).keys,
+            keys=keys,
             memory=memory,
+            first=early,
         )
         app.node = first
         if begin is not None:
             app.call_later(app.go, begin.screen)
         startup.loaded()
-        watching = asyncio.create_task(_leave_in_time(app))
-        try:
-            code = await app.run_async()
-        finally:
-            watching.cancel()
+        undo.callback(asyncio.create_task(_leave_in_time(app, told)).cancel)
+        code = await app.run_async()
         return code if code is not None else app.return_code or 0
 
 
-async def _leave_in_time(app: OmView) -> None:
+def _told_to_end() -> asyncio.Queue[int]:
+    """Return where the signals that end the app arrive from now on."""
+    told: asyncio.Queue[int] = asyncio.Queue()
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, told.put_nowait, number)
+    return told
+
+
+async def _leave_in_time(app: OmView, told: asyncio.Queue[int]) -> None:
     """End the app in order when it is told to end or its terminal goes away.
 
     A vanished terminal is reported by SIGHUP, but not to processes started by nohup or in a host of a lab.
     """
-    told = asyncio.Event()
-    code = 0
-
-    def tell(number: int) -> None:
-        nonlocal code
-        code = 128 + number
-        told.set()
-
-    for number in (signal.SIGHUP, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, tell, number)
-    while not told.is_set():
+    number: int = signal.SIGHUP
+    while "TEXTUAL_DRIVER" in os.environ or sys.stdin.isatty():
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LOOK_S):
-                await told.wait()
-        if not (told.is_set() or "TEXTUAL_DRIVER" in os.environ or sys.stdin.isatty()):
-            tell(signal.SIGHUP)
-    app.exit(return_code=code)
+                number = await told.get()
+            break
+    app.exit(return_code=128 + number)

@@ -158,7 +158,7 @@ class PictureScreen(Screen[None]):
             frame.draw_toasts(sheet, self.om.toasts, self.cursor_line())
             if self.hint is not None:
                 frame.draw_hint(sheet, self.hint)
-        body.show(sheet, self.om.paint)
+        body.show(sheet, self.om.paint, alone=self.is_active and self.focused is None)
 
     def _body(self) -> Canvas | None:
         """Return the canvas; None before it is mounted, and when the app ends."""

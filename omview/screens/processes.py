@@ -32,6 +32,7 @@ from omview.widgets.filter_bar import draw_bar
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 SIDE_WIDTH = 54
+ORDERS_S = 4.0  # so long after `o` the empty filter line lists the orders
 
 
 class ProcessScreen(FilteredScreen):
@@ -49,7 +50,7 @@ class ProcessScreen(FilteredScreen):
         self._stream: Worker[None] | None = None
         self._forecasts = Forecasts(self)
         self._questions = RowQuestions(self, self.list)
-        self._table_y = 2
+        self._table_y, self._stepped_at = 2, 0.0
 
     def state(self) -> State:
         return {
@@ -233,6 +234,8 @@ class ProcessScreen(FilteredScreen):
         instead = f"jobs only;  {key_for('show.jobs')} shows all processes" if self.list.jobs_only else ""
         typing = self.focused is not None
         self.entry_at = draw_bar(sheet, y, self.filter, counts, typing=typing, note=note, instead=instead)
+        if not (typing or self.text) and 0 <= self.om.clock() - self._stepped_at < ORDERS_S:
+            drawing.orders(sheet, y, self.list.order)
 
     # ---- moving, opening, leaving
 
@@ -331,6 +334,7 @@ class ProcessScreen(FilteredScreen):
 
     def action_order(self) -> None:
         """Sort by the next column."""
+        self._stepped_at = self.om.clock()
         at = procs.ORDERS.index(self.list.order) if self.list.order in procs.ORDERS else -1
         self._set_order(procs.ORDERS[(at + 1) % len(procs.ORDERS)])
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from functools import lru_cache
 
 from omview.widgets.sheet import Sheet
 
@@ -135,16 +137,21 @@ def area(
 
     None is a gap and stays empty; a long gap at the right end says `lost`.
     """
-    for row in range(height):
+    for row, (text, spec) in enumerate(_area_rows(tuple(values), height, top, colour)):
         line = y + height - 1 - row
-        spec = _row_spec(row, height, top, colour)
-        text = "".join(_cell(value, row, height, top) for value in values)
         sheet.put(x, line, text, spec)
-        if colour == "load" and row == max(1, round(height / top)) and row < height:
-            for column, sign in enumerate(text):
-                if sign == " ":
-                    sheet.put(x + column, line, "┈", "faint")
+        if colour == "load" and row == max(1, round(height / top)):
+            for gap in re.finditer(" +", text):
+                sheet.put(x + gap.start(), line, "┈" * len(gap[0]), "faint")
     _say_lost(sheet, x, y + height - 1, values)
+
+
+@lru_cache(maxsize=64)  # a chart steps once in several seconds
+def _area_rows(values: tuple[float | None, ...], height: int, top: float, colour: str) -> list[tuple[str, str]]:
+    return [
+        ("".join(_cell(value, row, height, top) for value in values), _row_spec(row, height, top, colour))
+        for row in range(height)
+    ]
 
 
 def _cell(value: float | None, row: int, height: int, top: float) -> str:

@@ -2,22 +2,22 @@
 
 Textual 8.2 sends a changed span from the left edge of its widget, and each run of cells with its whole style and a
 reset.  `TightUpdate` cuts the span on the left as well, and sends only the differences between styles.  So one canvas
-can hold a whole screen and costs no more bytes than many small widgets.
+can hold a whole screen and costs no more bytes than many small widgets.  While nothing lies over it, its changes go
+past Textual's compositor, which would render whole rows and wait for its next frame.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable
-from functools import lru_cache
-from itertools import compress, count, groupby
+from itertools import compress, count
 from operator import ne, or_
 
-from rich.color import ColorSystem
 from rich.console import Console, RenderableType
 from rich.segment import Segment
 from rich.style import Style
 from textual import events
-from textual._compositor import ChopsUpdate, LayoutUpdate
+from textual._compositor import ChopsUpdate, CompositorUpdate, LayoutUpdate
 from textual.app import RenderResult
 from textual.geometry import Region
 from textual.message import Message
@@ -25,79 +25,22 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from omview.format import cells
-from omview.theme import Paint
-from omview.widgets.sheet import Hit, Sheet, to_ascii
+from omview.paint import Paint
+from omview.widgets.pen import Pen, Span, runs, written
+from omview.widgets.sheet import Hit, Sheet
 
 RIGHT = 3  # the number of the right button of a mouse
 TIME = "time"  # kind of a spot along which the mouse can be drawn; its value is its left edge
+_FRAME_S = 1 / 60  # changes that follow each other faster are left to Textual, which joins them
 _GAP = 10  # unchanged cells that are cheaper to write again than to jump over
 
 
-@lru_cache(maxsize=8192)
-def change(before: Style | None, after: Style, system: ColorSystem) -> str:
-    """Return the shortest sequence that changes the terminal from one style to another; None is the terminal's own."""
-    codes: list[str] = []
-    for name, on, off in _FLAGS:
-        was, now = bool(before and getattr(before, name)), bool(getattr(after, name))
-        if was and not now:
-            codes.append(off)
-        elif now and (not was or (off == "22" and "22" in codes)):
-            codes.append(on)
-    for foreground in (True, False):
-        old = (before.color if foreground else before.bgcolor) if before else None
-        new = after.color if foreground else after.bgcolor
-        if new == old:
-            continue
-        if new is None:
-            codes.append("39" if foreground else "49")
+def _write(pen: Pen, strip: Strip, start: int, stop: int) -> None:
+    for text, style, control in _cropped(strip, start, stop):
+        if control:
+            pen.out.append(text)
         else:
-            codes.extend(new.downgrade(system).get_ansi_codes(foreground))
-    return f"\x1b[{';'.join(codes)}m" if codes else ""
-
-
-_FLAGS = (
-    ("dim", "2", "22"),
-    ("bold", "1", "22"),
-    ("italic", "3", "23"),
-    ("underline", "4", "24"),
-    ("reverse", "7", "27"),
-)
-
-
-class _Pen:
-    """Collects segments, and adds only the changes of style between them."""
-
-    def __init__(self, console: Console) -> None:
-        names = {"standard": ColorSystem.STANDARD, "256": ColorSystem.EIGHT_BIT, "truecolor": ColorSystem.TRUECOLOR}
-        self._system = names.get(console.color_system or "", ColorSystem.TRUECOLOR)
-        self._style: Style | None = None
-        self.out: list[str] = []
-
-    def jump(self, x: int, y: int) -> None:
-        """Move the cursor to a cell."""
-        self.out.append(f"\x1b[{y + 1};{x + 1}H")
-
-    def write(self, strip: Strip, start: int, stop: int) -> None:
-        """Add these cells of a strip at the cursor."""
-        for text, style, control in _cropped(strip, start, stop):
-            if control:
-                self.out.append(text)
-                continue
-            wanted = style or _PLAIN
-            if wanted is not self._style:
-                if self._style is not None and text.isspace() and _same_ground(self._style, wanted):
-                    self.out.append(text)  # on blanks only the ground is seen
-                    continue
-                self.out.append(change(self._style, wanted, self._system))
-                self._style = wanted
-            self.out.append(text)
-
-    def end(self) -> str:
-        """Return everything, ending in the terminal's own style."""
-        return "".join(self.out) + "\x1b[0m"
-
-
-_PLAIN = Style.null()
+            pen.write(text, style or Style.null())
 
 
 def _cropped(strip: Strip, start: int, stop: int) -> Iterable[Segment]:
@@ -115,18 +58,12 @@ def _cropped(strip: Strip, start: int, stop: int) -> Iterable[Segment]:
     return found
 
 
-@lru_cache(maxsize=8192)
-def _same_ground(one: Style, other: Style) -> bool:
-    lines = one.reverse or other.reverse or one.underline or other.underline
-    return not lines and one.bgcolor == other.bgcolor
-
-
 class TightUpdate(ChopsUpdate):
     """Textual's partial update, cut on both sides to the changed cells."""
 
     def render_segments(self, console: Console) -> str:
         """Return the bytes for the terminal: a jump and the changed cells of each span."""
-        pen = _Pen(console)
+        pen = Pen(console.color_system)
         for y, x1, x2 in self.spans:
             at = -1
             for end, (x, strip) in zip(self.chop_ends[y], self.chops[y].items(), strict=False):
@@ -135,7 +72,7 @@ class TightUpdate(ChopsUpdate):
                 start, stop = max(x, x1), min(end, x2)
                 if start != at:
                     pen.jump(start, y)
-                pen.write(strip, start - x, stop - x)
+                _write(pen, strip, start - x, stop - x)
                 at = stop
         return pen.end()
 
@@ -145,12 +82,25 @@ class TightFrame(LayoutUpdate):
 
     def render_segments(self, console: Console) -> str:
         """Return the bytes for the terminal, for every row."""
-        pen = _Pen(console)
+        pen = Pen(console.color_system)
         for y, line in enumerate(self.strips, self.region.y):
             pen.jump(self.region.x, y)
             for strip in line:
-                pen.write(strip, 0, strip.cell_length)
+                _write(pen, strip, 0, strip.cell_length)
         return pen.end()
+
+
+class CellsUpdate(CompositorUpdate):
+    """Some cells of a sheet that fills the terminal."""
+
+    def __init__(self, sheet: Sheet, paint: Paint, changed: list[Span]) -> None:
+        self._cells = sheet, paint, changed
+
+    def render_segments(self, console: Console) -> str:
+        return written(*self._cells, console.color_system)
+
+    def __rich_console__(self, console: Console, options: object) -> Iterable[Segment]:
+        return [Segment(self.render_segments(console))]
 
 
 def tightened(update: RenderableType | None) -> RenderableType | None:
@@ -233,26 +183,33 @@ class Canvas(Widget):
         self._spot: tuple[Hit | None, int] = (None, 0)  # where the mouse is: what is there, the row
         self._paint = paint
         self._sheet = Sheet(0, 0)
+        self._shown_at = 0.0
 
     @property
     def sheet(self) -> Sheet:
         """The sheet that is shown."""
         return self._sheet
 
-    def show(self, sheet: Sheet, paint: Paint) -> None:
-        """Show a sheet; an equal one changes nothing."""
+    def show(self, sheet: Sheet, paint: Paint, *, alone: bool = False) -> None:
+        """Show a sheet; an equal one changes nothing.  `alone`: it fills the terminal, and nothing lies over it."""
         old, self._sheet = self._sheet, sheet
         if paint is not self._paint or (old.width, old.height) != (sheet.width, sheet.height):
             self._paint = paint
             self.refresh()
             return
-        regions = []
+        changed: list[Span] = []
         for y in range(sheet.height):
             same = old.chars[y] == sheet.chars[y] and old.specs[y] == sheet.specs[y]
             if not same or old.grounds[y] != sheet.grounds[y]:
-                regions += [Region(x1, y, x2 - x1, 1) for x1, x2 in spans(old, sheet, y)]
-        if regions:
-            self.refresh(*regions)
+                changed += ((y, *span) for span in spans(old, sheet, y))
+        if not changed:
+            return
+        last, self._shown_at = self._shown_at, time.monotonic()
+        if alone and not self.app._batch_count and self._shown_at - last > _FRAME_S:
+            self._styles_cache.clear()
+            self.app._display(self.screen, CellsUpdate(sheet, paint, changed))
+        else:
+            self.refresh(*(Region(start, y, stop - start, 1) for y, start, stop in changed))
 
     def render(self) -> RenderResult:
         """Unused, because `render_line` draws."""
@@ -263,13 +220,7 @@ class Canvas(Widget):
         sheet, paint = self._sheet, self._paint
         if y >= sheet.height:
             return Strip.blank(self.size.width, paint("text", "bg"))
-        row = sheet.chars[y]
-        segments, x = [], 0
-        for look, run in groupby(zip(sheet.specs[y], sheet.grounds[y], strict=True)):
-            end = x + len(list(run))
-            text = "".join(row[x:end])
-            segments.append(Segment(to_ascii(text) if paint.ascii_only else text, paint(*look)))
-            x = end
+        segments = [Segment(*run) for run in runs(sheet, paint, (y, 0, sheet.width))]
         return Strip(segments, sheet.width).adjust_cell_length(self.size.width, paint("text", "bg"))
 
     def on_mouse_down(self, event: events.MouseDown) -> None:

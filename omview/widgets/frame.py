@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omcore.types import NodeView
+from omcore.types import ClusterView, NodeView
 from omview import format as fmt
 from omview.commands import Command, Situation, by_id, footer, key_for, key_name, label
 from omview.model.cluster import job_label, node_sign, sums
@@ -216,3 +216,16 @@ def _tiny_nodes(sheet: Sheet, nodes: Sequence[NodeView], top: int, bottom: int) 
         sheet.right(sheet.width - 1, y, [(figure, f"{level(node.sample.load)} b")])
     if len(shown) < len(nodes):
         sheet.put(3, top + len(shown), f"… {len(nodes) - len(shown)} more", "faint")
+
+
+def cluster_state(view: ClusterView | None) -> Ink:
+    """Return what is amiss in the cluster, for the header."""
+    stale = sum(node.state.value == "stale" for node in view.nodes) if view else 0
+    lost = sum(node.state.value == "lost" for node in view.nodes) if view else 0
+    if lost:
+        return [("× ", "bad b"), (fmt.count(lost, "node") + " lost", "bad")]
+    if stale:
+        return [("~ ", "busy b"), (fmt.count(stale, "node") + " stale", "busy")]
+    if view is not None and view.alerts:
+        return [("! ", "busy b"), (fmt.count(len(view.alerts), "alert"), "busy")]
+    return [("• ", "accent"), ("live", "muted")]

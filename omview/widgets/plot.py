@@ -13,7 +13,7 @@ from rich.text import Text
 from textual.geometry import Region
 
 from omview import format as fmt
-from omview.theme import Paint
+from omview.paint import Paint
 from omview.widgets.bars import nice_top
 from omview.widgets.sheet import Sheet
 

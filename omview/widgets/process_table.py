@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import lru_cache
 
 import msgspec
 
@@ -50,6 +51,7 @@ CHOICES = (
 """Columns that can be chosen: name, head, meaning."""
 HIDDEN = frozenset(("home", "moves", "threads", "nice", "tty"))
 """Not shown until somebody wants them."""
+CHOSEN = "selrow"  # the ground of the row under the cursor
 COMMAND_LEAST = 24
 REASON_LEAST = 20  # cells behind a command that are worth the beginning of why it cannot move
 
@@ -65,12 +67,16 @@ class Place(msgspec.Struct, frozen=True):
     order: str
 
 
-def places(width: int, *, names: int, hidden: Collection[str] = HIDDEN, order: str = "") -> list[Place]:
+def places(
+    width: int, *, names: int, hidden: Collection[str] = HIDDEN, order: str = "", sums: bool = False
+) -> list[Place]:
     """Return the columns for a table of this width.  The one that orders it stays; the command has what is left."""
     gone = {"user": width < 70, "mem": width < 64}
     chosen = [name for name, *_ in _COLUMNS if (name not in hidden and not gone.get(name)) or name == order != "cpu"]
 
     def wide(name: str, size: int) -> int:
+        if name == "pid" and sums:
+            return size + len("+99")
         return min(max(6, names), 14 if width >= 120 else size) if name in {"node", "home"} else size
 
     def needed() -> int:
@@ -103,27 +109,16 @@ def heads(sheet: Sheet, x0: int, y: int, columns: list[Place], order: str, rever
             sheet.hit(x0 + column.x - 2, y, column.width + 2, 1, "order", column.order)
 
 
-def draw_row(
-    sheet: Sheet,
-    x0: int,
-    y: int,
-    width: int,
-    columns: list[Place],
-    row: Row,
-    *,
-    chosen: bool,
-    focus: bool = True,
-    tag: str = "",
-) -> None:
-    """Draw one process.  `tag` is `+` if it is tagged, `!` if an alert marks it, an arrow if it is pinned."""
-    sheet.hit(x0, y, width, 1, "proc", row.key)
-    if chosen:
-        if focus:
-            sheet.fill(x0, y, width, 1, "selrow")
-        sheet.put(x0, y, "▌", "accent" if focus else "faint")
+@lru_cache(maxsize=256)  # most rows are the same as a second ago
+def drawn_row(width: int, columns: tuple[Place, ...], row: Row, ground: str, tag: str) -> Sheet:
+    """Return one process, to be pasted.  `tag` is `+` if it is tagged, `!` if an alert marks it, an arrow if pinned."""
+    sheet = Sheet(width, 1, ground)
+    sheet.hit(0, 0, width, 1, "proc", row.key)
+    if ground == CHOSEN:
+        sheet.put(0, 0, "▌", "accent")
     if tag:
-        sheet.put(x0 + 1, y, tag, "move b" if tag == "+" else "busy b")
-    sheet.put(x0 + 2, y, *row.sign)
+        sheet.put(1, 0, tag, "move b" if tag == "+" else "busy b")
+    sheet.put(2, 0, *row.sign)
     words: dict[str, tuple[str, str]] = {
         "pid": (row.pid, "muted"),
         "user": (row.user, row.node[1] if row.node[1] != "guest" else "text"),
@@ -145,18 +140,20 @@ def draw_row(
     for column in columns[:-1]:
         text, spec = words[column.name]
         if column.right:
-            sheet.right(x0 + column.x + column.width, y, [(text, spec)])
+            sheet.right(column.x + column.width, 0, [(text, spec)])
         else:
-            sheet.put(x0 + column.x, y, fmt.cut_middle(text, column.width), spec)
+            sheet.put(column.x, 0, fmt.cut_middle(text, column.width), spec)
     command = columns[-1]
-    x = sheet.put(x0 + command.x, y, row.branch, "line" if row.pid else "muted")
-    end = x0 + command.x + command.width
-    x = sheet.put(x, y, fmt.cut(row.label, (end - x) // 2), "text b" if row.job else "guest")
+    x = sheet.put(command.x, 0, row.branch, "line" if row.pid else "muted")
+    end = command.x + command.width
+    label = row.label and fmt.cut_middle(row.label.rstrip(), (end - x) // 2 - 1) + " "
+    x = sheet.put(x, 0, label, "text b" if row.job else "guest")
     program, rest = command_words(row.program[0], row.arguments, end - x)
-    x = sheet.put(x, y, program, "muted" if row.job and row.label else row.program[1])
-    x = sheet.put(x, y, rest, "muted") + 2
+    x = sheet.put(x, 0, program, "muted" if row.job and row.label else row.program[1])
+    x = sheet.put(x, 0, rest, "muted") + 2
     if row.why_not and end - x >= REASON_LEAST:
-        sheet.put(x, y, fmt.cut(f"{row.move[0]}: {row.why_not}", end - x - 1), "busy" if row.job else "faint")
+        sheet.put(x, 0, fmt.cut(f"{row.move[0]}: {row.why_not}", end - x - 1), "busy" if row.job else "faint")
+    return sheet
 
 
 def _figure(text: str) -> tuple[str, str]:

@@ -63,6 +63,16 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
             break
 
 
+def orders(sheet: Sheet, y: int, chosen: str) -> None:
+    """Draw the orders in the turn that `o` takes through them; each can be clicked."""
+    sheet.clear(0, y, sheet.width, 1, "panel")
+    x = sheet.ink(1, y, [(key_for("show.order"), "accent b"), (" order by ", "muted")])
+    for order in procs.ORDERS:
+        sheet.fill(x, y, len(order) + 2, 1, "accent" if order == chosen else "panel")
+        sheet.hit(x, y, len(order) + 2, 1, "order", order)
+        x = sheet.put(x, y, f" {order} ", "bg b" if order == chosen else "text")
+
+
 def pointless(shown: ProcList, look: Look) -> set[str]:
     """Return the columns that would say the same in every row."""
     alone, engineless = len(look.view.nodes) < 2, any(node.view_only for node in look.view.nodes)
@@ -82,7 +92,7 @@ def table(sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: 
     names = {node.number: node.name for node in look.view.nodes}
     longest = max((fmt.cells(name) for name in names.values()), default=4)
     longest = max(longest, len("12 nodes") * shown.by_program)
-    columns = process_table.places(width, names=longest, hidden=hidden, order=shown.order)
+    columns = process_table.places(width, names=longest, hidden=hidden, order=shown.order, sums=shown.jobs_only)
     process_table.heads(sheet, 0, y, columns, shown.order, shown.reversed)
     room = max(1, bottom - y - 1)
     shown.fit(room)
@@ -91,20 +101,18 @@ def table(sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: 
     stale = {*shown.book.missing, *(node.number for node in look.view.nodes if node.state is not NodeState.UP)}
     for line, (seen, before) in enumerate(shown.rows(shown.top, room), y + 1):
         row = procs.row(seen, before, names, shown.only, seen.proc.key.node in stale)
-        able, jobs = can_move(shown.members(seen.proc.key))
+        able, jobs = can_move(shown.members(seen.proc.key)) if shown.by_program else (0, 0)
         if jobs:
             row = replace(row, move=(f"{able}/{jobs}", "accent" if able else "busy"))
         elif seen.job is None and seen.proc.key.pid > 0 and "move" not in hidden:
             verdict = shown.adoptable.of(seen.proc, look.view)
             why = verdict.why.removeprefix(f"{seen.proc.name} {seen.proc.key.pid} ") if verdict.own else ""
             row = replace(row, move=(verdict.word, verdict.token), why_not=why)
-        if finds is not None and finds(seen):
-            sheet.fill(0, line, width - 1, 1, "panel")
         tag = "+" if shown.is_tagged(seen.proc.key) else "!" if _marked(seen, marks) else ""
         if not tag and shown.pinned is not None and shown.pinned[0] == seen.proc.key:
             tag = shown.pinned[1]
-        chosen = seen.proc.key == shown.key
-        process_table.draw_row(sheet, 0, line, width - 1, columns, row, chosen=chosen, tag=tag)
+        ground = process_table.CHOSEN if seen.proc.key == shown.key else "panel" if finds and finds(seen) else "bg"
+        sheet.paste(process_table.drawn_row(width - 1, tuple(columns), row, ground, tag), 0, line)
     process_table.scroll_bar(sheet, width - 1, y + 1, room, shown.top, len(shown))
     if not len(shown):
         for line, text in enumerate(fmt.wrap(_empty(shown, look), width - 6, 3), y + 2):

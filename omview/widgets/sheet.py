@@ -31,12 +31,13 @@ def to_ascii(text: str) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _plain(text: str) -> str:
-    """Return text whose width all terminals agree on, even if the engine let something slip.
+def _plain(text: str) -> tuple[str, int]:
+    """Return text whose width all terminals agree on, even if the engine let something slip, and that width.
 
     A variation selector widens a sign on some terminals only, which would shift the row.
     """
-    return "".join(sign if sign.isprintable() else "?" for sign in text if not "\ufe00" <= sign <= "\ufe0f")
+    text = "".join(sign if sign.isprintable() else "?" for sign in text if not "\ufe00" <= sign <= "\ufe0f")
+    return text, cells(text)
 
 
 def _in_cells(text: str) -> list[str]:
@@ -75,9 +76,12 @@ class Sheet:
 
     def put(self, x: int, y: int, text: str, spec: str = "text") -> int:
         """Write text at a cell; return the column after it."""
-        if not (text.isascii() and text.isprintable()):
-            text = _plain(text)
-        end = x + cells(text)
+        text, count = (text, len(text)) if text.isascii() and text.isprintable() else _plain(text)
+        end = x + count
+        if x >= 0 and end <= self.width and 0 <= y < self.height and count == len(text):
+            self.chars[y][x:end] = text
+            self.specs[y][x:end] = [spec] * count
+            return end
         if not 0 <= y < self.height or x >= self.width or end <= 0 or not text:
             return end
         if x < 0:

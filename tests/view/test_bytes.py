@@ -28,13 +28,13 @@ raise SystemExit(run_app(OmView(demo.DemoClient(still), clock=demo.clock)))
 class Terminal:
     """A pty with the program in it; `until` reads up to a word."""
 
-    def __init__(self, **environ: str) -> None:
+    def __init__(self, program: str = PROGRAM, **environ: str) -> None:
         self.data = b""
         self._main, side = pty.openpty()
         fcntl.ioctl(side, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
         keep = {name: value for name, value in os.environ.items() if name not in {"NO_COLOR", "COLORTERM"}}
         self.process = subprocess.Popen(
-            [sys.executable, "-c", PROGRAM], stdin=side, stdout=side, stderr=side, cwd=ROOT,
+            [sys.executable, "-c", program], stdin=side, stdout=side, stderr=side, cwd=ROOT,
             env={**keep, "TERM": "xterm-256color", "LANG": "C.UTF-8", "PYTHONPATH": str(ROOT), **environ},
             start_new_session=True,
         )  # fmt: skip
@@ -62,6 +62,7 @@ class Terminal:
             except OSError:
                 break
             self.data += got
+        self.echoes = bool(termios.tcgetattr(self._main)[3] & termios.ECHO)
         os.close(self._main)
         return self.process.wait(30)
 

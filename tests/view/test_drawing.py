@@ -8,9 +8,11 @@ from rich.color import ColorSystem
 from rich.style import Style
 from textual.theme import BUILTIN_THEMES
 
-from omview.theme import THEMES, Paint, needs_ascii, pick_theme, tokens_of
+from omview.paint import Paint, needs_ascii, pick_theme
+from omview.theme import THEMES, tokens_of
 from omview.widgets import bars
-from omview.widgets.canvas import change, spans
+from omview.widgets.canvas import spans
+from omview.widgets.pen import change
 from omview.widgets.process_table import command_words
 from omview.widgets.sheet import Sheet, to_ascii
 
@@ -196,7 +198,7 @@ def test_the_pen_says_only_what_changes() -> None:
 
 @pytest.mark.parametrize("theme", [*THEMES, *BUILTIN_THEMES.values()], ids=lambda theme: theme.name)
 def test_every_theme_has_every_colour(theme) -> None:  # type: ignore[no-untyped-def]
-    paint = Paint(theme)
+    paint = Paint(tokens_of(theme))
     for spec in ("text", "busy b", "calm:1/3", "muted i", "accent u", "fill-calm"):
         for ground in ("", "bg", "panel", "selrow", "sel", "accent"):
             assert paint(spec, ground).color is not None
@@ -207,7 +209,7 @@ def test_every_theme_has_every_colour(theme) -> None:  # type: ignore[no-untyped
 
 def test_without_colour_only_attributes_remain() -> None:
     sixteen = next(theme for theme in THEMES if theme.ansi)
-    paint = Paint(sixteen, no_color=True)
+    paint = Paint(tokens_of(sixteen), no_color=True)
     for spec, ground in (("busy", "bg"), ("faint", "bg"), ("text", "selrow"), ("own", "accent")):
         style = paint(spec, ground)
         assert style.color is None
@@ -220,7 +222,7 @@ def test_without_colour_only_attributes_remain() -> None:
 
 def test_on_the_cursor_row_of_sixteen_colours_nothing_is_red_on_blue() -> None:
     sixteen = next(theme for theme in THEMES if theme.ansi)
-    hot = Paint(sixteen)("hot b", "selrow")
+    hot = Paint(tokens_of(sixteen))("hot b", "selrow")
     assert hot.color is not None
     assert hot.color.number == 15
 

@@ -112,6 +112,11 @@ async def test_the_keys_of_htop_and_vi() -> None:
         await shows(app, pilot, 'user="ana"')
 
 
+async def test_f6_shows_which_orders_follow() -> None:
+    async with running(demo.DemoClient(), "3", "f6", size=(80, 24)) as (app, pilot):
+        await shows(app, pilot, "order by  cpu  mem  time  pid")
+
+
 async def test_our_own_processes_are_hidden_and_killing_a_pod_names_its_job() -> None:
     pod = replace(BUSY, name="omview-pod", command="the-pod", cpu_percent=1.0)
     miner = replace(BUSY, key=ProcKey(1, 78, 1), name="omview-miner", command="the-miner")

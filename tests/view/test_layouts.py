@@ -84,7 +84,7 @@ async def test_lost_nodes_can_be_left_out_and_the_busiest_come_first() -> None:
 
 async def test_arrows_go_through_the_map_as_it_lies() -> None:
     async with running(demo.DemoClient(many(300)), size=(160, 50)) as (app, pilot):
-        per = len(screen_of(app)._grid[0])
+        per = len(screen_of(app).picture.grid[0])
         await pilot.press("right", "down")
         assert app.node == per + 2
         await pilot.press("end")

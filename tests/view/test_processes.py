@@ -187,7 +187,7 @@ def test_a_very_wide_table_says_why_not() -> None:
     for width, told in ((220, True), (120, False)):
         sheet = Sheet(width, 1)
         columns = process_table.places(width, names=5)
-        process_table.draw_row(sheet, 0, 0, width, columns, made, chosen=False)
+        sheet.paste(process_table.drawn_row(width, tuple(columns), made, "bg", ""), 0, 0)
         assert (f"{made.move[0]}: {job.why_not[:16]}" in "".join(sheet.chars[0])) is told
 
 

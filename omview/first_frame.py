@@ -1,0 +1,89 @@
+"""Shows screen 1 before Textual is loaded, which takes more than half of the app's start."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+import termios
+import threading
+import time
+import tty
+from contextlib import aclosing, suppress
+from typing import Any, cast
+
+from omcore.client import Client
+from omcore.errors import OmError
+from omview.commands import Situation
+from omview.model.cluster import Book, Moments
+from omview.paint import TOKENS, Paint, needs_ascii, pick_theme
+from omview.saved_layouts import Memory, State
+from omview.screens.cluster_picture import ClusterPicture
+from omview.widgets import frame
+from omview.widgets.draw_context import Look
+from omview.widgets.pen import written
+from omview.widgets.sheet import Sheet
+
+OWN_SCREEN = "\x1b[?1049h"
+_BEGIN = OWN_SCREEN + "\x1b[?25l\x1b[?7l"  # no cursor, no wrapping
+_END = "\x1b[?7h\x1b[?1049l\x1b[?25h"
+ANSWER_S = 1.0  # of a slower engine the app itself says that it waits
+
+
+class FirstFrame:
+    """Holds the terminal until Textual takes it.  What is typed meanwhile waits there, unseen."""
+
+    def __init__(self, look: Look, drawing: str) -> None:
+        self.look = look
+        self.replaced = threading.Event()
+        self.modes: list[Any] | None = termios.tcgetattr(0)  # as they were; None once Textual has to restore them
+        quiet = termios.tcgetattr(0)
+        quiet[tty.LFLAG] &= ~(termios.ECHO | termios.ICANON | termios.ISIG)
+        quiet[tty.IFLAG] &= ~termios.ICRNL
+        termios.tcsetattr(0, termios.TCSANOW, quiet)
+        print(_BEGIN + drawing, end="", flush=True)
+
+    def close(self) -> None:
+        """Give the terminal back, if the app has never begun."""
+        if self.modes is not None:
+            with suppress(OSError, termios.error):  # it has gone away
+                termios.tcsetattr(0, termios.TCSAFLUSH, self.modes)
+                print(_END, end="", flush=True)
+
+
+async def show_first(client: Client, memory: Memory, node: int, plain: bool) -> FirstFrame | None:
+    """Draw the cluster with the cursor on `node`; None where that is left to the app."""
+    width, height = shutil.get_terminal_size()
+    state = memory.states.get("cluster", {})
+    if state.get("filter") or width < frame.TINY[0] or height < frame.TINY[1] or not sys.stderr.isatty():
+        return None
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            look = await _look(client, node)
+    except (OmError, TimeoutError, StopAsyncIteration):
+        return None
+    env = os.environ
+    tokens = TOKENS.get(pick_theme(env, memory.theme), {})
+    paint = Paint(tokens, no_color="NO_COLOR" in env, ascii_only=plain or needs_ascii(env))
+    colours = "truecolor" if env.get("COLORTERM") in ("truecolor", "24bit") else "256"
+    rows = ((y, 0, width) for y in range(height))
+    return FirstFrame(look, written(first_sheet(look, state, width, height), paint, rows, colours))
+
+
+async def _look(client: Client, node: int) -> Look:
+    async with aclosing(cast(Any, client.snapshots())) as views:
+        view = await anext(views)
+    book, now = Book(), time.time()
+    book.seed(await client.history(), now)
+    return Look(view, book, Moments(), now, node=node or view.number)
+
+
+def first_sheet(look: Look, state: State, width: int, height: int) -> Sheet:
+    """Return screen 1 in a stored layout."""
+    sheet, picture, nodes = Sheet(width, height), ClusterPicture(), len(look.view.nodes)
+    picture.restore(state)
+    picture.draw(sheet, look)
+    frame.header(sheet, "cluster", look, frame.cluster_state(look.view), look.now)
+    frame.draw_footer(sheet, Situation("cluster", nodes=nodes, rows=nodes, layout=picture.shown, cards_fit=picture.fit))
+    return sheet

@@ -1,0 +1,102 @@
+"""Turns the cells of a sheet into few bytes for a terminal: only the differences between styles are sent."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import groupby
+
+from rich.color import ColorSystem
+from rich.style import Style
+
+from omview.paint import Paint
+from omview.widgets.sheet import Sheet, to_ascii
+
+Span = tuple[int, int, int]
+"""A row, its first column, and the column behind its last."""
+
+
+def runs(sheet: Sheet, paint: Paint, span: Span) -> Iterator[tuple[str, Style]]:
+    """Yield the cells of a span as texts of equal style."""
+    y, x, stop = span
+    row = sheet.chars[y]
+    for look, run in groupby(zip(sheet.specs[y][x:stop], sheet.grounds[y][x:stop], strict=True)):
+        end = x + len(list(run))
+        text = "".join(row[x:end])
+        yield to_ascii(text) if paint.ascii_only else text, paint(*look)
+        x = end
+
+
+def written(sheet: Sheet, paint: Paint, spans: Iterable[Span], colours: str | None) -> str:
+    """Return what draws these spans of a sheet that fills the terminal."""
+    pen = Pen(colours)
+    for y, start, stop in spans:
+        pen.jump(start, y)
+        for text, style in runs(sheet, paint, (y, start, stop)):
+            pen.write(text, style)
+    return pen.end()
+
+
+@lru_cache(maxsize=8192)
+def change(before: Style | None, after: Style, system: ColorSystem) -> str:
+    """Return the shortest sequence that changes the terminal from one style to another; None is the terminal's own."""
+    codes: list[str] = []
+    for name, on, off in _FLAGS:
+        was, now = bool(before and getattr(before, name)), bool(getattr(after, name))
+        if was and not now:
+            codes.append(off)
+        elif now and (not was or (off == "22" and "22" in codes)):
+            codes.append(on)
+    for foreground in (True, False):
+        old = (before.color if foreground else before.bgcolor) if before else None
+        new = after.color if foreground else after.bgcolor
+        if new == old:
+            continue
+        if new is None:
+            codes.append("39" if foreground else "49")
+        else:
+            codes.extend(new.downgrade(system).get_ansi_codes(foreground))
+    return f"\x1b[{';'.join(codes)}m" if codes else ""
+
+
+_FLAGS = (
+    ("dim", "2", "22"),
+    ("bold", "1", "22"),
+    ("italic", "3", "23"),
+    ("underline", "4", "24"),
+    ("reverse", "7", "27"),
+)
+
+
+class Pen:
+    """Collects texts, and adds only the changes of style between them."""
+
+    def __init__(self, colours: str | None) -> None:
+        """`colours`: what the terminal has, as Rich names it."""
+        names = {"standard": ColorSystem.STANDARD, "256": ColorSystem.EIGHT_BIT, "truecolor": ColorSystem.TRUECOLOR}
+        self._system = names.get(colours or "", ColorSystem.TRUECOLOR)
+        self._style: Style | None = None
+        self.out: list[str] = []
+
+    def jump(self, x: int, y: int) -> None:
+        """Move the cursor to a cell."""
+        self.out.append(f"\x1b[{y + 1};{x + 1}H")
+
+    def write(self, text: str, style: Style) -> None:
+        """Add a text at the cursor."""
+        last = self._style
+        # On blanks only the ground is seen.
+        if style is not last and not (last is not None and text.isspace() and _same_ground(last, style)):
+            self.out.append(change(last, style, self._system))
+            self._style = style
+        self.out.append(text)
+
+    def end(self) -> str:
+        """Return everything, ending in the terminal's own style."""
+        return "".join(self.out) + "\x1b[0m"
+
+
+@lru_cache(maxsize=8192)
+def _same_ground(one: Style, other: Style) -> bool:
+    lines = one.reverse or other.reverse or one.underline or other.underline
+    return not lines and one.bgcolor == other.bgcolor
