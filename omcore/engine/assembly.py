@@ -254,6 +254,7 @@ class Parts(ABC):
             jobs.adopting,
             self.overview,
             self.node_settings,
+            self.decisions.keep,
         )
         self.processes = ProcessSensor(number, self.gauging.gpus)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)

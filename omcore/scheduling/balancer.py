@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 from collections import deque
+from collections.abc import Callable
 from random import Random
 
 import msgspec
@@ -83,7 +84,10 @@ class Balancing:
         adoptions: Adoptions,
         overview: Overview,
         settings: NodeSettingsStore,
+        settled: Callable[[DecisionView], None],
     ) -> None:
+        """`settled` gets each decision, with what came of it."""
+        self._settled = settled
         self._context, self._rng = context, rng
         self._jobs = jobs
         self._moving = moving
@@ -262,7 +266,12 @@ class Balancing:
         weighed = tuple(replace(one, name=name_of(one.job)) for one in decision.weighed)
         name = name_of(decision.job) if decision.job else ""
         self._kept.append(Kept(replace(decision, weighed=weighed), name))
+        if decision.dest is None:
+            self._settle(self._kept[-1])
         log.info("decision rule=%s job=%s dest=%s why=%s", decision.rule.value, name, decision.dest, decision.why)
+
+    def _settle(self, kept: Kept) -> None:
+        self._settled(_view(kept, self._context.info.number, self._context.now()))
 
     async def _ask(self, offer: Offer) -> None:
         key = self._context.cluster.numbers.get(offer.dest)
@@ -327,6 +336,7 @@ class Balancing:
         for kept in reversed(self._kept):
             if kept.decision.job == job and kept.decision.dest == dest and not kept.outcome:
                 kept.outcome = outcome
+                self._settle(kept)
                 break
         self._balancer.ended(job, moved, self._context.now())
         if not moved:

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from omcore.errors import MigrationError, Refused
+from omcore.monitor.events import Kind
 from omcore.protocol import messages
 from omcore.sensors.busy_processes import Unit
 from omcore.types import Actor, JobId, LoadSample, Rule, Thought, replace
@@ -69,6 +70,16 @@ async def test_a_job_goes_where_there_is_room_and_everybody_can_read_why(ash: En
     assert [one.thought for one in about.considered] == [Thought.ACCEPTED]
     assert about.gain_s is not None
     assert about.gain_s > 0
+
+    log = birch.node.journal.file
+    await birch.until(lambda _: bool(log.latest(1, Kind.SENT) and log.latest(1, Kind.MOVE)))
+    assert sum(one.dest == 2 for one in (await birch.client.decisions()).decisions) == 1
+    await ash.close()
+    await birch.revive()
+    found = await birch.client.decisions(job=job)
+    kept = next(one for one in found.decisions if one.dest == 2)
+    assert kept == replace(about, age_s=kept.age_s, outcome="done")
+    assert [move.by for move in found.moves] == ["balancer"]
 
 
 async def test_a_lock_holds_against_the_balancer(ash: Engine, birch: Engine) -> None:
