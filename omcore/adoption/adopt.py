@@ -35,6 +35,7 @@ from omcore.adoption.rules import LOCKED, Adopter, guard
 from omcore.checkpoint.surroundings import Standing, machine_spaces
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.handoff.records import FIRST, first_journal, first_record
+from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
@@ -216,6 +217,7 @@ class Adoptions:
     async def _adopt(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
         jobs, standing, account, began = self._jobs, look.standing, look.account, self._context.now()
         uid = account.uid if account else 0
+        refuse_job(jobs, uid)
         job, token = unasked or new_job_id(), secrets.token_bytes(16)
         record = first_record(job, self._context.me, token)
         images = jobs.records.images(job, FIRST)

@@ -9,7 +9,6 @@ from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.control_socket import Channel
 from omcore.runtime.handlers import Answers, Caller
-from omcore.runtime.user_shares import working_for
 from omcore.types import Actor
 from omcore.users.permissions import Permissions
 from omcore.users.rules import ROOT
@@ -28,9 +27,9 @@ class FrontEnds:
         actor = self._permissions.actor(channel.uid)
         caller = Caller(actor, channel, self._permissions.sight(actor, channel.confinement.blind))
         user = channel.share.user if channel.share.limited else None
-        with self._context.audit.request(actor, request), working_for(user):
+        with self._context.audit.request(actor, request):
             self._allow(actor, request, channel.confinement.sandbox)
-            await self._answers.to_front_end(caller, request)
+            await self._context.cpu.run(user, self._answers.to_front_end(caller, request))
 
     def _allow(self, actor: Actor, request: Any, sandbox: str) -> None:
         """Whether this user may ask that of a system engine at all; raises `Refused`."""

@@ -64,6 +64,7 @@ from omcore.users.permissions import Permissions
 log = logging.getLogger(__name__)
 
 KEEP_ENDED = 50  # of each user, and as many of his lines of `run --each`
+OUTPUT_WAITING = 1024  # pieces of one user
 FIND_S = 3.0
 """How long a starting engine waits for its pods before it answers faces and nodes."""
 FROM_OWNER = (StreamOut, Owner, NotOwner, Progressed)
@@ -91,6 +92,7 @@ class JobManager:
         """`place`: see `JobStarter`."""
         self._context = context
         self._reachability = reachability
+        self._closed = False
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
         self.homes, self.held, self.records = jobs.homes, jobs.held, jobs.records
         self.job_settings = JobSettings(jobs)
@@ -167,6 +169,7 @@ class JobManager:
 
     async def close(self) -> None:
         """The engine ends; shims and jobs go on."""
+        self._closed = True
         await self.adopting.settle()
         await self.recovery.close()
         await self.part_runner.close()
@@ -242,11 +245,22 @@ class JobManager:
                         self.held.pop(held.id, None)
         elif isinstance(message, FROM_OWNER):
             if home is not None:
-                home.received(sender, message)
+                self._to_home(home, sender, message)
         elif held is not None:
             held.received(sender, message)
         elif isinstance(message, AskOwner):
             self._context.post(sender, NotOwner(message.job))
+
+    def _to_home(self, home: HomeJob, sender: NodeId, message: Any) -> None:
+        def hand_over() -> None:
+            if self.homes.get(home.id) is home and not self._closed:
+                home.received(sender, message)
+
+        share = self._context.cpu.of(home.meta.uid) if isinstance(message, StreamOut) else None
+        if share is None:
+            home.received(sender, message)
+        elif len(share.waiting) < OUTPUT_WAITING:  # else its runner sends it again
+            share.do(hand_over)
 
     def parts(self) -> tuple[Part, ...]:
         """Those that answer other nodes or front ends."""

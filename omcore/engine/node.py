@@ -124,7 +124,7 @@ class Node(Parts):
         await self.jobs.start()
         front_ends = FrontEnds(self.context, self.permissions, self.answers)
         self.control = ControlServer(
-            self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up
+            self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up, self.context.cpu
         )
         await self.control.start()
         self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)

@@ -32,10 +32,11 @@ class Shelf(msgspec.Struct, frozen=True):
 
     directory: str
     max_bytes: int
+    share: float = 1.0
 
     def store(self) -> FileStore:
         """The store there."""
-        return FileStore(Path(self.directory), self.max_bytes)
+        return FileStore(Path(self.directory), self.max_bytes, self.share)
 
 
 class Parcel(msgspec.Struct, frozen=True):

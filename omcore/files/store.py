@@ -18,6 +18,7 @@ from pathlib import Path
 from omcore.errors import Refused, TransportError
 from omcore.files.parcel import DIGEST_BYTES, PERSON, parcel_bytes
 from omcore.paths import make_private
+from omcore.runtime.user_shares import room_for
 from omcore.text import clean, mib
 from omcore.types import ShippedFile
 
@@ -29,7 +30,9 @@ _FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 class FileStore:
     """One owner's store, at most `max_bytes` beside what is in use. Made when the first file comes."""
 
-    def __init__(self, directory: Path, max_bytes: int) -> None:
+    def __init__(self, directory: Path, max_bytes: int, share: float = 1.0) -> None:
+        """`share`: of the disk that others have left."""
+        self._share = share
         self.directory = directory
         self.max_bytes = max_bytes
 
@@ -86,7 +89,7 @@ class FileStore:
             text = f"{mib(coming)} of files would come along; guests here use the {mib(self.max_bytes)}."
             raise Refused(text, "Its limit is keep_files_bytes in its config.")
         disk = os.statvfs(self.directory)
-        if coming > (free := disk.f_bavail * disk.f_frsize):
+        if coming > (free := max(0, room_for(total, disk.f_bavail * disk.f_frsize, self._share))):
             raise Refused(
                 f"{mib(coming)} of files would come along; {self.directory} has room for {mib(free)}.",
                 "Free some there.",

@@ -8,6 +8,7 @@ import os
 import socket
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -29,7 +30,7 @@ class Relays:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._log = directory / "relay.log"
-        self._starting = asyncio.Lock()
+        self._starting: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def tell(self, uid: int, order: Order, descriptors: Sequence[int] = ()) -> Reply:
         """Give an order to a user's relay, if one runs.  Raises `Refused` with its words, or `PodError`."""
@@ -41,7 +42,7 @@ class Relays:
         for _ in range(3):  # an idle relay may be just ending
             if (reply := await self._ask(uid, order, descriptors)) is not None:
                 return reply
-            async with self._starting:
+            async with self._starting[uid]:
                 with contextlib.suppress(OSError, subprocess.SubprocessError):
                     await asyncio.to_thread(self._start, account)
         raise PodError("the relay of the job's network does not start", f"See {self._log}.")

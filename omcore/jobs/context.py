@@ -166,7 +166,7 @@ class JobContext:
         self.pod_fork_server = PodForkServer()
         self.image_cleanup = ImageCleanup(busy)
         self.reserved: dict[JobId, tuple[str, int]] = {}  # guests on their way: user, and promised bytes of memory
-        self.probing = asyncio.Lock()
+        self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # a user can stop his CRIU
         self.probed: set[Path] = set()  # where it is known what CRIU found out about this kernel
         self._criu = criu
         self._machine: asyncio.Task[Machine] | None = None

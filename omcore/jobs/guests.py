@@ -1,6 +1,8 @@
-"""Whether this node takes a guest, and the room that it keeps for one on its way."""
+"""Whether this node takes a guest or a further job of a user, and the room that it keeps for a guest on its way."""
 
 from __future__ import annotations
+
+import resource
 
 from omcore.errors import Refused
 from omcore.handoff.messages import Prepare
@@ -8,6 +10,9 @@ from omcore.jobs.network_options import terms_of
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.runtime.context import Context
+from omcore.runtime.user_shares import room_for
+from omcore.types import JobId
+from omcore.users.rules import ROOT
 
 MOVES_IN = 6
 """Guests of one user that may be on their way to one node at the same time; it refuses more.
@@ -16,6 +21,7 @@ The last of ten arrives no sooner with 10 than with 6.  How many of them stand s
 `jobs/freeze_slots.py`.
 """
 MOVES_IN_ALL = 4 * MOVES_IN
+JOB_DESCRIPTORS = 8  # that the engine holds for a job: journal, logs, pod, terminal
 
 
 def guests_most(context: Context) -> int:
@@ -24,8 +30,8 @@ def guests_most(context: Context) -> int:
     return most if most >= 0 else context.config.max_guests
 
 
-def refuse_guest(jobs: Jobs) -> None:
-    """Raises `Refused` where this node takes no guest now."""
+def refuse_guest(jobs: Jobs, job: JobId, user: str) -> None:
+    """Raises `Refused` where this node takes no further guest of this user now."""
     context = jobs.context
     name, why = context.info.name, context.settings.guests_why_not
     if why:
@@ -34,6 +40,26 @@ def refuse_guest(jobs: Jobs) -> None:
         raise Refused(
             f"{name} takes no more guests.", f"omview node {name} max-guests N; or max_guests in its config.toml"
         )
+    if jobs.permissions.system:
+        here = (one for one, held in jobs.held.items() if held.beginning or held.root_pid())
+        guests = {*here, *jobs.coming()} - {job, *jobs.homes}
+        users = [jobs.records.about(one).user for one in guests]
+        _check_share(context, users.count(user), guests_most(context) - len(users), "guests")
+
+
+def refuse_job(jobs: Jobs, uid: int) -> None:
+    """Raises `Refused` where a user of an engine for all has his share of the jobs that it can be the home of."""
+    if jobs.permissions.system and uid != ROOT:
+        uids = [home.meta.uid for home in jobs.homes.values() if not home.ended.is_set() or home.needed]
+        places = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // JOB_DESCRIPTORS
+        _check_share(jobs.context, uids.count(uid), places - len(uids), "jobs")
+
+
+def _check_share(context: Context, own: int, free: int, what: str) -> None:
+    """Raises `Refused` unless a user may have one more of the free places; the last one is for who has none."""
+    if own and room_for(own, free, context.config.user_share) < 1:
+        text = f"{context.info.name} has {own} of your {what}, and keeps its other places for other users."
+        raise Refused(text, "Wait until one has ended; or root there raises user_share in config.toml.")
 
 
 def reserve(jobs: Jobs, prepare: Prepare) -> None:
@@ -48,7 +74,7 @@ def reserve(jobs: Jobs, prepare: Prepare) -> None:
     if users.count(user) >= MOVES_IN or len(users) >= MOVES_IN_ALL:
         raise Refused(f"{name} takes in {len(users)} jobs already.", "Try again in a moment.")
     if prepare.job not in jobs.homes:
-        refuse_guest(jobs)
+        refuse_guest(jobs, prepare.job, user)
     if 2 * prepare.rss_bytes > jobs.room():
         raise Refused(
             f"{name} has no room: the move needs {2 * prepare.rss_bytes >> 20} MiB there.", "Choose another node."

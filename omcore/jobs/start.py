@@ -13,7 +13,7 @@ from omcore.files import scratch
 from omcore.handoff.records import first_journal
 from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
-from omcore.jobs.guests import refuse_guest
+from omcore.jobs.guests import refuse_guest, refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.info import About, checked_about
@@ -87,6 +87,7 @@ class JobStarter:
             raise Refused(
                 f"{name} is drained: nothing starts on it.", f"omview run --on NODE; or: omview undrain {name}"
             )
+        refuse_job(self._jobs, actor.uid)
         job, token = new_job_id(), secrets.token_bytes(16)
         meta = Meta(
             id=job,
@@ -201,7 +202,7 @@ class JobStarter:
         if not valid_job_id(launch.job) or launch.job in self._jobs.held:
             raise UsageError("That job cannot be started twice.")
         if sender != self._context.me:
-            refuse_guest(self._jobs)
+            refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
         held = self._jobs.held[launch.job] = LocalCopy(self._jobs, launch.job)  # at once: who asks now is not told "no"
         held.beginning = True
         try:

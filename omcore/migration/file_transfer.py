@@ -90,7 +90,8 @@ class FileTransfer:
     # -- dest
 
     def _shelf(self, account: Account | None) -> Shelf:
-        return Shelf(str(self._jobs.store_of(account)), self._context.config.keep_files_bytes)
+        config = self._context.config
+        return Shelf(str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0)
 
     def _open_shelf(self, account: Account) -> None:
         """Have the user's store there, his alone, and without what another engine did not end; blocking."""

@@ -9,6 +9,7 @@ from omcore.errors import RemoteProtocolError, UsageError
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
+from omcore.runtime.user_shares import for_all
 from omcore.sensors.hardware import CoreSensor, DiskSensor, HardwareSensor
 from omcore.sensors.host import HostSensor
 from omcore.types import HardwareView, LoadSample, NodeId, PastFigures, replace
@@ -90,7 +91,7 @@ class Hardware:
 
     async def here(self) -> HardwareView:
         """Return this node's figures."""
-        async with self._one_at_a_time:
+        async with for_all(self._one_at_a_time):
             age = self._context.now() - self._read_at
             if self._sensor is None:
                 self._sensor = await asyncio.to_thread(HardwareSensor, self._limits)

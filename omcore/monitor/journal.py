@@ -10,6 +10,7 @@ from omcore.monitor.events import OWN, EventFile, Kind, LogLine, Noted
 from omcore.monitor.history import Past, Recorder
 from omcore.runtime.cluster import MAX_EVENTS
 from omcore.runtime.context import Context
+from omcore.runtime.user_shares import for_all
 from omcore.types import DecisionView, EventView, MoveView, PastEvent, Step, replace
 
 MOVES_SHOWN = 50
@@ -70,7 +71,7 @@ class Journal:
 
     async def write(self) -> None:
         """Put what was noted on the disk."""
-        async with self._writing:
+        async with for_all(self._writing):
             if self._unwritten:
                 self._note_moves()  # each ends with an event
                 lines, self._unwritten = self._unwritten, []

@@ -15,6 +15,7 @@ from typing import Protocol
 from omcore.protocol import requests
 from omcore.protocol.messages import Processes, WatchProcesses
 from omcore.runtime.handlers import Handlers
+from omcore.runtime.user_shares import for_all
 from omcore.types import NodeId, ProcDelta, ProcKey, ProcView
 from omcore.users.visibility import Eye, seen
 
@@ -227,7 +228,7 @@ class ProcessLists:
 
     async def scan(self, now: float, fresh_s: float = 0.0) -> None:
         """Scan once, unless the list is younger than `fresh_s`, and pass the difference on to all followers."""
-        async with self._scanning:
+        async with for_all(self._scanning):
             if now - self._scanned < fresh_s:
                 return
             changed, gone = await asyncio.to_thread(self._sensor.scan)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from weakref import WeakValueDictionary
 
 from omcore.adoption.as_user import Stood, stand_as
 from omcore.checkpoint.as_user import Look
@@ -46,7 +47,7 @@ class PartRunner:
         self._preflight = preflight
         self._context = jobs.context
         self._leavers: dict[JobId, Leaver] = {}
-        self._beginning = asyncio.Lock()  # a pod takes one line at a time
+        self._turns: WeakValueDictionary[JobId, asyncio.Lock] = WeakValueDictionary()
         self.doors = Doors(jobs)
 
     def handlers(self) -> Handlers:
@@ -98,7 +99,7 @@ class PartRunner:
             if check.fatal:
                 raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
         about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))
-        async with self._beginning:
+        async with self._turn(order.job):
             pod = self._pod(order.job, sender)
             if not valid_job_id(order.part) or order.part in self._jobs.held:
                 raise UsageError("That part cannot be begun twice.")
@@ -146,11 +147,15 @@ class PartRunner:
 
     async def clear(self, job: JobId) -> None:
         """Make a job's pod fit for a dump: no process is leaving it, and no deputy is connected."""
-        async with self._beginning:
+        async with self._turn(job):
             leaving = [part for part, leaver in self._leavers.items() if leaver.whole == job]
         for part in leaving:
             await self._finish(part)
         self.doors.shut(job)
+
+    def _turn(self, job: JobId) -> asyncio.Lock:
+        """A pod takes one line at a time; one that its owner has stopped holds up no other."""
+        return self._turns.setdefault(job, asyncio.Lock())
 
     # -- deputies
 

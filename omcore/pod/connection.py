@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import socket
@@ -42,6 +43,7 @@ from omcore.pod.spawn import (
     spawn,
 )
 from omcore.protocol import frames
+from omcore.runtime.cpu_shares import CpuShare
 from omcore.users.actions import start_of
 
 Phase = Literal["empty", "running", "frozen", "restored", "ended"]
@@ -75,6 +77,14 @@ class _Link(asyncio.Protocol):
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
+        share = self._pod.cpu_share
+        with share.timed() if share else contextlib.nullcontext():
+            self._take(data)
+        if share and share.over and self.transport:
+            self.transport.pause_reading()
+            share.do(self.transport.resume_reading)
+
+    def _take(self, data: bytes) -> None:
         try:
             for kind, payload in self._splitter.feed(data):
                 self._pod._heard(kind, payload)
@@ -110,6 +120,7 @@ class PodConnection:
         self._pidfd = -1
         self._started = 0  # ticks since boot: with the PID the name of the shim
         self.on_forbidden: Callable[[int, int], None] = lambda pid, start: None  # kill it: the kernel does not let us
+        self.cpu_share: CpuShare | None = None  # its owner's, in an engine for all users
         self._dead = asyncio.Event()
         self._leaving = False
         self._up = asyncio.Event()  # the shim has greeted us, or will never do so again

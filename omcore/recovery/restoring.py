@@ -80,7 +80,7 @@ class Restorer:
                 for place in mark.parent.glob("*.*/"):
                     with contextlib.suppress(PodError):
                         if pod := await Pod.find(place, lambda _: None):
-                            PodOptions(self._jobs, JobId(mark.parent.name)).may_kill(pod)
+                            PodOptions(self._jobs, JobId(mark.parent.name)).tie_to_owner(pod)
                             await pod.retire()
                 shutil.rmtree(mark.parent, ignore_errors=True)
 
@@ -118,7 +118,7 @@ class Restorer:
         if self.closed:
             raise Refused(f"{here} is going down.", "Choose another node with --on.")
         if home != self._context.me:
-            refuse_guest(self._jobs)
+            refuse_guest(self._jobs, manifest.job, about_of(manifest).user)
         why_not = await self._keeper.why_not(manifest, home, owner, now=True, unasked=unasked)
         if why_not or manifest.image_bytes > self._jobs.room():
             raise Refused(f"It cannot go on on {here}: {why_not or 'too little memory'}.", "See: omview checkpoints")

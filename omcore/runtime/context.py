@@ -19,6 +19,7 @@ from omcore.patience import patience
 from omcore.protocol.messages import ROWS, Who
 from omcore.runtime.audit_trail import Trail
 from omcore.runtime.cluster import Cluster
+from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.foreign_words import marked
 from omcore.runtime.rpc import Answerer, Calls
 from omcore.runtime.tasks import Tasks
@@ -65,6 +66,7 @@ class Context:
         self.audit = audit
         self._post = post
         self._turns = Turns()
+        self.cpu = CpuShares(kind == "system" and config.user_share < 1)
         self.tasks = Tasks()
         self.spawn = self.tasks.spawn
         self.calls = Calls(self.post, answer, secrets.randbits(30), cluster.cannot_hear, self.patience)

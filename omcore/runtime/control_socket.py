@@ -22,6 +22,7 @@ from omcore.errors import ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, understands
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
+from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
 from omcore.users.accounts import person_of
 from omcore.users.confinement import FREE, Confinement, confinement_of
@@ -154,9 +155,11 @@ class ControlServer:
         handler: Handler,
         everybody: bool = False,
         hung_up: Callable[[int, str], None] = lambda uid, why: None,
+        cpu: CpuShares | None = None,
     ) -> None:
         """`hung_up` hears of each user whose connection was ended, and why."""
         self._hung_up = hung_up
+        self._cpu = cpu or CpuShares(divided=False)
         self._path = path
         self._everybody = everybody
         self._shares: dict[int, Share] = {}
@@ -209,7 +212,8 @@ class ControlServer:
         self._writers.add(writer)
         share.writers.add(writer)
         try:
-            await _Connection(reader, writer, uid, share).talk(self._handler)
+            talk = _Connection(reader, writer, uid, share).talk(self._handler)
+            await self._cpu.run(share.user if share.limited else None, talk)
         except (asyncio.IncompleteReadError, ConnectionError, TimeoutError):
             pass
         except RemoteProtocolError as error:

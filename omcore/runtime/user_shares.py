@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Hashable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Hashable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 
 from omcore.errors import RemoteProtocolError
@@ -35,7 +35,7 @@ class Bucket:
         self._ahead_s, self._each_s = most / per_s, 1.0 / per_s
         self._due = float("-inf")  # when the next would be asked at an even pace
 
-    def take(self, now: float, count: int = 1) -> float:
+    def take(self, now: float, count: float = 1) -> float:
         """Count requests; return the seconds that they have to wait."""
         self._due = max(self._due, now - self._ahead_s) + count * self._each_s
         return max(0.0, self._due - now)
@@ -103,6 +103,14 @@ def working_for(user: int | None) -> Iterator[None]:
     finally:
         held.clear()  # tasks that began in the block have copied the variable, and may outlive it
         asking.reset(token)
+
+
+@asynccontextmanager
+async def for_all(lock: asyncio.Lock) -> AsyncIterator[None]:
+    """Hold a lock that all users need: whoever has it must not wait for one user's turn."""
+    with working_for(None):
+        async with lock:
+            yield
 
 
 class Turns:

@@ -1,19 +1,26 @@
-"""What `test_promises.py` plays: ana and bob type commands on three nodes, each scene in a world of its own."""
+"""What `test_promises.py` plays: ana and bob type commands on three nodes, each scene in a world of its own.
+
+The client is used where there is no verb: for keys of the app, and for requests that no command would send.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import resource
 from pathlib import Path
 
 from omcore import audit
 from omcore.engine import job_manager
-from omcore.protocol import requests
+from omcore.jobs import guests
+from omcore.protocol import messages, requests
+from omcore.runtime import cpu_shares, user_shares
+from omcore.trust import guard
 from omcore.trust.guard import Verdict
 from omcore.trust.keys import CLUSTER_KEY
-from omcore.types import JobState, ProcKey, replace
+from omcore.types import JobId, JobState, ProcKey, replace
 from omcore.users.actions import start_of
-from tests.io.enginekit import attached, ended, until
+from tests.io.enginekit import Engine, attached, ended, until
 from tests.io.systemkit import ANA, BOB, ROOT, SHUT, as_user, job_spec, omview, system_cluster
 from tests.io.systemscenes import everything, process_of, refused, running
 
@@ -21,11 +28,26 @@ WWW = 33
 SECRET = "sleep 600; : --password=hunter"
 
 
+async def start(engine: Engine, uid: int, name: str, script: str, *more: str, before: tuple[str, ...] = ()) -> JobId:
+    await omview(engine, uid, "run", "--detach", "--name", name, *more, "--", "sh", "-c", script, before=before)
+    return next(home.id for home in engine.node.jobs.homes.values() if home.meta.name == name)
+
+
+async def invite(by: Engine, new: Engine, *more: str) -> None:
+    await omview(new, ROOT, "join", "-", typed=(await omview(by, ROOT, "invite", *more)).splitlines()[0])
+
+
+async def logged(engine: Engine) -> list[dict[str, object]]:
+    return list(json.loads(await omview(engine, ROOT, "audit", "--json")))
+
+
 async def digits_mean_the_number() -> None:
     async with system_cluster(ash={}, birch={"name": "3"}, cedar={}) as (ash, birch, cedar):
         assert any("this one is called node-3" in text for text in birch.node.context.warnings)
         await omview(ash, ANA, "run", "--detach", "--on", "3", "--", "sleep", "600")
-        assert (len(birch.node.jobs.held), len(cedar.node.jobs.held)) == (0, 1)
+        await start(ash, BOB, "nap", "exec sleep 600")
+        await omview(ash, BOB, "migrate", "nap", "3")
+        assert (len(birch.node.jobs.held), len(cedar.node.jobs.held)) == (0, 2)
         assert (await cedar.client.keys()).node in await omview(ash, ROOT, "key", "share", "3")
         assert [(one.places.state / CLUSTER_KEY).exists() for one in (birch, cedar)] == [False, True]
         await omview(ash, ROOT, "forget", "--yes", "3")
@@ -33,23 +55,25 @@ async def digits_mean_the_number() -> None:
 
 
 async def an_invitation_is_taken_back() -> None:
-    async with system_cluster(ash={}) as (ash,), system_cluster(birch={}) as (birch,):
+    async with system_cluster(ash={}, cedar={}) as (ash, _), system_cluster(birch={}) as (birch,):
         token, line = (await omview(ash, ROOT, "invite")).splitlines()
         for words in ("15 minutes", "one machine", "act as the users", "omview invite --revoke"):
             assert words in line
         await omview(ash, ROOT, "invite", "--revoke")
-        await refused(birch.client.join(token), "refused the token")
+        await omview(birch, ROOT, "join", "-", typed=token, fails="refused the token")
 
 
 async def a_caller_gets_no_more_than_he_has() -> None:
-    async with system_cluster(ash={"users": ("shut",)}) as (ash,):
+    async with system_cluster(ash={"users": ("shut",)}, birch={}, cedar={}) as (ash, *_):
         await omview(ash, WWW, "run", "--", "true", fails="www-data is none")
-        assert await ended((await as_user(ash, SHUT)).run(job_spec("true"))) == 0
+        await omview(ash, SHUT, "run", "--", "true")
         await omview(ash, BOB, "run", "--", "true", before=("unshare", "--mount"), fails="mount namespace of its own")
-        await attached((await as_user(ash, ANA)).run(job_spec(SECRET, "nap", detach=True)))
+        await start(ash, ANA, "nap", SECRET)
         listed = await omview(ash, BOB, "jobs", "--json", before=("unshare", "--pid", "--fork", "--mount-proc"))
         assert ("nap" in listed, "hunter" in listed) == (True, False)
 
+        few = ("prlimit", "--nofile=100:200")
+        assert await omview(ash, BOB, "run", "--on", "cedar", "--", "sh", "-c", "ulimit -Hn", before=few) == "200\n"
         bob = await as_user(ash, BOB, lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (100, 200)))
         for wished, got in (((), "100 200"), (((resource.RLIMIT_NOFILE, 900, 900),), "200 200")):
             spec = job_spec(f'[ "$(ulimit -Sn) $(ulimit -Hn)" = "{got}" ]')
@@ -58,13 +82,13 @@ async def a_caller_gets_no_more_than_he_has() -> None:
 
 async def a_job_stays_in_its_callers_cgroup() -> None:
     group = os.environ["LIMITED_GROUP"]
-    door = os.open(f"{group}/cgroup.procs", os.O_WRONLY)
-    async with system_cluster(ash={}, birch={}) as (ash, _):
-        bob = await as_user(ash, BOB, lambda: os.write(door, b"0"))
-        job = await attached(bob.run(job_spec("exec sleep 600", detach=True)))
-        assert ash.node.jobs.held[job].root_pid() in members(group)
+    inside = ("sh", "-c", f'echo 0 >{group}/cgroup.procs && exec "$@"', "sh")
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, *_):
+        job = await start(ash, BOB, "his", "exec sleep 600", before=inside)
+        hers = await start(ash, ANA, "hers", "exec sleep 600")
+        assert [ash.node.jobs.held[one].root_pid() in members(group) for one in (job, hers)] == [True, False]
         for node in ("birch", "home"):
-            assert (await ash.client.migrate(job, node)).ok
+            await omview(ash, BOB, "migrate", "his", node)
         assert ash.node.jobs.held[job].root_pid() in members(group)
     await until(lambda: not members(group))
 
@@ -75,15 +99,21 @@ def members(group: str) -> list[int]:
 
 async def rules_see_what_their_asker_sees() -> None:
     """/proc is mounted with hidepid=2."""
-    async with system_cluster(ash={"alerts": ("jobs command=*password* -> notify",)}) as (ash,):
-        ana, bob = await as_user(ash, ANA), await as_user(ash, BOB)
-        await attached(ana.run(job_spec(SECRET, "nap", detach=True)))
+    async with system_cluster(ash={"alerts": ("jobs command=*password* -> notify",)}, birch={}, cedar={}) as nodes:
+        ash, birch, _ = nodes
+
+        async def holds(engine: Engine, uid: int, *rule: str) -> bool:
+            return bool(json.loads(await omview(engine, uid, "alerts", "--json", *rule))[0]["holds"])
+
+        await start(ash, ANA, "nap", SECRET)
+        await birch.until(lambda view: bool(view.jobs))
         for about in ("processes", "jobs"):
             rule = f"{about} user=ana command=*password=h* -> notify"
-            assert [bool((await face.alerts(rule))[0].holds) for face in (ana, bob)] == [True, False]
+            assert [await holds(*who, rule) for who in ((ash, ANA), (ash, BOB), (birch, BOB))] == [True, False, False]
+        assert await omview(ash, BOB, "ps", "--json", "user=ana command=*password=h*") == "[]\n"
         await ash.until(lambda view: any(event.kind == "alert" for event in view.events))
-        assert not (await bob.alerts())[0].holds
-        assert "alert" not in [event.kind for event in (await bob.snapshot()).events]
+        assert not await holds(ash, BOB)
+        assert "alert" not in [event.kind for event in (await (await as_user(ash, BOB)).snapshot()).events]
 
 
 async def output_and_niceness_are_the_owners() -> None:
@@ -113,20 +143,21 @@ async def output_and_niceness_are_the_owners() -> None:
 async def command_lines_stay_on_their_node() -> None:
     nodes = system_cluster(ash={}, birch={"views": "names"}, cedar={"share": "look"})
     async with nodes as (ash, birch, cedar), system_cluster(oak={}) as (oak,):
-        await oak.client.join(await ash.client.invite(look=True))
+        await invite(ash, oak, "--look")
         for engine in (ash, birch, cedar):
             name = engine.config.name
-            await attached((await as_user(engine, ANA)).run(job_spec(f"{SECRET}-{name}", name, detach=True)))
+            await start(engine, ANA, name, f"{SECRET}-{name}")
         await ash.until(lambda view: len(view.jobs) == 3)
         listed = await omview(ash, BOB, "jobs", "--json")
         assert [name for name in ("ash", "birch", "cedar") if f"hunter-{name}" in listed] == ["ash"]
         view = await oak.until(lambda view: any(job.name == "ash" and job.rss_bytes for job in view.jobs))
         assert {(job.command, job.pid) for job in view.jobs} == {((), 0)}
+        assert "hunter" not in await omview(oak, ROOT, "jobs", "--json")
 
 
 async def a_friend_gets_no_job_either() -> None:
     async with system_cluster(ash={"homes": ("2",)}, birch={}, cedar={}) as (ash, birch, cedar):
-        job = await attached((await as_user(ash, ANA)).run(job_spec("sleep 600", "nap", detach=True)))
+        job = await start(ash, ANA, "nap", "sleep 600")
         await birch.until(running(job))
         said = await omview(
             birch, ANA, "migrate", "nap", "cedar", fails="may not order that a job of ash goes to cedar"
@@ -134,13 +165,49 @@ async def a_friend_gets_no_job_either() -> None:
         assert 'hint: ash says: Its owner can, on ash; or root there adds "3" to may_host' in said
         assert not cedar.node.jobs.held
         ash.node.permissions._config = replace(ash.config, may_host=("3",))
-        assert (await (await as_user(birch, ANA)).migrate(job, "cedar")).ok
+        await omview(birch, BOB, "migrate", "nap", "cedar", fails="not yours")
+        await omview(birch, ANA, "migrate", "nap", "cedar")
+
+
+async def each_removal_is_logged() -> None:
+    async with system_cluster(ash={}, birch={}) as (ash, birch), system_cluster(cedar={}) as (cedar,):
+        await omview(birch, ANA, "invite", fails="Only root")
+        await invite(birch, cedar)
+        await cedar.names("ash", "birch", "cedar")
+        forget = ("forget", "--yes", "--with-invited")
+        await omview(ash, BOB, *forget, "birch", fails="Only root")
+        await omview(cedar, ROOT, *forget, "birch", fails="Only a keyholder removes")
+        await omview(ash, ROOT, *forget, "birch")
+        assert [line["event"] for line in await logged(ash)].count("forgotten") == 2
+
+
+async def a_look_member_stays_in() -> None:
+    guard.BAD_LIMIT = 2
+    async with system_cluster(ash={}, birch={}) as (ash, _), system_cluster(oak={}) as (oak,):
+        await invite(ash, oak, "--look")
+        await start(ash, ANA, "nap", "sleep 600")
+        await oak.until(lambda view: bool(view.jobs))
+        await omview(oak, BOB, "run", "--on", "ash", "--", "true", fails="look only")
+        await omview(oak, ANA, "kill", "nap", fails="look only")
+        assert not ash.node.guard.is_cut(oak.node.me, ash.node.now())
+
+
+async def a_hint_holds_no_trap() -> None:
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, _):
+        await omview(birch, ROOT, "node", "birch", "block", "on")
+        info = birch.node.info
+        birch.node.cluster.me = replace(info, name="birch; true #", serial=info.serial + 9)
+        birch.node.post(ash.node.me, messages.Hello(birch.node.info))
+        await until(lambda: "true" in ash.node.cluster.name(birch.node.me))
+        await start(ash, ANA, "nap", "sleep 600")
+        assert "; true" not in await omview(ash, ANA, "migrate", "nap", "2", fails="block off")
+        await omview(ash, BOB, "run", "--on", "2", "--", "true", fails=" says: omview node")
 
 
 async def refusals_and_deeds_are_logged() -> None:
-    async with system_cluster(ash={}, birch={}) as (ash, birch):
-        ana, bob, far_ana, far_bob = [await as_user(one, uid) for one in (ash, birch) for uid in (ANA, BOB)]
-        assert await ended(ana.run(job_spec("true", "quick"))) == 0
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, cedar):
+        bob, far_ana, far_bob = await as_user(ash, BOB), await as_user(cedar, ANA), await as_user(birch, BOB)
+        await omview(ash, ANA, "run", "--", "true")
         with process_of(ANA) as pid:
             look = requests.AskInside(ProcKey(1, pid, start_of(pid)))
             await everything(far_ana.open(look))
@@ -148,31 +215,32 @@ async def refusals_and_deeds_are_logged() -> None:
                 await refused(everything(face.open(look)), "You may not look into process")
         audit.ALLOWANCE_BYTES = 0
         before = (ash.places.state / audit.AUDIT).stat().st_size
-        for attempt in (bob.invite(), bob.rotate_key(), bob.export_key("a passphrase"), bob.stop_engine()):
-            await refused(attempt, "Only root")
+        for words in ("invite", "key rotate", f"key export /tmp/key-{os.getpid()}"):
+            await omview(ash, BOB, *words.split(), typed="a long passphrase\n" * 2, fails="Only root")
+        await refused(bob.stop_engine(), "Only root")  # `serve --stop` refuses before it asks
         assert (ash.places.state / audit.AUDIT).stat().st_size == before
         assert (ash.places.state / audit.APART / "user-2002-refused.log").exists()
-        logged = {
+        lines = {
             (line.get("actor"), line.get("what", line["event"]), line.get("via"), str(line.get("result", ""))[:7])
-            for line in ash.audit()
+            for line in await logged(ash)
         }
-        assert logged >= {
+        assert lines >= {
             (None, "rights", None, ""),
             ("ana (2001)", "started", None, ""),
-            ("ana (2001)", "look inside", "birch", "done"),
+            ("ana (2001)", "look inside", "cedar", "done"),
             ("bob (2002)", "look inside", "birch", "refused"),
             *(("bob (2002)", what, "local", "refused") for what in ("invite", "rotate key", "export key", "stop")),
-        }
+        }, lines
 
 
 async def one_user_crowds_out_no_other() -> None:
     job_manager.KEEP_ENDED = 2
-    async with system_cluster(ash={}, birch={}) as (ash, birch):
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, _):
         ana, bob = await as_user(ash, ANA), await as_user(ash, BOB)
-        await attached(ana.run(job_spec("echo result", "hers", detach=True)))
+        await start(ash, ANA, "hers", "echo result")
         await ash.until(lambda view: view.jobs[0].state is JobState.ENDED)
-        for _ in range(3):
-            assert await ended(bob.run(job_spec("true"))) == 0
+        for node in ("ash", "birch", "cedar"):
+            await omview(ash, BOB, "run", "--on", node, "--", "true")
         await until(lambda: len(ash.node.jobs.homes) <= 3)
         assert await omview(ash, ANA, "logs", "hers") == "result\n"
         assert [job.user for job in ash.node.jobs.jobs.views_for_peers()] == ["bob", "ana", "bob"]
@@ -184,3 +252,48 @@ async def one_user_crowds_out_no_other() -> None:
             assert many[-1].inbox.empty()  # she did not wait behind him
             assert not birch.node.guard.dropped[ash.node.me, Verdict.RATE]
             await bob.close()
+
+
+async def the_last_places_are_for_others() -> None:
+    guests.JOB_DESCRIPTORS = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 3
+    async with system_cluster(ash={}, birch={}, cedar={"max_guests": 2}) as (ash, birch, _):
+        await start(ash, BOB, "one", "sleep 600", "--on", "cedar")
+        await omview(birch, BOB, "run", "--on", "cedar", "--", "true", fails="cedar has 1 of your guests")
+        await start(ash, BOB, "two", "sleep 600")
+        await omview(ash, BOB, "migrate", "two", "cedar", fails="cedar has 1 of your guests")
+        await omview(ash, BOB, "run", "--", "true", fails="ash has 2 of your jobs")
+        await omview(ash, ANA, "run", "--on", "cedar", "--", "true")
+
+
+async def who_has_used_his_time_waits_alone() -> None:
+    """Time that was used hardly comes back here."""
+    cpu_shares.SHARE, cpu_shares.ALONE, user_shares.PER_S = 1e-7, 1, 1e6
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, _):
+        bob = await as_user(ash, BOB)
+        views = bob.open(requests.Follow())
+        jobs = [
+            await start(at, BOB, on, "while echo; do sleep 0.05; done", "--on", on)
+            for at, on in ((ash, "cedar"), (birch, "ash"))
+        ]
+        logs = [at.node.jobs.homes[job].terminal.logs["out"] for at, job in zip((ash, birch), jobs, strict=True)]
+        share = ash.node.context.cpu.of(BOB)
+        assert share is not None
+        while not share.over:
+            for _ask in range(10):
+                bob.open(requests.AskBest())
+            await ash.client.best()
+        await omview(ash, ANA, "run", "--", "true")
+        before = views.inbox.qsize(), [log.end for log in logs]
+        assert await omview(ash, ANA, "run", "--", "sh", "-c", "sleep 0.3; echo served") == "served\n"
+        assert (views.inbox.qsize(), [log.end for log in logs]) == before
+
+
+async def unread_input_is_bounded() -> None:
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, *_):
+        bob = await as_user(ash, BOB)
+        share, stream = ash.node.control._shares[BOB], bob.open(requests.Follow())
+        stream.send(requests.Input(0, bytes(1 << 19)))
+        await until(lambda: not share.writers and not share.held_bytes)
+        typed = "x" * 2 * user_shares.HELD_BYTES
+        await omview(ash, BOB, "run", "--on", "birch", "--", "sleep", "0.5", typed=typed)
+        await omview(ash, ANA, "run", "--", "true")

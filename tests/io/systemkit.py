@@ -21,7 +21,7 @@ from pathlib import Path
 
 from omcore.client import SocketClient
 from omcore.config import Config
-from omcore.paths import SHARED_MEMORY, Paths
+from omcore.paths import SHARED_MEMORY, Paths, host_tag
 from omcore.protocol import requests
 from omcore.protocol.codec import MAX_CONTROL_BYTES
 from omcore.runtime.control_socket import frame, read_frame
@@ -187,7 +187,9 @@ async def as_user(engine: Engine, uid: int, prepare: Callable[[], object] = lamb
     return SocketClient(reader, writer)
 
 
-async def omview(engine: Engine, uid: int, *words: str, before: Sequence[str] = (), fails: str = "") -> str:
+async def omview(
+    engine: Engine, uid: int, *words: str, before: Sequence[str] = (), fails: str = "", typed: str = ""
+) -> str:
     """Type a command as this user on the engine's node; all that it prints.  It must succeed, or say `fails`.
 
     `before`: what confines it.  It opens files as root, because the tests' Python may lie where only root can.
@@ -195,12 +197,15 @@ async def omview(engine: Engine, uid: int, *words: str, before: Sequence[str] = 
     home = engine.places.runtime.parent
     with suppress(FileExistsError):
         os.symlink(engine.places.runtime, home / "omview")
+        (states := home / ".local/state/omview").mkdir(parents=True)
+        os.symlink(engine.places.state, states / host_tag())
     done = await asyncio.to_thread(
         subprocess.run,
         [*before, sys.executable, "-P", "-c", _AS_USER.format(uid), *words],
         env={"PATH": os.environ["PATH"], "HOME": str(home), "XDG_RUNTIME_DIR": str(home), "PYTHONPATH": str(SOURCES)},
         cwd="/",
-        stdin=subprocess.DEVNULL,
+        input=typed,
+        start_new_session=True,  # or a passphrase would be asked at the terminal of the tests
         capture_output=True,
         text=True,
         timeout=WAIT_S,

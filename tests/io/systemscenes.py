@@ -465,7 +465,7 @@ async def others_processes_are_seen_as_proc_shows_them() -> None:
         bob, ana, root = [await as_user(ash, uid) for uid in (BOB, ANA, ROOT)]
         job = await attached(ana.run(job_spec("sleep 601", "nap", detach=True)))
         await ash.until(lambda view: any(row.id == job and row.pid for row in view.jobs))
-        assert {row.user for row in await rows_of(bob, 1)} == set()
+        assert {row.user for row in await rows_of(bob, 1)} <= {"bob"}  # other tests may run some of his
         assert {row.user for row in await rows_of(ana, 1)} == {"ana"}
         assert {"root", "ana"} <= {row.user for row in await rows_of(root, 1)}
         assert await rows_of(await as_user(birch, ROOT), 1) == []

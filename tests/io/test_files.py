@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import socket
 import stat
 from collections.abc import Callable
@@ -133,6 +134,13 @@ def arrive(store: FileStore, *files: tuple[ShippedFile, bytes]) -> None:
         (directory / file.name).write_bytes(content)
         (directory / file.name).chmod(0o600)
     store.take(directory, [file for file, _ in files])
+
+
+def test_a_users_files_leave_disk_for_others(tmp_path: Path) -> None:
+    half = ShippedFile("/big", shutil.disk_usage(tmp_path).free // 2, 0o644, "0" * 56)
+    FileStore(tmp_path / "ana", 1 << 60, share=0.75).make_room([half], ())
+    with pytest.raises(Refused, match="has room for"):
+        FileStore(tmp_path / "bob", 1 << 60, share=0.25).make_room([half], ())
 
 
 def test_what_came_once_need_not_come_again(store: FileStore) -> None:

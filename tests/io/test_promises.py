@@ -69,3 +69,27 @@ def test_refusals_and_deeds_are_logged() -> None:
 
 def test_one_user_crowds_out_no_other() -> None:
     in_own_world(SCENES, "one_user_crowds_out_no_other")
+
+
+def test_only_a_keyholder_removes_several_and_logs_each() -> None:
+    in_own_world(SCENES, "each_removal_is_logged")
+
+
+def test_refused_commands_leave_a_look_member_in() -> None:
+    in_own_world(SCENES, "a_look_member_stays_in")
+
+
+def test_a_hint_holds_no_trap() -> None:
+    in_own_world(SCENES, "a_hint_holds_no_trap")
+
+
+def test_the_last_places_are_for_other_users() -> None:
+    in_own_world(SCENES, "the_last_places_are_for_others")
+
+
+def test_who_has_used_his_time_waits_alone() -> None:
+    in_own_world(SCENES, "who_has_used_his_time_waits_alone")
+
+
+def test_what_a_user_sends_does_not_pile_up() -> None:
+    in_own_world(SCENES, "unread_input_is_bounded")

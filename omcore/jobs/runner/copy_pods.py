@@ -108,7 +108,7 @@ class CopyPods(ABC):
         except BaseException:
             limits.lift(self.id, epoch)
             raise
-        self.pod_options.may_kill(pod)
+        self.pod_options.tie_to_owner(pod)
         limits.join(spec.cgroups, pod.shim_pid)
         await self.pod_options.probe(pod, spec.kdat)
         if address := self._jobs.records.ties(self.id).address:

@@ -154,7 +154,7 @@ class LocalCopy(CopyPods):
         facts = inputs.Facts(heir=heir)
         if pod is not None:
             self.pods[record.pod] = pod
-            self.pod_options.may_kill(pod)
+            self.pod_options.tie_to_owner(pod)
             self.cgroup = freezer.frozen(pod.shim_pid, self.id)
             self.streams.stopped = pod.stopped
             self.streams.begin(pod)

@@ -66,17 +66,18 @@ class PodOptions:
 
     async def probe(self, pod: Pod, kdat: Path | None) -> None:
         """The first pod of this engine sees to it that CRIU knows the kernel: no job need stand still for that."""
-        async with self._jobs.probing:
+        async with self._jobs.probing[kdat]:
             if kdat is None or kdat in self._jobs.probed:
                 return
             with contextlib.suppress(PodError):  # then the first dump does it
                 await pod.probe()
             self._jobs.probed.add(kdat)
 
-    def may_kill(self, pod: Pod) -> None:
-        """Where this engine has no right to kill a user's shim, it does so as the user."""
+    def tie_to_owner(self, pod: Pod) -> None:
+        """Count what a user's pod says as work for him, and kill it as him where the engine has no right to."""
         account = self._jobs.records.owner(self._id)
         if account is not None:
+            pod.cpu_share = self._context.cpu.of(account.uid)
             pod.on_forbidden = lambda pid, start: self._jobs.permissions.kill(account, pid, start)
 
     async def images(self, epoch: Epoch) -> Path:

@@ -1,0 +1,139 @@
+"""Divides the time of an engine for all users: its one event loop, and its threads.
+
+Each piece of work for a user is timed.  Once he is over his share, his next pieces wait in a queue of his own, and the
+loop is free for the others meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import types
+from collections import defaultdict, deque
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from contextvars import Context
+from typing import Any, TypeVar
+
+from omcore.runtime.user_shares import Bucket, asking, working_for
+from omcore.users.rules import ROOT
+
+T = TypeVar("T")
+
+SHARE = 0.25
+"""Of the engine's time, for one user.  It is low because the loop's own work for him is not timed."""
+ALONE, ALONE_AFTER_S = 3, 2.0
+"""He gets so many times as much when the engine has worked for nobody else for so long."""
+BURST_S = 0.25
+USER_THREADS = 8
+COMMON_THREADS = 2048
+"""For work on jobs, made when needed: each may wait for a helper's child that the job's owner has stopped."""
+
+
+class CpuShare:
+    """One user's share."""
+
+    def __init__(self, is_alone: Callable[[object], bool]) -> None:
+        self._is_alone = is_alone
+        self._spent = Bucket(BURST_S, SHARE)
+        self.waiting: deque[Callable[[], object]] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self.threads = ThreadPoolExecutor(USER_THREADS)
+
+    @property
+    def over(self) -> bool:
+        """Whether his next work must wait."""
+        return bool(self.waiting or self._debt_s())
+
+    def _debt_s(self) -> float:
+        return self._spent.take(time.monotonic(), 0)
+
+    @contextmanager
+    def timed(self) -> Iterator[None]:
+        """Count the time of a block that does not await."""
+        began = time.thread_time()
+        try:
+            yield
+        finally:
+            self._spent.take(time.monotonic(), (time.thread_time() - began) / (ALONE if self._is_alone(self) else 1))
+
+    def do(self, work: Callable[[], object]) -> None:
+        """Do some work now, or when it is his turn."""
+        if not self.over:
+            with self.timed():
+                work()
+            return
+        self.waiting.append(work)
+        self._plan()
+
+    def _plan(self) -> None:
+        if self.waiting and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(self._debt_s(), self._next, context=Context())
+
+    def _next(self) -> None:
+        """One piece for each round of the loop: what that wakes is timed before the next one begins."""
+        self._timer = None
+        try:
+            if not self._debt_s():
+                with self.timed():
+                    self.waiting.popleft()()
+        finally:
+            self._plan()
+
+    @types.coroutine
+    def run(self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+        """Await a coroutine, each of its steps in his turn; those under `working_for(None)` serve others, too."""
+        thrown: BaseException | None = None
+        while True:
+            if thrown is None and asking.get() and self.over:
+                turn = asyncio.Event()
+                self.do(turn.set)
+                try:
+                    yield from turn.wait().__await__()
+                except (asyncio.CancelledError, GeneratorExit) as error:
+                    thrown = error
+            try:
+                with self.timed():
+                    awaited = work.send(None) if thrown is None else work.throw(thrown)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            try:
+                thrown = None
+                yield awaited
+            except BaseException as error:  # it is the coroutine's to handle
+                thrown = error
+
+
+class CpuShares(ThreadPoolExecutor):
+    """The shares of all users.  As the loop's executor it gives the requests of each their own threads."""
+
+    def __init__(self, divided: bool) -> None:
+        super().__init__(COMMON_THREADS)
+        self._divided = divided
+        self._shares: dict[int, CpuShare] = defaultdict(lambda: CpuShare(self._worked_for))
+        self._last: tuple[object, float] = None, 0.0  # for whom the engine has worked, and since when
+        if divided:
+            asyncio.get_running_loop().set_default_executor(self)
+
+    def _worked_for(self, share: object) -> bool:
+        """Note for whom the engine works; True if he has it to himself."""
+        if self._last[0] is not share:
+            self._last = share, time.monotonic()
+        return time.monotonic() - self._last[1] > ALONE_AFTER_S
+
+    def of(self, user: int | None) -> CpuShare | None:
+        """Return a user's share; None where nothing limits him."""
+        return self._shares[user] if self._divided and user is not None and user != ROOT else None
+
+    async def run(self, user: int | None, work: Coroutine[Any, Any, T]) -> T:
+        """Await a coroutine within a user's share."""
+        self._worked_for(share := self.of(user))
+        with working_for(user):
+            return await (share.run(work) if share else work)
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        if (user := asking.get()) and (share := self.of(user[0])):
+            return share.threads.submit(share.timed()(fn), *args, **kwargs)
+        return super().submit(fn, *args, **kwargs)

@@ -1,0 +1,73 @@
+"""A user's share of the time and the threads of an engine for all."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from functools import partial
+
+import pytest
+
+from omcore.runtime import cpu_shares
+from omcore.runtime.cpu_shares import CpuShare, CpuShares
+from omcore.runtime.user_shares import for_all
+from tests.io.enginekit import until
+
+ANA, BOB = 2001, 2002
+
+
+@pytest.fixture(autouse=True)
+def _no_credit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cpu_shares, "BURST_S", 0.001)
+
+
+def compute() -> None:
+    end = time.thread_time() + 0.005
+    while time.thread_time() < end:
+        pass
+
+
+async def test_work_beyond_the_share_is_done_later_in_order_and_at_its_pace() -> None:
+    share, began, done = CpuShare(lambda _: False), time.monotonic(), list[int]()
+    for number in range(10):
+        share.do(compute)
+        share.do(partial(done.append, number))
+    await until(lambda: len(done) == 10)
+    assert done == list(range(10))
+    assert time.monotonic() - began > 0.045 / cpu_shares.SHARE
+
+
+async def test_a_request_that_waits_holds_no_common_lock_and_can_be_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cpu_shares, "SHARE", 1e-7)
+    lock, steps = asyncio.Lock(), []
+
+    async def request() -> None:
+        try:
+            async with for_all(lock):
+                compute()
+                await asyncio.sleep(0)
+            steps.append("unlocked")
+            await asyncio.sleep(0)
+            steps.append("went on")
+        finally:
+            steps.append("tidied")
+
+    task = asyncio.create_task(CpuShares(divided=True).run(BOB, request()))
+    await until(lambda: steps, 10)
+    task.cancel()
+    await asyncio.wait({task})
+    assert (task.cancelled(), steps) == (True, ["unlocked", "tidied"])
+
+
+async def test_one_users_threads_hold_up_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cpu_shares, "COMMON_THREADS", 2)
+    shares, free = CpuShares(divided=True), threading.Event()
+    blocked = asyncio.gather(*(shares.run(BOB, asyncio.to_thread(free.wait)) for _ in range(20)))
+    try:
+        for user in (ANA, None):
+            async with asyncio.timeout(10):
+                await asyncio.create_task(shares.run(user, asyncio.to_thread(compute)))
+    finally:
+        free.set()
+        await blocked
