@@ -128,6 +128,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An arriving job resumes only after a disk write. A crash in that moment then leaves no doubt."""
     move_rate: Rate = 0
     """How fast each move from here may send."""
+    copy_ahead: bool = True
+    """The memory of a large job leaves this node while the job still runs."""
     compress: Compress = "off"
     """Compress memory on its way; with `auto` while that is faster. Both nodes need the extra `zstd`."""
     log_level: Level = "info"
@@ -193,6 +195,7 @@ ALLOWED = {
     "gossip.suspicion": "a number from 2 to 60",
     "grant_sync": "true or false",
     "move_rate": "bytes a second, 65536 or more; 0: no limit",
+    "copy_ahead": "true or false",
     "compress": '"off", "zstd" or "auto"',
     "log_level": '"debug", "info", "warning" or "error"',
     **dict.fromkeys(("homes", "root_peers", "may_host"), 'a list of numbers or keys of nodes, or ["*"] for all'),

@@ -9,6 +9,8 @@ import time
 from collections.abc import Sequence
 from functools import lru_cache
 
+from omcore.types import MoveView
+
 ZERO = "·"
 UNKNOWN = "?"
 WIDE_FROM = "\u0300"  # all printable characters before it take one cell
@@ -231,3 +233,12 @@ def wrap(text: str, width: int, limit: int) -> list[str]:
     if len(lines) > limit:
         lines = [*lines[: limit - 1], cut(" ".join(lines[limit - 1 :]), width)]
     return lines
+
+
+def moved(move: MoveView) -> str:
+    """Return the bytes of a move so far: `1.4 of 2.2 GiB`, with the rate while it copies ahead; "" for none."""
+    if not move.bytes_total:
+        return size(move.bytes_done) if move.bytes_done else ""
+    done, total = size(move.bytes_done), size(move.bytes_total)
+    speed = f", {size(move.ahead.bytes_per_s)}/s" if move.ahead and move.copies_ahead else ""
+    return f"{done.removesuffix(total[-4:])} of {total}{speed}"

@@ -4,15 +4,17 @@ Moves a program that touches its memory all the time and measures its own stands
 lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`tools/bare_hop.py`: dump, sendfile,
 restore).  Prints both, and ends with 1 if a promise is broken.
 
-bench_migrate.py [16] [256] [1024] [lazy] [ten] [gigabit] [shim] [--rounds N]
+bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [--rounds N]
 
-only these sizes (MiB); a large one whose memory follows; ten jobs at once, over a network that costs nothing and over
-gigabit Ethernet; a shim's memory
+only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
+a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
+a shim's memory
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import statistics
 import sys
@@ -38,13 +40,16 @@ TEN_FREEZE = 0.75  # of what each stands still where all go at once
 GIGABIT = ("tbf", "rate", "1gbit", "burst", "1mb", "latency", "50ms")
 SHIM_MIB = 12.0
 LAZY_MIB, LAZY_S, LAZY_ROUNDS = 1024, 0.4, 5
+BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 10.0
+IDLE_MIB, IDLE_S = 256, 0.15
+AHEAD_ROUNDS = 5
 QUIET_IDLE = 1.5  # cores; two of them are needed by what is measured
 QUIET_S = 10.0
 
 
-def start_job(made: Hosts, name: str, megabytes: int, *more: str) -> None:
+def start_job(made: Hosts, name: str, megabytes: int, *more: str, program: str = "ticker.py") -> None:
     """A ticker under omview on node1."""
-    ticker = (PYTHON, str(HERE / "ticker.py"), str(megabytes), *more)
+    ticker = (PYTHON, str(HERE / program), str(megabytes), *more)
     made.on("node1", OMVIEW, "run", "--detach", "--name", name, "--", *ticker)
     wait_for(lambda: "READY" in made.on("node1", OMVIEW, "logs", name), 120)
 
@@ -84,12 +89,69 @@ def freeze(megabytes: int, rounds: int) -> list[Number]:
         ours, bare = [], []
         for count in range(rounds):
             quiet()
-            made.on("node1", OMVIEW, "migrate", "ticker", "home" if count % 2 else "node2")
+            made.on("node1", OMVIEW, "migrate", "--no-ahead", "ticker", "home" if count % 2 else "node2")
             ours.append(newest_gap(made, "ticker", count + 1))
             quiet()
             made.bare_hop(count % 2, [pid])
             bare.append(last_gap(log.read_text, count + 1))
     return [beside(f"freeze of a job of {megabytes} MiB", ours, bare, SIZES[megabytes][0])]
+
+
+def _hop(made: Hosts, count: int, *options: str) -> tuple[float, float]:
+    """Make the writer's next move; returns its freeze as it sees that itself, and the total time."""
+    time.sleep(2.0)  # the images of the last move are deleted meanwhile
+    said = made.on("node1", OMVIEW, "migrate", "--json", *options, "writer", "home" if count % 2 else "node2")
+    return newest_gap(made, "writer", count + 1), json.loads(said)["total_s"]
+
+
+def _ahead_and_plain(megabytes: int, rate: int, rounds: int) -> tuple[list[float], list[float]]:
+    """Freezes and total times of moves that are in turn copied ahead and plain."""
+    with hosts(LAB, 2) as made:
+        start_job(made, "writer", megabytes, str(rate), program="page_writer.py")
+        hops = [_hop(made, count, *["--no-ahead"] * (count % 2)) for count in range(2 * rounds)]
+    return [hop[0] for hop in hops], [hop[1] for hop in hops]
+
+
+def ahead(rounds: int) -> list[Number]:
+    """A large job that keeps writing, copied ahead beside the plain move."""
+    frozen, total = _ahead_and_plain(BUSY_MIB, BUSY_RATE, rounds)
+    what = f"{BUSY_MIB} MiB copied ahead, {BUSY_RATE} MiB/s change"
+    return [
+        beside(f"freeze, {what}", frozen[::2], frozen[1::2], BUSY_FREEZE, "plain"),
+        beside(f"total, {what}", total[::2], total[1::2], BUSY_TOTAL, "plain"),
+    ]
+
+
+def idle(rounds: int) -> list[Number]:
+    """A job that sleeps, copied ahead."""
+    frozen, _ = _ahead_and_plain(IDLE_MIB, 0, rounds)
+    why = f"promised; plain {statistics.median(frozen[1::2]):.3f} s, n={rounds}, best {min(frozen[::2]):.3f}"
+    return [Number(f"freeze, {IDLE_MIB} MiB copied ahead, idle", statistics.median(frozen[::2]), IDLE_S, "s", why)]
+
+
+def speed(rounds: int) -> list[Number]:
+    """What a job loses while it is copied ahead.  Over gigabit: else the stream's two ends take its core."""
+    losses, freezes = [], []
+    with hosts(LAB, 2) as made:
+        for host in ("node1", "node2"):
+            made.on(host, "tc", "qdisc", "add", "dev", "eth0", "root", *GIGABIT)
+        start_job(made, "writer", BUSY_MIB, str(BUSY_RATE), program="page_writer.py")
+        for count in range(rounds):
+            time.sleep(1.0)
+            began = time.time()
+            frozen_s, total_s = _hop(made, count)
+            log = made.on("node1", OMVIEW, "logs", "writer").rpartition("GAP")[0].splitlines()[:-1]
+            work = [(float(row[1]), int(row[2])) for row in map(str.split, log) if row[0] == "WORK"]
+            during = _steps_per_s(work, work[-1][0] - (total_s - frozen_s), work[-1][0])
+            losses.append(100 * (1 - during / _steps_per_s(work, began, began + 2.0)))
+            freezes.append(frozen_s)
+    why = f"promised; n={rounds}, worst {max(losses):.1f}, frozen {statistics.median(freezes):.3f} s"
+    return [Number("speed lost while copied ahead over gigabit", statistics.median(losses), BUSY_LOSS, "%", why)]
+
+
+def _steps_per_s(work: list[tuple[float, int]], start: float, end: float) -> float:
+    first, *_, last = (row for row in work if start <= row[0] <= end)
+    return (last[1] - first[1]) / (last[0] - first[0])
 
 
 def lazy(rounds: int) -> list[Number]:
@@ -146,11 +208,11 @@ def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
     ]
 
 
-def beside(what: str, ours: Sequence[float], bare: Sequence[float], times: float) -> Number:
+def beside(what: str, ours: Sequence[float], bare: Sequence[float], times: float, other: str = "bare CRIU") -> Number:
     """Our median against the reference's, with the best of both in the words."""
     mine, reference = statistics.median(ours), statistics.median(bare)
     best = f"best {min(ours):.3f}/{min(bare):.3f}"
-    why = f"{times:g} x bare CRIU ({reference:.3f} s); it is {mine / reference:.2f} x, n={len(ours)}, {best}"
+    why = f"{times:g} x {other} ({reference:.3f} s); it is {mine / reference:.2f} x, n={len(ours)}, {best}"
     return Number(what, mine, times * reference, "s", why)
 
 
@@ -178,7 +240,7 @@ def _is_shim(pid: int) -> bool:
 
 def main() -> int:
     """Measure what was asked for; each line is printed as soon as it is known."""
-    known = [*map(str, SIZES), "lazy", "ten", "gigabit", "shim"]
+    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", metavar="WHAT", help=" ".join(known))
     parser.add_argument("--rounds", type=int, default=0, help="pairs of hops (at least 5 to mean anything)")
@@ -192,6 +254,8 @@ def main() -> int:
     for what in asked.what or known:
         if what == "shim":
             numbers = shim()
+        elif measure := {"ahead": ahead, "idle": idle, "speed": speed}.get(what):
+            numbers = measure(asked.rounds or AHEAD_ROUNDS)
         elif what == "lazy":
             numbers = lazy(asked.rounds or LAZY_ROUNDS)
         elif what == "ten":

@@ -19,7 +19,7 @@ from collections import Counter, deque
 from omcore.errors import LabError
 from tests.chaos.heirs import run_seed
 from tests.chaos.hosts import ChaosLab
-from tests.chaos.plan import PARTING, PARTS_FROM, POINTS, TAIL, TAKEOVER, draw
+from tests.chaos.plan import AHEAD, AHEAD_FROM, PARTING, PARTS_FROM, POINTS, TAIL, TAKEOVER, draw
 from tests.chaos.run import Result
 
 LINE_BYTES = 1 << 24
@@ -97,7 +97,7 @@ def report(results: list[Result], seconds: float) -> int:
     print("jobs:", ", ".join(f"{n} {what}" for what, n in kinds.most_common()))
     print("faults:", ", ".join(f"{n} {what}" for what, n in actions.most_common()))
     print("steps hit:")
-    for point in (*POINTS, *TAKEOVER, *PARTING, TAIL):
+    for point in (*POINTS, *TAKEOVER, *PARTING, *AHEAD, TAIL):
         struck = sum(f" at {point} " in one for result in results for one in result.fired)
         print(f"  {point:<32} reached {hits[point]:>6}   struck {struck:>4}")
     doubled = sum("two copies ran" in word or word.startswith("deed") for word in words)
@@ -127,6 +127,7 @@ async def main() -> int:
     seeds = [int(seed) for seed in asked.seeds.split(",") if seed] or list(range(asked.first, asked.first + asked.runs))
     if not asked.seeds and asked.first < PARTS_FROM:
         seeds += range(PARTS_FROM + asked.first, PARTS_FROM + asked.first + asked.runs // 5)
+        seeds += range(AHEAD_FROM + asked.first, AHEAD_FROM + asked.first + asked.runs // 5)
     started = time.monotonic()
     return report(await chaos(seeds, asked.labs, asked.verbose), time.monotonic() - started)
 

@@ -9,6 +9,9 @@ import msgspec
 from omcore.errors import ConfigError
 from omcore.types.balance import Price
 
+FILL_BYTES_PER_S = 2.4e9
+"""How fast memory that was copied ahead is put into the restored job, which stands still for that."""
+
 
 class BalanceConfig(msgspec.Struct, frozen=True):
     """Settings of the balancer; durations in seconds, shares from 0 to 1, loads in jobs per core of speed 1.
@@ -51,8 +54,7 @@ class BalanceConfig(msgspec.Struct, frozen=True):
                 f"it must be more than usher_free ({self.usher_free}) and less than 1",
             )
 
-    def cost_s(self, rss_bytes: int, measured: Price | None = None) -> float:
-        """What moving a job of this size costs it: the fixed part and the copy."""
-        if measured is not None:
-            return measured.fixed_s + rss_bytes / measured.rate_bps
-        return self.fixed_s + rss_bytes / self.bandwidth
+    def cost_s(self, rss_bytes: int, measured: Price | None = None, spared_bytes: int = 0) -> float:
+        """How long a job of this size stands still in a move; `spared_bytes` of it are copied while it runs."""
+        fixed_s, rate = (measured.fixed_s, measured.rate_bps) if measured else (self.fixed_s, self.bandwidth)
+        return fixed_s + (rss_bytes - spared_bytes) / rate + spared_bytes / max(rate, FILL_BYTES_PER_S)

@@ -67,6 +67,7 @@ class Candidate(msgspec.Struct, frozen=True):
     priority: int = 0  # who has more goes first to a better place, and last where one must go for want of memory
     scattered: bool = False  # its busy processes leave one by one: only want of memory sends all of it away
     near_files: bool = False  # its owner says that it reads and writes: only want of memory sends it away
+    spared_bytes: int = 0  # of `rss_bytes`, what copying ahead would take out of its freeze
 
     def may_go(self, number: int) -> bool:
         """True if the job's settings allow that node."""

@@ -119,7 +119,8 @@ def gain(
         adds = job.load / node.capacity
         if load <= node.load + config.margin * adds or not job.may_go(node.number):
             continue
-        gain_s = job.cpu_s * (at_pace - _pace(node.load + adds, node.speed)) - config.cost_s(job.rss_bytes, node.price)
+        freeze_s = config.cost_s(job.rss_bytes, node.price, job.spared_bytes)
+        gain_s = job.cpu_s * (at_pace - _pace(node.load + adds, node.speed)) - freeze_s
         if gain_s > 0 and has_room(node, job.rss_bytes, config):
             options.append(node)
             most = max(most, gain_s)

@@ -91,7 +91,7 @@ def _freeze(h: HomeCore, move: Move) -> Freeze:
         address=where.address if where else "",
         key=where.key if where else b"",
         mode=q.mode,
-        max_freeze_s=_most_freeze_s(h, q),
+        max_freeze_s=_most_freeze_s(h, q) + q.ahead_s,
         spec=q.spec,
     )
 
@@ -251,7 +251,7 @@ def freeze_noted(h: HomeCore, ok: bool) -> None:
         return
     request = h.request or MoveRequested(h.move.dest)
     h.become(HomeState.FREEZING)
-    h._arm(Timer.READY, max(3 * request.forecast_s + 10.0 * h.patience, _most_freeze_s(h, request)))
+    h._arm(Timer.READY, request.ahead_s + max(3 * request.forecast_s + 10.0 * h.patience, _most_freeze_s(h, request)))
     h.emit(Progress(h.job, h.move.epoch, Step.FREEZE))
 
 

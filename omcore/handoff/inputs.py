@@ -51,6 +51,7 @@ class MoveRequested(msgspec.Struct, frozen=True):
     spec: bytes = b""
     forecast_s: float = 1.0
     max_freeze_s: float | None = None  # more than max(10 s, 3 x forecast)
+    ahead_s: float = 0.0  # that the source may spend on copying ahead, before it stops the job
 
 
 class CancelRequested(msgspec.Struct, frozen=True):
@@ -200,6 +201,13 @@ class RestoreFailed(msgspec.Struct, frozen=True):
     hint: str = ""
 
 
+class RoundsDone(msgspec.Struct, frozen=True):
+    """Memory was copied ahead; from now on the job may stand still for `freeze_s`."""
+
+    epoch: Epoch
+    freeze_s: float
+
+
 class DumpDone(msgspec.Struct, frozen=True):
     """The tree is dumped and stopped, stdio drained and pulled back into the relay state.
 
@@ -283,6 +291,7 @@ Input = (
     | StreamBroken
     | RestoreDone
     | RestoreFailed
+    | RoundsDone
     | DumpDone
     | DumpFailed
     | ShipDone

@@ -15,6 +15,7 @@ from omcore.handoff.inputs import (
     RestoreDone,
     RestoreFailed,
     ResumeDone,
+    RoundsDone,
     ShipDone,
     ShipFailed,
 )  # fmt: skip
@@ -101,6 +102,12 @@ def freeze(p: ParticipantCore, sender: NodeId, message: Freeze) -> None:
     p._arm(Timer.MAX_FREEZE, max(0.0, message.max_freeze_s))
     p.max_freeze_s = message.max_freeze_s
     p.emit(StartDump(p.job, r.pod, message.epoch, message.spec))
+
+
+def rounds_done(p: ParticipantCore, event: RoundsDone) -> None:
+    """FROZEN: time that the rounds did not use is none for the freeze."""
+    if event.epoch == p.held.move:
+        p._arm(Timer.MAX_FREEZE, max(0.0, event.freeze_s))
 
 
 def dumped(p: ParticipantCore, event: DumpDone) -> None:

@@ -102,6 +102,7 @@ from omcore.handoff.inputs import (
     RestoreDone,
     RestoreFailed,
     ResumeDone,
+    RoundsDone,
     ShipDone,
     ShipFailed,
     StreamBroken,
@@ -202,6 +203,7 @@ PARTICIPANT_MESSAGES: dict[tuple[C, type], OnMessage] = {
 }
 
 PARTICIPANT: dict[tuple[C, type], OnInput] = {
+    (C.FROZEN, RoundsDone): source.rounds_done,
     (C.FROZEN, DumpDone): source.dumped,
     (C.FROZEN, DumpFailed): source.failed,
     (C.FROZEN, ShipDone): source.shipped,

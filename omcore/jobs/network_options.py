@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from typing import Annotated
 
 import msgspec
 
@@ -16,6 +17,7 @@ from omcore.shim.scratch_files import PLACES
 from omcore.types import PACE, JobPort, Pace, RunSpec, replace
 
 NET_FORMS = "host, home, none, own or own=ADDRESS"
+MOST_AHEAD_S = 86400.0
 TCP_CHOICES = ("refuse", "close")
 LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
 
@@ -45,6 +47,14 @@ class Ties(msgspec.Struct, frozen=True):
         return self.net != "host"
 
 
+class AheadTerms(msgspec.Struct, frozen=True):
+    """Bounds of the rounds that copy memory ahead.  `left_s`: how long what they leave may take to send."""
+
+    within_s: Annotated[float, msgspec.Meta(ge=0, le=MOST_AHEAD_S)]
+    left_s: Annotated[float, msgspec.Meta(ge=0, le=MOST_AHEAD_S)]
+    rss_bytes: int
+
+
 class MoveTerms(msgspec.Struct, frozen=True):
     """What the home says of one move, to source and dest: opaque to the handoff."""
 
@@ -58,6 +68,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     user: str = ""  # whose it is, by home's user database
     about: About = msgspec.field(default_factory=About)
     scratch: Scratch | None = None  # of its files in /tmp and its like; None: an engine is too old to take them along
+    ahead: AheadTerms | None = None  # None: a plain or lazy move
 
 
 def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
@@ -94,6 +105,8 @@ def checked_pace(pace: Pace) -> Pace:
     """How memory may travel; raises `UsageError` for what makes no sense."""
     if pace.rate and not LEAST_RATE <= pace.rate <= MOST_RATE:
         raise UsageError(f"A move cannot be held to {pace.rate} bytes a second.", "64K or more, for example 50M.")
+    if not 0 <= pace.freeze_s <= MOST_AHEAD_S:
+        raise UsageError(f"A freeze cannot last {pace.freeze_s:g} seconds.", "For example: --freeze 0.5")
     if pace.compress not in ("", *COMPRESS):
         raise UsageError(f"There is no --compress {pace.compress[:40]!r}.", f"It is one of: {', '.join(COMPRESS)}")
     return pace

@@ -13,6 +13,7 @@ import struct
 
 CONT, _SINGLESTEP, _DETACH = 7, 9, 17
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
+_GET_RSEQ_CONFIGURATION = 0x420F
 _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4209, 0x420A, 0x420B
 _GETEVENTMSG, _GETREGSET, _SETREGSET, SEIZE, _INTERRUPT, _LISTEN = 0x4201, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
 _O_FORK, _O_VFORK, _O_CLONE, _O_EXIT = 0x02, 0x04, 0x08, 0x40
@@ -77,7 +78,7 @@ MACHINES = {
         {
             **{"close": 3, "mmap": 9, "mprotect": 10, "munmap": 11, "mremap": 25, "shmat": 30, "execve": 59},
             **{"socket": 41, "connect": 42, "recvmsg": 47, "personality": 135, "prctl": 157, "dup3": 292},
-            "io_uring_setup": 425,
+            **{"madvise": 28, "userfaultfd": 323, "io_uring_setup": 425},
         },
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80},
@@ -154,6 +155,13 @@ def waiting(tid: int) -> list[bytes]:
     if count < 0:
         raise SeizeError(f"the signals of thread {tid} cannot be read")
     return [data.raw[at : at + _SIGINFO] for at in range(0, count * _SIGINFO, _SIGINFO)]
+
+
+def sequence_area(tid: int) -> int:
+    """The address of a stopped thread's `struct rseq`; 0 if it has none, or if the kernel does not tell."""
+    data = ctypes.create_string_buffer(24)
+    _libc.ptrace(_GET_RSEQ_CONFIGURATION, tid, len(data), ctypes.addressof(data))
+    return int.from_bytes(data.raw[:8], "little")
 
 
 def step(tid: int) -> None:
@@ -244,6 +252,11 @@ def release(tid: int) -> None:
 def let_go(pid: int) -> None:
     """Detach from a thread like `release`, but ignore errors."""
     _libc.ptrace(_DETACH, pid, None, None)
+
+
+def let_go_with(pid: int, status: int) -> bool:
+    """Detach from a stopped thread, which keeps the signal that it was about to get; False if we do not trace it."""
+    return bool(_libc.ptrace(_DETACH, pid, None, os.WSTOPSIG(status) if signalled(status) else 0) == 0)
 
 
 def make_subreaper(pid: int) -> None:

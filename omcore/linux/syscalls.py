@@ -275,6 +275,11 @@ def same_file(one: int, fd: int, other: int, its: int) -> bool:
     return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)
 
 
+def same_memory(one: int, other: int) -> bool:
+    """Whether two processes have one address space, as after vfork()."""
+    return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 1, 0, 0) == 0)
+
+
 def open_socket(family: int, kind: int) -> int:
     """A new socket's descriptor."""
     return _check(_libc.socket(family, kind, 0), "socket")

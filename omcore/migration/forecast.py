@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from omcore.balance.config import FILL_BYTES_PER_S
+from omcore.migration.ahead import BYTES_PER_S, PLAIN, Outlook
 from omcore.migration.past_times import NOTHING, Learned, Parts
 from omcore.patience import patience
 from omcore.protocol.messages import Examined
@@ -17,8 +19,6 @@ AROUND_S = 0.25
 """What a move takes beside the freeze: both checks, an empty pod at the destination, four exchanges."""
 MOST_CROWDED = 20.0
 """Nothing is expected to take longer than so many times as on an idle node: load figures may say anything."""
-BYTES_PER_S = 600e6
-"""Dump, encrypt, send and restore of memory on one machine; slower networks show in the measured freeze."""
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -43,13 +43,13 @@ def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
 
 
 def expected(
-    rss_bytes: int, tasks: int, files_bytes: int = 0, crowd: float = 1.0, lazy: bool = False
+    rss_bytes: int, tasks: int, files_bytes: int = 0, crowd: float = 1.0, lazy: bool = False, ahead: Outlook = PLAIN
 ) -> tuple[Parts, Parts]:
     """Freeze and total time of a move by its size and by how busy the busier of both nodes is."""
-    fixed = freeze_s(0, tasks)
-    size = rss_bytes / BYTES_PER_S
+    fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S
+    size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
     frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)
-    return frozen, Parts((AROUND_S + fixed) * crowd, (size + files_bytes / BYTES_PER_S) * crowd)
+    return frozen, Parts((AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd)
 
 
 def share(load: float, speed: float) -> float:
@@ -70,6 +70,7 @@ def forecast(
     learned: Learned = NOTHING,
     moves: int = 0,
     lazy: bool = False,
+    ahead: Outlook = PLAIN,
 ) -> Target:
     """What would happen if the job went to `node` (or stays: `here`); `checks` are those of that node.
 
@@ -96,7 +97,7 @@ def forecast(
     crowd = crowding(sample, 0.0, moves)
     if source:
         crowd = max(crowd, crowding(source.sample, tasks, moves))
-    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy)
+    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead)
     made = Forecast(
         node=node.number,
         ok=not reason and not here,
@@ -111,6 +112,8 @@ def forecast(
         total_s=0.0 if here else learned.total.of(total),
         checks=checks,
         files_bytes=files_bytes,
+        ahead_bytes=ahead.spared_bytes,
+        ahead_why_not=ahead.why_not,
     )
     return Target(made, gain)
 

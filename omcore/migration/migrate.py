@@ -19,10 +19,12 @@ from omcore.jobs.network_options import MoveTerms, Ties, checked_pace, checked_t
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
+from omcore.migration.ahead import PLAIN, Outlook, outlook
 from omcore.migration.file_parcels import NO_PARCEL, Parcel, Parcels
-from omcore.migration.forecast import Target, crowding, expected, forecast, plan_targets
+from omcore.migration.forecast import Target, crowding, forecast, plan_targets
 from omcore.migration.home_files import HomeFiles
-from omcore.migration.past_times import NOTHING, Parts, PastTimes
+from omcore.migration.move_times import MoveTimes
+from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
 from omcore.pod.pod import Scratch
@@ -53,8 +55,6 @@ from omcore.types import (
 
 KEEP_TRACKS = 50
 AT_WORK = 2  # moves, as a rule: of more that are under way the others wait until it is their turn
-PARKED_BYTES_S = 50e6
-"""What home's disk takes a second at least, where it is to have the images before the move goes on."""
 ASK_S = 10.0
 LOOKS = 3  # at files that come, go and grow, before a move is refused for one
 PASSING = ("file_missing", "file_size")
@@ -106,7 +106,7 @@ class Migrator:
                 False, True, "lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}"
             )
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
-        examined = await self._examine(home, checked_tcp(choice.tcp) if choice.tcp else "", lazy)
+        examined = await self._examine(home, checked_tcp(choice.tcp) if choice.tcp else "", lazy, sample=True)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.owner), None)
         before: Needs | None = None
@@ -165,9 +165,11 @@ class Migrator:
         """Test if a job is a part, or has some."""
         return bool(home.meta.part_of or self._jobs.parts_of(home.id))
 
-    async def _examine(self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0) -> Examined:
+    async def _examine(
+        self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0, sample: bool = False
+    ) -> Examined:
         name = self._context.cluster.name(home.owner)
-        examined = await self._context.ask(home.owner, Examine(home.id, tcp, lazy, since), Examined, ASK_S)
+        examined = await self._context.ask(home.owner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} names a size that cannot be: {examined.rss_bytes} bytes.")
         return examined
@@ -194,7 +196,8 @@ class Migrator:
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
         reason, hint, code = "", "", "no_answer"
-        parcel = NO_PARCEL
+        parcel, ahead = NO_PARCEL, PLAIN
+        learned = self._experience.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
         if view.state is NodeState.LOST and not here:
             code = "lost"
             reason = f"{view.name} is lost" + (f", last heard of {view.age_s:.0f} s ago" if view.age_s else "")
@@ -216,6 +219,7 @@ class Migrator:
                     self._closed_home(view.id, files, ties),
                 )
                 checks = (*closed, *answer.checks, *_stays(examined, answer, view.name, parted, ties))
+                ahead = outlook(examined, answer, view.name, learned)
                 if parcels is not None and answer.lacking and not any(check.fatal for check in checks):
                     parcel = await parcels.look(view.id, answer.lacking)
             except OmError as error:
@@ -228,9 +232,8 @@ class Migrator:
         if fatal is not None:
             reason, hint = fatal.text, fatal.hint
         checks = (*checks, *parcel.checks)
-        learned = self._experience.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
         size, others = parcel.lacking_bytes, self._others()
-        return forecast(view, source, examined, here, at_home, reason, hint, checks, size, learned, others, lazy)
+        return forecast(view, source, examined, here, at_home, reason, hint, checks, size, learned, others, lazy, ahead)
 
     async def migrate(
         self,
@@ -269,14 +272,14 @@ class Migrator:
         track = Track(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
         self._tracks.append(track)
         self._context.changed()
-        parcel = NO_PARCEL
+        parcel, name = NO_PARCEL, self._context.cluster.name
         try:
             async with self._queue.turn(track):
                 began = self._context.now()
                 policy = self._home_files.policy(home, dest, files)
                 if lazy and policy == "home":
                     raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
-                examined, parcel, taken = await self._checked(home, dest, terms, policy, track)
+                examined, answer, parcel, taken = await self._checked(home, dest, terms, policy, track)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not track.running:  # cancelled
                     track.done.result()
@@ -284,29 +287,28 @@ class Migrator:
                     raise Refused(
                         f"{home.meta.name} has just moved to {self._context.cluster.name(home.owner)}.", "Try again."
                     )
-                rate = min((r for r in (pace.rate, max(0, examined.rate)) if r), default=0)
-                slow = examined.rss_bytes / rate if rate else 0.0
-                slow += examined.rss_bytes / PARKED_BYTES_S if park else 0.0
                 track.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
-                plain = self._expected(source, dest, examined, parcel.lacking_bytes, lazy)
                 learned = self._experience.of((source, dest, lazy), self._context.now())
-                track.forecast_s = learned.freeze.of(plain[0]) + (0.0 if lazy else slow)
-                track.forecast_total_s = learned.total.of(plain[1]) + slow
+                times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
+                ahead = outlook(examined, answer, name(dest), learned, pace.rate)
+                terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
+                track.forecast_s, track.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
                 self._context.changed()
                 terms = replace(terms, parcel=parcel.digest, home=parcel.door, about=home.about(), scratch=taken.how)
                 size = examined.rss_bytes + taken.size
-                await home.move(track, size, track.forecast_s, home.meta.uid, terms, most_s)
+                await home.move(track, size, times.seconds()[0], home.meta.uid, terms, most_s)
         except Exception as error:
             self._home_files.settle(home, dest, parcel.door, ok=False)
             if track.running:
                 self._refuse(track, home, error)
             raise
         self._home_files.settle(home, dest, parcel.door, ok=True)
-        name = self._context.cluster.name
         ended = self._context.now()
         total = ended - started
-        if not slow and track.freeze_s:
-            self._experience.learn((source, dest, lazy), plain, (track.freeze_s, ended - began), ended)
+        if not (times.rate or park) and track.freeze_s:
+            spared = max(0, examined.rss_bytes - track.bytes_total)
+            said = times.parts(Outlook(True, track.ahead.bytes_done, spared) if track.ahead else PLAIN)
+            self._experience.learn((source, dest, lazy), said, (track.freeze_s, ended - began), ended)
         return MoveResult(
             job,
             name(source),
@@ -314,10 +316,11 @@ class Migrator:
             True,
             track.freeze_s,
             total,
-            track.bytes_total,
+            track.bytes_sent,
             forecast_freeze_s=track.forecast_s,
             forecast_total_s=track.forecast_total_s,
             files_bytes=parcel.lacking_bytes,
+            ahead=track.ahead,
         )
 
     async def _closed_home(
@@ -329,10 +332,8 @@ class Migrator:
             closed += await self._reachability.why_no_stream(parks)
         return closed
 
-    def _expected(
-        self, source: NodeId, dest: NodeId, examined: Examined, files_bytes: int, lazy: bool
-    ) -> tuple[Parts, Parts]:
-        """Freeze and total time by the size of the job and how busy both nodes are; not by how earlier moves went."""
+    def _crowd(self, source: NodeId, dest: NodeId, examined: Examined) -> float:
+        """The factor by which the busier of both nodes slows a move."""
         samples = {view.id: view.sample for view in node_views(self._context)}
         moves = self._others()
         crowds = [1.0]
@@ -340,7 +341,7 @@ class Migrator:
             crowds.append(crowding(samples[source], examined.load * samples[source].cores, moves))
         if dest in samples:
             crowds.append(crowding(samples[dest], 0.0, moves))
-        return expected(examined.rss_bytes, examined.tasks, files_bytes, max(crowds), lazy)
+        return max(crowds)
 
     def _others(self) -> int:
         """How many moves are at work beside the one that asks; others wait for their turn (`jobs/freeze_slots.py`)."""
@@ -384,7 +385,7 @@ class Migrator:
 
     async def _checked(
         self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track
-    ) -> tuple[Examined, Parcel, Taken]:
+    ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
         """Preflight on both sides, before anything is touched; what must go along goes now, while the job runs."""
         name, ties = self._context.cluster.name(dest), terms.ties
         before: Needs | None = None
@@ -409,10 +410,10 @@ class Migrator:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
         taken = await self._taken(home, terms, examined, answer, name)
         if files == "home":
-            return examined, Parcel(door=await self._home_files.offer(home, dest, examined)), taken
+            return examined, answer, Parcel(door=await self._home_files.offer(home, dest, examined)), taken
         if not answer.lacking:
-            return examined, NO_PARCEL, taken
-        return examined, await Parcels(self._context, home, examined).send(dest, answer.lacking, track), taken
+            return examined, answer, NO_PARCEL, taken
+        return examined, answer, await Parcels(self._context, home, examined).send(dest, answer.lacking, track), taken
 
     async def _places(self, examined: Examined) -> dict[str, str]:
         """The places for scratch files here, for a destination to compare; none where the source takes none along."""

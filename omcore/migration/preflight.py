@@ -20,6 +20,7 @@ from omcore.homenet.requirements import tun_checks
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.ahead import has_room
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.linux import freezer
 from omcore.migration.reachability import Reachability
@@ -226,6 +227,7 @@ class Preflight:
             self._jobs.measuring.cpu_time_s(job),
             apart,
             scratch_bytes,
+            None if question.lazy else await held.source.ahead.use(looked.rss_bytes, question.sample),
         )
 
     def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
@@ -265,7 +267,8 @@ class Preflight:
             self._reachability.why_no_stream(question.source or self._context.me),
         )
         checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
-        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True)
+        ahead = has_room(self._jobs, needs.rss_bytes, copies=1)
+        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True, ahead=ahead)
 
     def _check_needs(
         self, needs: Needs, machine: Machine, address: str, files: bool, lazy: bool, account: Account | None

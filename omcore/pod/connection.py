@@ -110,6 +110,7 @@ class PodConnection:
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
         self.fetching = False  # it was restored lazily, and its memory is not all here
+        self.copies_ahead = False  # the shim of an older omview does not
         self.has_deputies = False  # a process has left its job
         self.criu = criu
         self._on_event = on_event
@@ -329,6 +330,7 @@ class PodConnection:
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
+        self.copies_ahead = state.get("ahead", False)
         self.has_deputies = state.get("deputies", False)
         self.tty = tuple(state["tty"])
         for name, (made, acked, _) in state["streams"].items():

@@ -157,14 +157,30 @@ class Pod(PodConnection):
         segments, queues, semaphores = map(int, answer["counts"])
         return segments, queues, semaphores
 
+    async def memory(self, count: str = "") -> tuple[int, int]:
+        """Bytes that could be copied ahead; with `count` "touched", also those used since "anew".  Raises OmError."""
+        answer = await self._simple("memory", count=count)
+        return int(answer["bytes"]), int(answer["touched"])
+
+    async def ahead(self, images: Path) -> None:
+        """Serve the rounds of the transfer worker that will call in this directory; raises OmError."""
+        await self._simple("ahead", images=str(images))
+
     async def dump(
-        self, images: Path, timeout: float, tcp: str = "", freezer: str = "", scratch: Scratch | None = None
+        self,
+        images: Path,
+        timeout: float,
+        tcp: str = "",
+        freezer: str = "",
+        scratch: Scratch | None = None,
+        ahead: bool = False,
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
         `timeout` in seconds > 0; `tcp` says what becomes of connections (`omcore.checkpoint.criu.TCP`).  With
         `freezer`, the cgroup in which the caller has frozen the job, the dump is lazy: most pages stay here, and go
         over the page stream that must have come to the pod already; until then the pod must live.
+        `ahead`: rounds have put a store into `images`, whose pages need not be saved again.
         `scratch`: what of its files in /tmp and its like goes along; None: the destination would take none.  Raises
         CheckpointFailed; the job then runs on as if nothing had been, or has ended.
         """
@@ -176,6 +192,7 @@ class Pod(PodConnection):
             timeout=_seconds(timeout),
             tcp=tcp,
             lazy=bool(freezer),
+            ahead=ahead,
             scratch=msgspec.structs.asdict(scratch) if scratch else None,
         )
         if not answer["ok"]:

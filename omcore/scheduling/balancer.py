@@ -207,6 +207,7 @@ class Balancing:
     def _candidates(self, now: float) -> list[Candidate]:
         jobs = self._jobs
         found: list[Candidate] = []
+        weighs, speed = self._settings.balances and self._context.sample.load > 1, self._balancer.config.bandwidth
         for job, held in jobs.held.items():
             record, figures = held.record, jobs.measuring.of(job)
             if record is None or record.state is not CopyState.RUNNING or figures is None or figures.stopped:
@@ -230,6 +231,7 @@ class Balancing:
                     moves_left=known.moves_left,
                     priority=known.priority,
                     near_files=known.hint == "io",
+                    spared_bytes=held.source.ahead.spared(figures.rss_bytes or 0, speed) if weighs else 0,
                 )
             )
         for candidate in found:

@@ -17,7 +17,9 @@ import os
 import termios
 import time
 
+from omcore.linux import ptrace
 from omcore.shim import exec, network, part, processes, scratch, tap
+from omcore.shim.ahead import memory
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
 from omcore.shim.restore import Restoring
@@ -33,6 +35,8 @@ _NEEDED = {
     "system_v": "running",
     "address": "empty",
     "probe": "empty",
+    "memory": "running",
+    "ahead": "running",
     "dump": "running",
     "part": "running",
     "deputies": "running",
@@ -98,6 +102,20 @@ class Copy(Dumping, Restoring):
     def _system_v(self, call: dict[str, Any]) -> None:
         self._answer(call, ok=True, counts=list(processes.system_v(self.root)))
 
+    def _memory(self, call: dict[str, Any]) -> None:
+        found = processes.tasks()
+        sizes = {} if self.pages.fetching or memory.filtered(found) else memory.candidates(found)
+        touched = sum(memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
+        self._answer(call, ok=True, bytes=sum(sizes.values()), touched=touched)
+
+    def _ahead(self, call: dict[str, Any]) -> None:
+        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            self.rounds.begin(images)
+        finally:
+            os.close(images)
+        self._answer(call, ok=True)
+
     def _part(self, call: dict[str, Any]) -> None:
         """Begin to send a process of the job off alone, with all below it: see `part.py`."""
         if self.pages.fetching:
@@ -122,7 +140,7 @@ class Copy(Dumping, Restoring):
             os.close(images)
 
     def state(self) -> dict[str, Any]:
-        return {**super().state(), "deputies": os.path.exists(DEPUTY)}
+        return {**super().state(), "deputies": os.path.exists(DEPUTY), "ahead": True}
 
     def pages_ready(self) -> None:
         """The criu that sends pages has written the images; or the one that fetches them can be asked for some."""
@@ -162,6 +180,8 @@ class Copy(Dumping, Restoring):
                 break
             if pid == 0:
                 break
+            if self.phase in ("running", "dumping") and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
+                continue  # we had given up waiting for it to stop
             if self.criu and self.phase == "restoring" and os.WIFSTOPPED(status):
                 self._held_up(self.criu, pid, status)
             elif self.criu and pid == self.criu.pid:
@@ -198,6 +218,7 @@ class Copy(Dumping, Restoring):
         self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
         self._kill_all()
         self.pages.over()
+        self.rounds.end()
 
     def _criu_done(self, status: int) -> None:
         work, self.criu = self.criu, None
@@ -205,6 +226,8 @@ class Copy(Dumping, Restoring):
             return
         took = time.monotonic() - work.started
         failed = status != 0
+        if work.skipping:
+            work.skipping.close()
         try:
             if self.phase == "empty":
                 if self.kdat:

@@ -10,6 +10,8 @@ from omcore import faults
 from omcore.linux import ptrace
 from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
+from omcore.shim.ahead import memory
+from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
     anonymous_memory,
     clocks,
@@ -62,7 +64,9 @@ class Dumping(JobCopy):
         segments = system_v.segments() if self.hardening.userns else []  # what was removed goes with its last user
         began = time.monotonic()  # the job stands still for this, too
         clock = clocks.Clock(self.own_time, self.root)
-        self.waits = interrupted_calls.Waits((task.pid for task in found), clock)
+        self.waits = interrupted_calls.Waits((task.pid for task in found), clock, self.rounds.waits.lasting())
+        self.rounds.waits = interrupted_calls.Waits()
+        skipping = Skipping(self.rounds.watches) if call.get("ahead") and not memory.filtered(found) else None
         if self._rehouse():
             self.waits = interrupted_calls.Waits((task.pid for task in found), clock, self.waits)
         if call["lazy"]:
@@ -79,6 +83,10 @@ class Dumping(JobCopy):
         if self.hardening.userns and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
         more = self.pages.ends() if call["lazy"] else None
+
+        def start() -> int:
+            return exec.start_criu(self._argv(call), images, None, own_ipc, more)
+
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
         self.stood = not call["lazy"] and (
@@ -92,7 +100,7 @@ class Dumping(JobCopy):
         try:
             if ringed:
                 self._take_out_rings()
-            self.criu = CriuRun(call, exec.start_criu(self._argv(call), images, None, own_ipc, more), images)
+            self.criu = CriuRun(call, skipping.start(start) if skipping else start(), images)
         except (OSError, Refused):
             os.close(images)
             self._mend()
@@ -100,7 +108,7 @@ class Dumping(JobCopy):
             self._give_back_system_v()
             raise
         self.criu.started, self.criu.timers, self.criu.settings = began, clocked, own
-        self.criu.saved = {"tasks": len(found)}
+        self.criu.saved, self.criu.skipping = {"tasks": len(found)}, skipping
         self.silenced = tcp.connections(found) if call["tcp"] == "keep" else None
         self.phase = "dumping"
         faults.point("source.dump.start")
@@ -181,10 +189,12 @@ class Dumping(JobCopy):
             wanted = Wanted(**work.call["scratch"])
             wanted.look(task.pid for task in found)
             self.scratch.save(work.images, wanted)
+        ahead = work.skipping.runs(work.images) if work.skipping else b""
         podimages.write_relay(
             work.images,
             {
-                "version": 2 if self.rings.save() else 1,  # an older pod must not restore a job without its rings
+                "version": 3 if ahead else 2 if self.rings.save() else 1,  # an older pod would leave these out
+                "ahead": ahead,
                 "rings": self.rings.save(),
                 "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],
                 "root": self.root,

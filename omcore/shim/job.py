@@ -9,6 +9,9 @@ import time
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
+from omcore.shim.ahead.fill import Store
+from omcore.shim.ahead.rounds import Rounds
+from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
     clocks,
     inner_terminals,
@@ -54,6 +57,7 @@ class CriuRun:
         self.started = time.monotonic()
         self.deadline = self.started + call["timeout"]
         self.expired = False
+        self.skipping: Skipping | None = None  # of a dump after memory was copied ahead
         self.saved: dict[str, Any] = {}
         self.timers: list[tuple[int, int]] = []  # PID and descriptor, before the dump
         self.settings: dict[int, settings.Settings] = {}
@@ -66,6 +70,8 @@ class JobCopy:
     def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int) -> None:
         self.pages = Pages(pages)
         self.hold = Hold()
+        self.rounds = Rounds()
+        self.store = Store()
         self.lock = lock
         self.host = host
         self.hardening = hardening

@@ -13,6 +13,7 @@ import time
 
 from omcore.linux import syscalls
 from omcore.protocol import frames
+from omcore.shim.carried.clocks import Clock
 from omcore.shim.copy import Copy
 from omcore.shim.engine_link import Link
 from omcore.shim.input_demand import Demand
@@ -51,6 +52,8 @@ class Pod(Copy):
         while True:
             look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
             self._push()
+            if self.phase == "running":
+                self.store.close()
             self._watch()
             alone = self.link is None and self.phase == "empty"
             stands = self.phase == "restored" and not self.hold.threads
@@ -89,6 +92,10 @@ class Pod(Copy):
             self._accept()
         elif fd == self.pages.status:
             self.pages_ready()
+        elif fd == self.rounds.fd and self.phase == "running":
+            self.rounds.serve(Clock(self.own_time, self.root))
+        elif self.criu and self.criu.skipping and fd == self.criu.skipping.fd:
+            self.criu.skipping.serve()
         elif self.link and fd == self.link.fd:
             self._hear()
         elif self.relay:
@@ -103,6 +110,10 @@ class Pod(Copy):
         wanted = {self.children: select.POLLIN, self.listener: select.POLLIN}
         if self.pages.status >= 0:
             wanted[self.pages.status] = select.POLLIN
+        if self.rounds.fd >= 0 and self.phase == "running":  # lifting the protection would lengthen the freeze
+            wanted[self.rounds.fd] = select.POLLIN
+        if self.criu and self.criu.skipping and self.criu.skipping.fd >= 0:
+            wanted[self.criu.skipping.fd] = select.POLLIN
         if self.link:
             wanted[self.link.fd] = select.POLLIN | (select.POLLOUT if self.blocked else 0)
         if relay := self.relay:

@@ -124,6 +124,9 @@ class Restoring(JobCopy):
             else:
                 self._criu_failed(work, "restore.log", "criu could not restore the job")
             return
+        if saved.get("ahead"):
+            faults.point("dest.ahead.fill")
+            self.store.fill(work.images, saved["ahead"], {task.pid for task in found})
         self._reconnect(saved, found)
         relay.close_job_ends()
         self.root, self.asleep, self.stopped = saved["root"], saved["asleep"], saved["stopped"]
@@ -171,6 +174,7 @@ class Restoring(JobCopy):
         """Empty the pod after a failed restore."""
         self._kill_all()
         self.pages.over()
+        self.store.close()
         if self.relay:
             self.relay.close()
         self.relay, self.root, self.phase = None, 0, "empty"

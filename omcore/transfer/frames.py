@@ -5,6 +5,8 @@ AES-256-GCM; key = BLAKE2b-256(transfer key, person "omview-bulk-1", stream u32 
 counter u64, not sent; additional data = transfer | stream u32 | type u8 | length u32. The caller's first frame is
 HELLO, the answer READY: so both have shown the key before the job is frozen. Then
 
+    PATCH((offset u64, length u32)...) DATA  memory of a job that still runs, only if home says that both ends know it
+    STORED(size u64)                         after the last PATCH; 0: forget them all.  See `ahead.py`
     GROWING(name) DATA... GROWN(size u64)    a file that is sent while CRIU still writes it; any number of these
     MANIFEST([[name, size]...]) DATA...      all other files end to end, in this order
     END(total u64, digest 32, extra)         answered by DONE
@@ -24,7 +26,7 @@ import struct
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-HELLO, READY, MANIFEST, DATA, END, DONE, GROWING, GROWN, PACKED, PAGES, CLOSE = range(1, 12)
+HELLO, READY, MANIFEST, DATA, END, DONE, GROWING, GROWN, PACKED, PAGES, CLOSE, PATCH, STORED = range(1, 14)
 TO_DEST, TO_SOURCE = 0, 1
 STREAM = 0
 CHUNK = 256 * 1024  # plaintext and ciphertext stay in the cache of one core
@@ -42,8 +44,11 @@ LIMITS = {
     PACKED: MAX_DATA + 4,
     PAGES: CHUNK,
     CLOSE: 0,
+    PATCH: 4096,
+    STORED: 8,
 }
 TAG = 16
+PLACE = struct.Struct(">QI")
 HEADER = struct.Struct(">IB")
 
 

@@ -83,6 +83,20 @@ class Writer:
             raise TransferError("a file has not the size that its sender tells")
         self._finish()
 
+    def open_scattered(self, name: str) -> int:
+        """Create a file that the caller writes in any order, and bounds itself.  Raises TransferError."""
+        self._open(name, large=True)
+        return self._fd
+
+    def close_scattered(self, size: int) -> None:
+        """Give that file its size; 0 deletes it."""
+        self._size = size
+        os.ftruncate(self._fd, size)
+        self._finish()
+        if not size:
+            os.unlink(self._name, dir_fd=self._directory)
+            del self.sizes[self._name]
+
     def expect(self, files: list[tuple[str, int]]) -> None:
         """Announce the next files, which follow end to end.  Raises TransferError before writing anything."""
         if (more := sum(size for _, size in files)) > self._max_bytes - self.total:

@@ -21,14 +21,14 @@ SILENT_S = 60.0
 """A page stream that stands still for so long has lost its other end; the fetching in the background never rests."""
 
 
-def call_pod(directory: str) -> socket.socket | None:
+def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
     """Connect to the pod that sends or awaits pages; None if there is none."""
     if not directory:
         return None
     door = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     place = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        door.connect(f"/proc/self/fd/{place}/{SOCKET}")  # its path may be longer than an address
+        door.connect(f"/proc/self/fd/{place}/{name}")  # its path may be longer than an address
     except OSError as error:
         raise TransferError(f"the pod takes no pages: {error.strerror}") from None
     finally:

@@ -11,6 +11,8 @@ import os
 import threading
 import time
 
+from omcore.linux import free_pages
+
 TAKE_S = 4.0
 """How long a move waits for memory, its job running."""
 SMALL = 32 << 20
@@ -18,18 +20,11 @@ SMALL = 32 << 20
 _STEP = 2 << 20  # the file is locked for one step: short, or the writer would wait
 _BLOCK = 8 << 20  # no other thread runs meanwhile
 _POPULATE_WRITE = 23  # MADV_POPULATE_WRITE, Linux 5.14
-_BUDDIES = "/proc/buddyinfo"
-_LARGE_ORDER = 9  # 2 MiB: free blocks from here on are what a virtual machine may have given back to its host
 
 
-def at_hand(buddies: str = _BUDDIES) -> int:
-    """Return the bytes of free memory in small pieces, which no host has taken back; 0 if that is unknown."""
-    try:
-        with open(buddies) as file:
-            counts = [line.split()[4 : 4 + _LARGE_ORDER] for line in file]
-    except OSError:
-        return 0
-    return sum(int(count) << order for line in counts for order, count in enumerate(line)) * mmap.PAGESIZE
+def at_hand(buddies: str = free_pages.BUDDIES) -> int:
+    """Return the free bytes in small pieces; a virtual machine may have given larger ones back to its host."""
+    return free_pages.small_and_huge(buddies)[0]
 
 
 class Ballast:
@@ -38,9 +33,9 @@ class Ballast:
     def __init__(self) -> None:
         self._blocks: list[mmap.mmap] = []
 
-    def take(self, size: int, seconds: float) -> None:
+    def take(self, size: int, seconds: float, anyway: bool = False) -> None:
         """Allocate up to `size` bytes in at most this many seconds; nothing if plenty is at hand."""
-        if at_hand() >= 2 * size:
+        if not anyway and at_hand() >= 2 * size:
             return
         end = time.monotonic() + seconds
         try:

@@ -11,6 +11,7 @@ import time
 from typing import Any
 
 from omcore.transfer import compression
+from omcore.transfer.ahead_store import receive_store
 from omcore.transfer.connect import Lines, listen, wait_for_caller
 from omcore.transfer.frames import (
     DATA,
@@ -20,6 +21,7 @@ from omcore.transfer.frames import (
     GROWN,
     MANIFEST,
     PACKED,
+    PATCH,
     READY,
     TO_SOURCE,
     Frames,
@@ -45,7 +47,7 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
             link = Link(caller, Frames(secret, transfer, TO_SOURCE), back, task["idle_s"])
             ready = time.monotonic() + TAKE_S
             ballast = Ballast()
-            ballast.take(task["ballast_bytes"], TAKE_S)
+            ballast.take(task["ballast_bytes"], TAKE_S, anyway=task["ahead"])  # rounds use up what is at hand
             room.wait(max(0.0, ready - time.monotonic()))
             link.send(READY, compression.NAME if compression.known() else b"")
             say("connected")
@@ -76,7 +78,7 @@ def _receive_files(link: Link, writer: Writer, task: dict[str, Any], say: Say) -
         elif writer.growing:
             kinds = (DATA, PACKED, GROWN)
         else:
-            kinds = (DATA, GROWING, MANIFEST)
+            kinds = (DATA, GROWING, MANIFEST, *([PATCH] if patient and task["ahead"] else []))
         kind, plain = link.receive(*kinds)
         if patient:  # the source has begun: from now on it says something all the time
             patient = False
@@ -85,6 +87,8 @@ def _receive_files(link: Link, writer: Writer, task: dict[str, Any], say: Say) -
             writer.write(plain)
         elif kind == PACKED:
             writer.write(unpack(plain))
+        elif kind == PATCH:
+            receive_store(link, writer, bytes(plain), task["max_bytes"])
         elif kind == GROWING:
             writer.grow(bytes(plain).decode("ascii", "replace"))
         elif kind == GROWN:

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from omcore import faults
 
-_PROGRESS_S = 0.2
+PROGRESS_S = 0.2
 
 
 class Say(Protocol):
@@ -38,7 +38,7 @@ class Progress:
         self._say = say
         self._faults = faults if faults.DOOR else None
         self._passed: set[str] = set()
-        self._next = time.monotonic() + _PROGRESS_S
+        self._next = time.monotonic() + PROGRESS_S
 
     def known(self, total: int) -> None:
         """Set how many bytes there are."""
@@ -50,5 +50,5 @@ class Progress:
             self._faults.shipping(self._side, done, self._total or max(self._expected, done + 1), self._passed)
         now = time.monotonic()
         if now >= self._next:
-            self._next = now + _PROGRESS_S
+            self._next = now + PROGRESS_S
             self._say("progress", done=done, total=self._total or max(done, self._expected))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import os
 import queue
@@ -11,6 +12,8 @@ import struct
 import time
 from typing import Any
 
+from omcore.shim.ahead.line import DOOR, STORE
+from omcore.transfer.ahead import Ahead
 from omcore.transfer.compression import Packer
 from omcore.transfer.connect import Lines, to_destination
 from omcore.transfer.frames import (
@@ -47,7 +50,7 @@ _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
     """Send one transfer; `fork_server.py` lists the fields of the task."""
     transfer, secret = bytes.fromhex(task["transfer"]), bytes.fromhex(task["key"])
-    with to_destination(task, transfer, secret, say) as connection:
+    with to_destination(task, transfer, secret, say) as connection, contextlib.ExitStack() as kept:
         out = Frames(secret, transfer, TO_DEST)
         link = Link(connection, out, Frames(secret, transfer, TO_SOURCE), task["stall_s"])
         connection.sendall(transfer + bytes([STREAM]))
@@ -66,8 +69,16 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         if task["root"] is None:
             directory = open_directory(task["directory"])
             early: dict[str, int] = {}
+            if line.get("ahead") and (pod := call_pod(task["directory"], DOOR)):
+                os.unlink(DOOR, dir_fd=directory)
+                ahead = Ahead(kept.enter_context(pod), link, outgoing.send, say)
+                if size := ahead.run(directory, line["within_s"], line["left_s"], line["most_bytes"]):
+                    early[STORE] = size
+                outgoing.progress = Progress("source.ship", max(0, task["expect_bytes"] - ahead.spared), say)
+                line = _next_line(link, lines)
             if line.get("watch"):
-                early, line = send_growing(outgoing, directory, lines)
+                grown, line = send_growing(outgoing, directory, lines)
+                early |= grown
             send_files(outgoing, [(name, open_below(directory, name)) for name in line["files"]], early)
         else:
             directory = os.open(task["root"], os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -84,6 +95,15 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         link.receive(DONE)
         say("delivered")
         carry_pages(link, pages, task["pages"])
+
+
+def _next_line(link: Link, lines: Lines) -> dict[str, Any]:
+    """Wait for the engine, and send signs of life meanwhile."""
+    while True:
+        try:
+            return lines.get(timeout=_ALIVE_S)
+        except queue.Empty:
+            link.send(DATA)
 
 
 class Outgoing:
@@ -110,7 +130,12 @@ class Outgoing:
         """Send the unfinished chunk."""
         if not self._filled:
             return
-        chunk = self._buffer[: self._filled]
+        self.send(self._buffer[: self._filled])
+        self.total, self._filled = self.total + self._filled, 0
+        self.progress.tell(self.total)
+
+    def send(self, chunk: memoryview) -> None:
+        """Send one chunk without counting it."""
         packed = self._packer.pack(chunk, time.monotonic)
         kind, body = (DATA, chunk) if packed is None else (PACKED, packed)
         if (wait := self._rate.take(len(body), time.monotonic())) > 0:
@@ -118,8 +143,6 @@ class Outgoing:
         began = time.monotonic()
         self.link.send(kind, body)
         self._packer.sent(len(body), time.monotonic() - began)
-        self.total, self._filled = self.total + self._filled, 0
-        self.progress.tell(self.total)
 
     def pause(self, seconds: float) -> None:
         """Wait, and send signs of life meanwhile."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -20,7 +20,7 @@ from omcore.errors import OmError, PeerUnreachable
 from omcore.transfer.ways import Way
 from omcore.transfer.workers import ForkServer, OnProgress, Worker
 from omcore.trust.tokens import split_address
-from omcore.types import Account
+from omcore.types import Account, CopiedAhead
 
 _START_S = 60.0  # of a process that says so itself when it fails
 _CALL_BACK_S = 4.0
@@ -80,6 +80,7 @@ class BulkReceiver:
         account: Account | None = None,
         on_progress: OnProgress | None = None,
         pages: Path | None = None,
+        ahead: bool = False,
         patience: float = 1.0,
         wait_s: float = 10.0,
         idle_s: float = 120.0,
@@ -90,7 +91,7 @@ class BulkReceiver:
         `room_bytes`: what will probably come; `ballast_bytes`: memory that the restore will want.
 
         Both are taken before the source may begin: see `memory.py`.  `pages`: directory of the pod that awaits
-        pages after the images.
+        pages after the images.  `ahead`: up to `max_bytes` of memory may come before them.
 
         `wait_s`: for the caller; `idle_s`: from its call to the first image; `stall_s`: for each next byte; all of
         them `patience` times as long.
@@ -104,6 +105,7 @@ class BulkReceiver:
             "transfer": ticket.transfer.hex(),
             "key": ticket.key.hex(),
             "max_bytes": max_bytes,
+            "ahead": ahead,
             "room_bytes": room_bytes,
             "ballast_bytes": ballast_bytes,
             "listen": (host, 0),
@@ -221,6 +223,17 @@ class BulkSender:
             return False
         way.closed = True
         return True
+
+    async def ahead(
+        self, within_s: float, left_s: float, most_bytes: int, report: Callable[[CopiedAhead], None]
+    ) -> str:
+        """Before `watch`: copy the memory of the running job, whose pod must listen already; returns why not, or ""."""
+        await self._worker.tell({"ahead": True, "within_s": within_s, "left_s": left_s, "most_bytes": most_bytes})
+        while True:
+            said = await self._worker.expect("round")
+            report(copied := CopiedAhead(*said["figures"]))
+            if said["last"]:
+                return copied.given_up
 
     async def watch(self) -> None:
         """Begin now: send the pages that CRIU is writing into the directory, while it writes them; then `go`."""

@@ -35,9 +35,12 @@ from omcore.types.jobs import (
     StoppedView,
 )
 from omcore.types.moves import (
+    COPY_AHEAD,
     NO_CHOICE,
     PACE,
+    Amount,
     Check,
+    CopiedAhead,
     Forecast,
     HomeDoor,
     MoveChoice,
@@ -133,6 +136,9 @@ __all__ = [
     "MovePlan",
     "MoveResult",
     "MoveView",
+    "Amount",
+    "COPY_AHEAD",
+    "CopiedAhead",
     "NO_CHOICE",
     "NetView",
     "NodeId",

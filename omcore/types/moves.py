@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Annotated
 
 import msgspec
 
@@ -21,6 +22,20 @@ class Step(StrEnum):
     DONE = "done"
     BACK = "back"  # taken back: the job goes on at the source
     REFUSED = "refused"  # nothing was touched
+
+
+COPY_AHEAD = "copy ahead"
+Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
+
+
+class CopiedAhead(msgspec.Struct, frozen=True):
+    """How far a move is with the memory that it copies while the job runs.  That is a part of the step `prepare`."""
+
+    rounds: Amount = 0  # begun so far
+    bytes_done: Amount = 0
+    bytes_total: Amount = 0  # of these rounds
+    bytes_per_s: Amount = 0
+    given_up: str = ""  # why the move goes on as a plain one
 
 
 class MoveView(msgspec.Struct, frozen=True):
@@ -44,16 +59,30 @@ class MoveView(msgspec.Struct, frozen=True):
     hint: str = ""
     forecast_freeze_s: float | None = None
     forecast_total_s: float | None = None
+    ahead: CopiedAhead | None = None  # None: this move copies nothing ahead
+
+    @property
+    def copies_ahead(self) -> bool:
+        """Whether memory is on its way while the job still runs."""
+        return self.step is Step.PREPARE and self.ahead is not None and self.ahead.rounds > 0
+
+    @property
+    def stage(self) -> str:
+        """The step in words for people."""
+        return COPY_AHEAD if self.copies_ahead else self.step.value
 
 
 class Pace(msgspec.Struct, frozen=True):
     """How a job's memory travels: `rate` in bytes a second at most, 0: as fast as it can.
 
     `compress`: "off", "zstd", "auto" (while it makes the stream faster); "": as the source's settings say.
+    `ahead`: it may be copied while the job runs, until the freeze is down to `freeze_s`; 0: as short as it gets.
     """
 
     rate: int = 0
     compress: str = ""
+    ahead: bool = True
+    freeze_s: float = 0.0
 
 
 PACE = Pace()
@@ -75,6 +104,7 @@ class MoveResult(msgspec.Struct, frozen=True):
     forecast_freeze_s: float | None = None  # what was said of the two before; None: it did not come to that
     forecast_total_s: float | None = None
     files_bytes: int = 0  # of files that were taken along; those that were there already do not count
+    ahead: CopiedAhead | None = None
 
 
 class Forecast(msgspec.Struct, frozen=True):
@@ -93,6 +123,8 @@ class Forecast(msgspec.Struct, frozen=True):
     total_s: float = 0.0
     checks: tuple[Check, ...] = ()  # of that node
     files_bytes: int = 0  # of files that would be taken along
+    ahead_bytes: int = 0  # of memory that would be copied while it runs
+    ahead_why_not: str = ""  # why a large job would stand still for all of its memory
 
 
 class Verdict(StrEnum):

@@ -6,6 +6,7 @@ import click
 
 from omcore.client import Client
 from omcore.types import ClusterView, MoveChoice, MovePlan, Verdict
+from omview import format as fmt
 from omview.cli.can_move import check_line, plan_fields, whole_verdict
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
@@ -73,6 +74,10 @@ def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
         ]
     if dest != plan.source:
         frozen = f", frozen for about {target.freeze_s:.2f} s" if target is not None and target.ok else ""
+        if target is not None and target.ahead_bytes:
+            steps.append(f"{fmt.size(target.ahead_bytes)} of its memory are copied ahead while it runs")
+        elif target is not None and target.ahead_why_not:
+            steps.append(f"copy ahead is not expected to help: {target.ahead_why_not}")
         steps.append(f"it moves to {there} as every job does{frozen}")
         steps.append(f"its terminal, pipes, signals and exit status stay on {here}")
     return steps

@@ -13,7 +13,7 @@ import click
 from omcore.client import Client
 from omcore.errors import OmError, UsageError
 from omcore.protocol import requests
-from omcore.types import FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
+from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.dry_run import foretell, is_process
@@ -55,6 +55,14 @@ Say = Callable[[str], None]
     help="Let it run before its memory is there, or not; not given: as the job was started.",
 )
 @click.option(
+    "--freeze",
+    "freeze_s",
+    type=float,
+    metavar="SECONDS",
+    help="Copy memory ahead only until the job would stand still this long; not given: as short as it gets.",
+)
+@click.option("--no-ahead", is_flag=True, help="Copy no memory while the job runs: freeze it at once.")
+@click.option(
     "--park-images",
     "park",
     is_flag=True,
@@ -72,6 +80,8 @@ def migrate(
     limit: str | None,
     compress: str | None,
     lazy: bool | None,
+    freeze_s: float | None,
+    no_ahead: bool,
     park: bool,
     container: bool,
     dry_run: bool,
@@ -89,12 +99,13 @@ def migrate(
     """
     if cancel == bool(node):
         raise click.UsageError("Name a NODE, or --cancel." if not node else "--cancel takes no NODE.")
-    if cancel and (tcp or files or limit is not None or compress or lazy is not None or park or container or dry_run):
+    paced = limit is not None or compress or freeze_s is not None or no_ahead
+    if cancel and (tcp or files or paced or lazy is not None or park or container or dry_run):
         raise click.UsageError("--cancel takes a running move back; it goes with no other option.")
     if cancel:
         click.echo(with_client(lambda client: _cancel(client, job)))
         return 0
-    pace = Pace(_rate(limit), compress or "")
+    pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0)
     if dry_run:
         return foretell(job, node, MoveChoice(files, tcp or "", lazy), container, as_json)
     watched = sys.stdout.isatty() and not as_json
@@ -102,6 +113,10 @@ def migrate(
     told: list[str] = []  # steps on the line that is not ended yet
 
     def tell(step: str) -> None:
+        if told and told[-1].startswith(COPY_AHEAD) and step.startswith(COPY_AHEAD):
+            click.echo("\r\x1b[K", nl=False, err=True)
+        elif told and step.startswith(COPY_AHEAD):
+            click.echo(err=True)  # its figures change, so it has a line to itself
         told.append(step)
         _step_line(step)
 
@@ -110,9 +125,9 @@ def migrate(
         view = await first_view(client)
         part = find_part(view, job)
         if part is not None or is_process(view, job):
-            if tcp or limit is not None or compress or lazy is not None or park:
+            if tcp or paced or lazy is not None or park:
                 raise UsageError(
-                    "--tcp, --limit, --compress, --lazy and --park-images are for jobs.",
+                    "--tcp, --limit, --compress, --freeze, --no-ahead, --lazy and --park-images are for jobs.",
                     "Move it without them." if part else "omview migrate PID home, first",
                 )
             if part is None:
@@ -182,6 +197,8 @@ def move_fields(name: str, result: MoveResult) -> Json:
         "forecast_freeze_s": result.forecast_freeze_s,
         "forecast_total_s": result.forecast_total_s,
         "files_bytes": result.files_bytes,
+        "ahead_bytes": result.ahead.bytes_done if result.ahead else 0,
+        "ahead_rounds": result.ahead.rounds if result.ahead else 0,
     }
     if not result.ok:
         fields["error"] = result.error
@@ -229,7 +246,9 @@ async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
                 if not promised and (words := _promise(move)):
                     promised = True
                     say(words)
-                if move.step not in said:
+                if move.copies_ahead:
+                    say(f"{COPY_AHEAD} {fmt.moved(move)}")
+                elif move.step not in said:
                     said.append(move.step)
                     say(move.step.value)
             note = next((one.note for one in view.jobs if one.id == job), "")
@@ -260,5 +279,9 @@ def _summary(name: str, result: MoveResult) -> str:
     said = f" (forecast {result.forecast_freeze_s:.2f} s)" if result.forecast_freeze_s is not None else ""
     frozen = f"frozen {result.freeze_s:.2f} s{said}  " if result.freeze_s is not None else ""
     size = fmt.size(result.bytes)
+    ahead = ""
+    if result.ahead is not None:
+        why = result.ahead.given_up
+        ahead = f", copy ahead given up: {why}" if why else f", {fmt.size(result.ahead.bytes_done)} of it copied ahead"
     files = f", {fmt.size(result.files_bytes)} of files went along" if result.files_bytes else ""
-    return f"moved {name}  {result.source} -> {result.dest}  {frozen}{size} in {result.total_s:.1f} s{files}"
+    return f"moved {name}  {result.source} -> {result.dest}  {frozen}{size} in {result.total_s:.1f} s{ahead}{files}"

@@ -8,6 +8,7 @@ from typing import Any
 
 from omcore.errors import OmError
 from omcore.types import (
+    COPY_AHEAD,
     NO_CHOICE,
     ClusterView,
     JobId,
@@ -24,7 +25,6 @@ from omview.commands import key_for
 from omview.context import AppContext, Undo
 from omview.model import typed
 from omview.model.cluster import as_job, forbidden, job_label, move_share, node_name, running_moves
-from omview.widgets.moves import how_far
 from omview.widgets.sheet import Ink
 
 Answer = tuple[int, MoveChoice] | None
@@ -104,7 +104,7 @@ def tell_progress(om: AppContext, view: ClusterView) -> None:
         job = next((job for job in view.jobs if job.id == running.job), None)
         if running.job in om.moving_by_hand and job is not None:
             start, end = node_name(view, running.source), node_name(view, running.dest)
-            lines = _moving_lines(job, start, end, running.step.value, move_share(running), how_far(running))
+            lines = _moving_lines(job, start, end, running.stage, move_share(running), fmt.moved(running))
             if running.step in {Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT}:
                 lines[1] = [*lines[1], ("  frozen", "move")]
             om.toast(f"move {running.job}", lines, spec="move", sticky=True)
@@ -291,7 +291,7 @@ def _moving_lines(job: JobView, source: str, dest: str, step: str, share: float 
         (f"  {fmt.cut_middle(source, 10)} → {fmt.cut_middle(dest, 10)}", "text"),
     ]
     line: Ink = [(step, "text b")]
-    if share is not None:
+    if share is not None and step != COPY_AHEAD:  # its rate takes the room of the bar
         full = round(share * 12)
         line += [("  " + "━" * full, "move"), ("─" * (12 - full), "line"), (f" {share * 100:3.0f}%", "text b")]
     if far:

@@ -8,7 +8,18 @@ from typing import ClassVar
 from textual import events
 from textual.binding import Binding, BindingType
 
-from omcore.types import FILES, NO_CHOICE, Check, ClusterView, Forecast, JobView, MoveChoice, MovePlan, replace
+from omcore.types import (
+    COPY_AHEAD,
+    FILES,
+    NO_CHOICE,
+    Check,
+    ClusterView,
+    Forecast,
+    JobView,
+    MoveChoice,
+    MovePlan,
+    replace,
+)
 from omview import format as fmt
 from omview.dialogs.base import Question, buttons
 from omview.model.cluster import job_label, node_name
@@ -331,9 +342,9 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         width = sheet.width - 6
         parts = (
             ("check", 10, "calm"),
-            ("prepare", 12, "calm"),
+            (COPY_AHEAD, 18, "calm") if target.ahead_bytes else ("prepare", 12, "calm"),
             ("freeze", 10, "move"),
-            ("ship", 12, "move"),
+            ("ship", 6 if target.ahead_bytes else 12, "move"),
             ("restore", 12, "move"),
         )
         unit = width / 80
@@ -357,6 +368,8 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         checks = [check for check in plan.checks if not check.ok]
         if self.target is not None:
             checks += [check for check in self.target.checks if not check.ok]
+            if why := self.target.ahead_why_not:
+                checks.append(Check(False, False, "ahead", f"Copy ahead is not expected to help: {why}"))
         fine = [check for check in plan.checks if check.ok]
         checks.sort(key=lambda check: not check.fatal)
         if len(checks) + len(fine) > max(1, min(room, 5)) and len(fine) > 1:

@@ -17,7 +17,7 @@ from omview.model.processes import traffic
 from omview.model.recent_usage import SPAN_S, Trails
 from omview.widgets.bars import area, gain_bar, level, nice_top, share_bar
 from omview.widgets.draw_context import Look
-from omview.widgets.moves import _RESULT, how_far, moves_of, route_short, running_words
+from omview.widgets.moves import _RESULT, moves_of, route_short, running_words
 from omview.widgets.sheet import Ink, Sheet
 
 OBSTACLES_FROM = 70
@@ -282,7 +282,7 @@ def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, lo
         y += 1
         at = sheet.put(x, y, fmt.clock(look.moments.of_move(move, look.now)), "faint") + 2
         at = sheet.ink(at, y, route_short(look, move, 8)) + 2
-        word, spec = _RESULT.get(move.step, (f"{move.step.value} …", "move"))
+        word, spec = _RESULT.get(move.step, (f"{move.stage} …", "move"))
         if move.freeze_s is not None:
             sheet.ink(at, y, [("frozen ", "muted"), (fmt.freeze(move.freeze_s), "text")])
         sheet.right(x + width, y, [(word, spec)])
@@ -350,7 +350,7 @@ def _second(sheet: Sheet, y: int, about: About, look: Look) -> None:
         return
     move = next((move for move in running_moves(look.view) if move.job == job.id), None)
     if move is not None:
-        at = sheet.ink(2, y, [("» ", "move b"), (move.step.value, "text b"), ("  ", "text")])
+        at = sheet.ink(2, y, [("» ", "move b"), (move.stage, "text b"), ("  ", "text")])
         share = move_share(move)
         if share is not None:
             share_bar(sheet, at, y, 16, share, "move")
@@ -359,7 +359,7 @@ def _second(sheet: Sheet, y: int, about: About, look: Look) -> None:
             sheet,
             at + 2,
             y,
-            [[(how_far(move), "muted")], running_words(move)] if how_far(move) else [running_words(move)],
+            [[(fmt.moved(move), "muted")], running_words(move)] if fmt.moved(move) else [running_words(move)],
         )
         return
     against = "" if job.movable is Movable.LOSS else job.why_not

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.types import EventView, JobView, MoveView, Step
+from omcore.types import COPY_AHEAD, EventView, JobView, MoveView, Step
 from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
@@ -26,14 +26,6 @@ def route(look: Look, move: MoveView) -> Ink:
     return [(fmt.cut_middle(source, 16), "text"), (" → ", "muted"), (fmt.cut_middle(dest, 16), "text")]
 
 
-def how_far(move: MoveView) -> str:
-    """Return the bytes so far: `1.4 GiB of 2.2 GiB`; "" while there are none."""
-    if not move.bytes_total:
-        return fmt.size(move.bytes_done) if move.bytes_done else ""
-    done, total = fmt.size(move.bytes_done), fmt.size(move.bytes_total)
-    return f"{done.removesuffix(total[-4:])} of {total}" if done[-4:] == total[-4:] else f"{done} of {total}"
-
-
 def running_words(move: MoveView) -> Ink:
     """Return if the job runs or stands still right now."""
     if move.frozen_for_s is not None:
@@ -52,7 +44,7 @@ def one_line(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVie
         [("» ", "move b"), (fmt.cut_middle(move.name, 16), "text b"), (" ", "text"), (pid_of(look, move), "faint")],
     )
     at = sheet.ink(at + 2, y, route(look, move)) + 2
-    at = sheet.put(at, y, str(move.step.value), "text") + 1
+    at = sheet.put(at, y, move.stage, "text") + 1
     share = move_share(move)
     words = running_words(move)
     size = sum(len(text) for text, _ in words)
@@ -60,7 +52,7 @@ def one_line(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVie
         bar = max(6, min(24, end - at - 6 - size - 4))
         share_bar(sheet, at, y, bar, share, "move")
         at = sheet.ink(at + bar, y, [(f"{share * 100:4.0f}%", "text b"), ("  ", "text")])
-    far = how_far(move)
+    far = fmt.moved(move)
     if far and at + len(far) + 2 + size <= end:
         at = sheet.put(at, y, far, "muted") + 2
     if at + size <= end:
@@ -81,9 +73,9 @@ def two_lines(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVi
         steps_line(sheet, at, y, end - at, move)
     parts: list[Ink] = []
     if narrow:
-        parts.append([(str(move.step.value), "text b")])
-    if how_far(move):
-        parts.append([(how_far(move), "text")])
+        parts.append([(move.stage, "text b")])
+    if fmt.moved(move):
+        parts.append([(fmt.moved(move), "text")])
     parts += [running_words(move), [("for ", "muted"), (fmt.age(move.started_age_s + look.behind_s), "text")]]
     parts.append([("asked by ", "muted"), (move.by, "text")])
     at = x + 2
@@ -98,7 +90,7 @@ def in_words(look: Look, move: MoveView) -> str:
     began = look.moments.of_move(move, look.now)
     text = f"{fmt.day(began)} {fmt.clock(began)}  {move.name} of {move.user}  "
     text += f"{node_name(look.view, move.source)} → {node_name(look.view, move.dest)}  "
-    text += _RESULT[move.step][0] if move.step in _RESULT else move.step.value
+    text += _RESULT[move.step][0] if move.step in _RESULT else move.stage
     if move.freeze_s is not None:
         text += f", frozen {fmt.freeze(move.freeze_s)}"
     if move.total_s is not None:
@@ -132,16 +124,19 @@ def doubts_section(sheet: Sheet, x: int, y: int, width: int, look: Look) -> int:
 
 def steps_line(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
     """Return `✓ check » ship ━━━── 62% · restore · commit`."""
-    done = STEPS.index(move.step) if move.step in STEPS else len(STEPS)
-    words = sum(len(step.value) + 4 for step in STEPS)
+    stages = [step.value for step in STEPS]
+    if move.ahead is not None and move.ahead.rounds:
+        stages[:2] = [COPY_AHEAD]  # in place of the two steps before it, which leaves room for the bar
+    done = stages.index(move.stage) if move.stage in stages else len(stages)
+    words = sum(len(stage) + 4 for stage in stages)
     share = move_share(move)
     bar = min(24, width - words - 6) if share is not None else 0
     at = x
-    for index, step in enumerate(STEPS):
+    for index, stage in enumerate(stages):
         sign, spec, text = ("✓", "accent", "muted") if index < done else ("·", "faint", "faint")
         if index == done:
             sign, spec, text = "»", "move b", "text b"
-        at = sheet.ink(at, y, [(sign + " ", spec), (step.value, text)])
+        at = sheet.ink(at, y, [(sign + " ", spec), (stage, text)])
         if index == done and bar >= 6 and share is not None:
             share_bar(sheet, at + 1, y, bar, share, "move")
             at = sheet.put(at + 1 + bar, y, f"{share * 100:4.0f}%", "text b")

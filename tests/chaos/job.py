@@ -17,6 +17,7 @@ import zlib
 
 COUNTED = signal.SIGRTMIN + 5
 WAIT_S = 20.0
+STRIDE = 4096 * 37 + 1
 
 
 def main() -> None:
@@ -28,7 +29,7 @@ def main() -> None:
         if os.fork() == 0:
             while True:
                 time.sleep(0.05)
-    memory = os.urandom(ballast << 20)
+    memory = bytearray(os.urandom(ballast << 20))
     checksum = zlib.crc32(memory)
     poll = select.poll()
     poll.register(0, select.POLLIN)
@@ -42,6 +43,7 @@ def main() -> None:
         os.write(file, b"%d %s\n" % (number, os.uname().nodename.encode()))
         os.close(file)
         os.write(1, b"%d\n" % number)
+        memory[number * STRIDE % len(memory)] ^= 1  # where it is copied ahead: have some of it changed
         number += 1
         sum(memory[number * 4096 * 61 % len(memory) :: 1 << 20])  # in a lazy move: have some of it fetched
         time.sleep(0.004)
@@ -59,6 +61,8 @@ def main() -> None:
             else:
                 os.write(2, b"in %d: %s\n" % (inputs, line))
                 inputs += 1
+    for turn in range(number):
+        memory[turn * STRIDE % len(memory)] ^= 1
     whole = zlib.crc32(memory) == checksum
     os.write(
         2, b"end n=%d signals=%d inputs=%d memory=%s\n" % (number, signals, inputs, b"whole" if whole else b"torn")

@@ -43,6 +43,11 @@ HEIRS_FROM = 200_000
 PARTS_FROM = 1_000_000
 """From this seed on a child of the job moves, and then the rest of the job."""
 
+AHEAD_FROM = 2_000_000
+"""From this seed on the job is large enough to be copied ahead."""
+
+AHEAD = ("source.ahead.held", "source.ahead.round", "source.ahead.done", "dest.ahead.first", "dest.ahead.fill")
+
 PARTING = ("source.part.saved", "source.part.armed", "source.part.execed")
 
 TAIL = "dest.lazy.tail"
@@ -114,6 +119,8 @@ class Plan:
 
 def draw(seed: int) -> Plan:
     """The plan of a seed; every point is the main one in turn."""
+    if seed >= AHEAD_FROM:
+        return _ahead(seed)
     if seed >= PARTS_FROM:
         return _part(seed)
     if seed % 10 == 9 and seed >= HEIRS_FROM:
@@ -141,6 +148,16 @@ def draw(seed: int) -> Plan:
     return Plan(
         seed, home, source, dest, third, mib, children, status, back, terminal=terminal, lazy=lazy, chains=tuple(chains)
     )
+
+
+def _ahead(seed: int) -> Plan:
+    """Faults in the rounds, and in the dump and the restore that build on them."""
+    dice = Random(f"ahead of {seed}")
+    a, b, c = dice.sample(("node1", "node2", "node3"), 3)
+    home, source, dest, third = dice.choice(((a, b, c, a), (a, a, b, c), (a, b, a, c)))
+    points = (*AHEAD, "source.dump.half", "source.seal.sent", "dest.restore.half")
+    fault = _fault(points[seed % len(points)], dice, home, source, dest)
+    return Plan(seed, home, source, dest, third, 80, dice.choice((0, 1)), 3, True, False, False, ((fault,),))
 
 
 def _part(seed: int) -> Plan:
@@ -224,6 +241,8 @@ def _fault(point: str, dice: Random, home: str, source: str, dest: str) -> Fault
         odds["criu"] = 4
     if point.startswith(("dest.prepare", "dest.recv", "dest.sealed", "source.dump")):
         odds |= {"full": 4, "memory": 2}
+    if point in AHEAD:
+        odds |= {"worker": 4, "full": 2, "cancel": 2}
     if point.startswith("dest.restore"):
         odds |= {"memory": 3}
     if point.endswith("before_sync"):

@@ -107,7 +107,9 @@ def test_migrate_at_a_pace(client: FakeClient, omview: Omview) -> None:
 
 def test_migrate_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> None:
     good = json.loads(omview("migrate", "worker", "1", "--json").out)
-    assert " ".join(good) == "job from to ok freeze_s total_s bytes forecast_freeze_s forecast_total_s files_bytes"
+    assert " ".join(good) == (
+        "job from to ok freeze_s total_s bytes forecast_freeze_s forecast_total_s files_bytes ahead_bytes ahead_rounds"
+    )
     assert (good["job"], good["from"], good["to"], good["ok"]) == (WORKER, "birch", "ash", True)
     client.result = MoveResult(WORKER, "birch", "ash", False, error="It is traced.", hint="stop the tracer")
     said = omview("migrate", "worker", "1", "--json")

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.migration.ahead import BYTES_PER_S
 from omcore.migration.forecast import (
     AROUND_S,
-    BYTES_PER_S,
     FIXED_S,
     MOST_CROWDED,
     Target,

@@ -13,9 +13,10 @@ import time
 from collections.abc import Callable
 
 from tools.machines import qemu, scenes, service_scenes
+from tools.machines.ahead_scene import ahead
 
 Scene = Callable[[qemu.Machine, qemu.Machine], None]
-SCENES: tuple[Scene, ...] = (*scenes.SCENES, *service_scenes.SCENES)
+SCENES: tuple[Scene, ...] = (*scenes.SCENES, ahead, *service_scenes.SCENES)
 
 
 def main(words: list[str]) -> int:

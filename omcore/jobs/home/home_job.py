@@ -217,6 +217,7 @@ class HomeJob(HomeBook):
             inputs.MoveRequested(
                 track.dest, track.by, track.ticket, rss_bytes, stdio="pty" if self.meta.tty else "pipes", uid=uid,
                 forecast_s=forecast_s, max_freeze_s=max_freeze_s, spec=pack(terms),
+                ahead_s=terms.ahead.within_s if terms.ahead else 0.0,
             )
         )  # fmt: skip
         try:
@@ -292,7 +293,7 @@ class HomeJob(HomeBook):
         why = "" if action.ok else action.reason
         source = self.context.cluster.name(track.source)
         self.context.audit.note(
-            "moved", job=self.id, source=source, dest=name, bytes=track.bytes_total, ok=action.ok, why=why
+            "moved", job=self.id, source=source, dest=name, bytes=track.bytes_sent, ok=action.ok, why=why
         )
         if action.ok:
             self._jobs.events.moved(self.id, track.by in BY_ITSELF, track.cpu_s)

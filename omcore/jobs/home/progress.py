@@ -8,7 +8,8 @@ import msgspec
 
 from omcore.errors import MigrationError
 from omcore.protocol.messages import Progressed
-from omcore.types import JobId, MoveView, NodeId, Step
+from omcore.text import clean
+from omcore.types import CopiedAhead, JobId, MoveView, NodeId, Step, replace
 
 FROZEN_STEPS = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
 ORDER = tuple(Step)
@@ -52,6 +53,12 @@ class Track(msgspec.Struct):
     ended_at: float | None = None
     error: str = ""
     hint: str = ""
+    ahead: CopiedAhead | None = None
+
+    @property
+    def bytes_sent(self) -> int:
+        """Bytes of the images and of all rounds before them."""
+        return self.bytes_total + (self.ahead.bytes_done if self.ahead else 0)
 
     @property
     def running(self) -> bool:
@@ -76,6 +83,8 @@ class Track(msgspec.Struct):
     def figures(self, message: Progressed, from_source: bool, now: float) -> None:
         """Bytes and times from one of the two ends."""
         self.changed = now
+        if message.ahead is not None and from_source:
+            self.ahead = replace(message.ahead, given_up=clean(message.ahead.given_up, 200))
         if message.total > 0:
             self.bytes_done, self.bytes_total = min(max(0, message.done), message.total), message.total
         if message.frozen_s > 0:
@@ -105,6 +114,10 @@ class Track(msgspec.Struct):
     def view(self, source: int, dest: int, now: float) -> MoveView:
         """What front ends show."""
         frozen = None if self.frozen_since is None or not self.running else now - self.frozen_since
+        done, total = self.bytes_done, self.bytes_total
+        if self.ahead is not None:
+            done += self.ahead.bytes_done
+            total += max(done, self.ahead.bytes_total) if self.frozen_since is None else self.ahead.bytes_done
         return MoveView(
             id=f"{self.job}.{self.ticket}",
             job=self.job,
@@ -114,8 +127,8 @@ class Track(msgspec.Struct):
             dest=dest,
             step=self.step,
             started_age_s=now - self.started,
-            bytes_done=self.bytes_done,
-            bytes_total=self.bytes_total,
+            bytes_done=done,
+            bytes_total=total,
             freeze_s=None if self.running else self.freeze_s,
             frozen_for_s=frozen,
             total_s=None if self.ended_at is None else self.ended_at - self.started,
@@ -124,4 +137,5 @@ class Track(msgspec.Struct):
             hint=self.hint,
             forecast_freeze_s=self.forecast_s or None,
             forecast_total_s=self.forecast_total_s or None,
+            ahead=self.ahead,
         )

@@ -92,6 +92,7 @@ class Destination:
                 fork_server=self._jobs.fork_server,
                 account=account,
                 pages=self._jobs.records.directory(self._held.id, action.pod) if lazy else None,
+                ahead=terms.ahead is not None,
                 patience=self._context.patience(action.source),
             )
             # Both to their end, whatever comes of them: what was made can only be taken away when it is there.

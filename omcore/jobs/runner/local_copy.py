@@ -56,7 +56,7 @@ class LocalCopy(CopyPods):
         self._recovered = recovered  # False: a record is here that the machine has not seen yet
         self._mute = False  # its own address is not answered for, though it runs here
         self.beginning = False  # the job is being started here; there is no record yet
-        self.streams = RunnerStreams(self, jobs.context)
+        self.streams = RunnerStreams(self, jobs.context, lambda: self.source.ahead.running)
 
     # -- birth and rebirth
 

@@ -18,11 +18,12 @@ from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
+from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.linux import freezer
 from omcore.pod.pod import DumpReport, Pod
 from omcore.transfer.stream import BulkSender, Ticket
-from omcore.types import Step
+from omcore.types import Step, replace
 
 log = logging.getLogger(__name__)
 
@@ -42,6 +43,7 @@ class Source:
         self._sender: BulkSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
+        self.ahead = CopyAhead(held, jobs)
 
     @property
     def streaming(self) -> bool:
@@ -50,6 +52,7 @@ class Source:
 
     def drop(self) -> None:
         """End the stream."""
+        self.ahead.stop()
         self._slots.leave(self._held.id)
         if self._sender is not None:
             self._context.spawn(self._sender.close())
@@ -107,7 +110,13 @@ class Source:
             size = 0 if terms.lazy else self._jobs.measuring.rss_bytes(self._held.id)
             self._slots = self._jobs.freeze_slots[terms.user]
             # A third of what home allows: the rest is for the freeze itself.
-            await self._slots.enter(self._held.id, size, self._held.machine.max_freeze_s / 3)
+            allowed_s = self._held.machine.max_freeze_s - (terms.ahead.within_s if terms.ahead else 0.0)
+            await self._slots.enter(self._held.id, size, allowed_s / 3)
+            if terms.ahead and pod and sender and self._freezes(action.epoch):
+                if not await self.ahead.copy(pod, sender, action.epoch, terms.ahead):
+                    terms = replace(terms, ahead=None)
+                self._held.feed(inputs.RoundsDone(action.epoch, allowed_s))
+                tcp = await self._tcp(pod, terms.tcp)  # it has run on meanwhile
             await self._jobs.events.clear_pod(self._held.id)
             if not self._freezes(action.epoch):
                 self._slots.leave(self._held.id)
@@ -141,7 +150,7 @@ class Source:
             await self._held.address(pod, self._jobs.addresses.silence)
             await self._held.network.cut(pod, self._held.machine.patience)
         if not terms.lazy:
-            return await pod.dump(images, within_s, tcp, "", scratch)
+            return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None)
         cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
         report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
         await asyncio.to_thread(freezer.hold, cgroup)
@@ -197,6 +206,7 @@ class Source:
     async def undo(self, action: outputs.UndoFreeze) -> None:
         """The move is taken back: let the copy here go on."""
         self._slots.leave(self._held.id)  # it may still wait for its turn to be dumped, and we for that
+        self.ahead.stop()
         if self.dumping is not None:
             # CRIU must have let go of the tree; whatever it came to, what counts is the phase it left.
             await asyncio.wait({self.dumping})

@@ -6,6 +6,7 @@ The other end is `jobs/home/streams.py`.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 from omcore.handoff.records import CopyState
@@ -32,7 +33,8 @@ FLUSH_S = 0.005
 class RunnerStreams:
     """Between the pod of one job here and its home."""
 
-    def __init__(self, held: CopyPods, context: Context) -> None:
+    def __init__(self, held: CopyPods, context: Context, copies_ahead: Callable[[], bool]) -> None:
+        self._copies_ahead = copies_ahead
         self._held = held
         self._context = context
         self._relay = OutRelay(dict.fromkeys(STREAMS, 0))
@@ -80,7 +82,9 @@ class RunnerStreams:
     def say_owner(self, hello: bool = False) -> None:
         """Tell home that the job runs here, how far it is with what was typed, and whether it is stopped."""
         record, pod = self._held.record, self._held.pod
-        if record is None or pod is None or record.state not in (CopyState.RUNNING, CopyState.ENDED):
+        if record is None or pod is None:
+            return
+        if record.state not in (CopyState.RUNNING, CopyState.ENDED) and not self._copies_ahead():
             return
         generation, number = record.epoch
         taken, signals = pod.counters.taken, pod.counters.signals_taken
@@ -107,7 +111,7 @@ class RunnerStreams:
                 self._welcome = True
                 for stream, offset in zip(STREAMS, message.received, strict=True):
                     self._acknowledged(pod, stream, offset)
-            case _ if self._held.machine.state is not CopyState.RUNNING:
+            case _ if self._held.machine.state is not CopyState.RUNNING and not self._copies_ahead():
                 pass  # taken only while it runs: home sends it again to whoever runs the job then
             case StreamIn():
                 if message.offset + len(message.data) <= pod.counters.taken and not message.eof:

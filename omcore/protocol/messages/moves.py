@@ -9,7 +9,9 @@ import msgspec
 from omcore.types import (
     NO_CHOICE,
     Actor,
+    Amount,
     Check,
+    CopiedAhead,
     DecisionView,
     Files,
     HomeDoor,
@@ -32,6 +34,16 @@ class Examine(msgspec.Struct, frozen=True):
     tcp: str = ""
     lazy: bool = False
     since: int = 0  # when it began, by home's clock: then also tell how much its scratch files are
+    sample: bool = False  # take a moment to see how busy it is with its memory
+
+
+class MemoryUse(msgspec.Struct, frozen=True):
+    """What of a job can be copied ahead.  It reads or writes `hot_bytes` all the time, and `bytes_per_s` besides."""
+
+    private_bytes: Amount = 0
+    hot_bytes: Amount = 0
+    bytes_per_s: Amount = 0
+    why_not: str = ""
 
 
 class Examined(msgspec.Struct, frozen=True):
@@ -47,6 +59,7 @@ class Examined(msgspec.Struct, frozen=True):
     cpu_s: float = 0.0  # CPU time that it has used so far, on all nodes
     apart: tuple[str, ...] | None = None  # places for scratch files that it has for itself; None: an engine without
     scratch_bytes: int = 0  # of its files in such places
+    memory: MemoryUse | None = None  # None: a small job, or an engine that copies nothing ahead
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
@@ -71,6 +84,7 @@ class NeedsChecked(msgspec.Struct, frozen=True):
     lacking: tuple[str, ...] = ()  # paths of files that must come along
     apart: tuple[str, ...] | None = None  # the places that are not home's; None: an engine that takes none along
     home_net: bool = False  # this engine knows such networks
+    ahead: bool | None = None  # it has room for memory that is copied ahead; None: an engine that takes none
 
 
 class SumFiles(msgspec.Struct, frozen=True):
@@ -264,3 +278,4 @@ class Progressed(msgspec.Struct, frozen=True):
     done: int = 0
     total: int = 0
     frozen_s: float = 0.0
+    ahead: CopiedAhead | None = None

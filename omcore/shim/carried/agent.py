@@ -6,9 +6,11 @@ that several processes can share one open file.
 
 from __future__ import annotations
 
+import _thread
 import errno
 import os
 import struct
+import sys
 import time
 
 from omcore.linux import ptrace, syscalls
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
 _WALL = 0x40000000
 _STOPS_S = 2.0
 _PAGE = 4096
+_SEQUENCE_AT = 8  # of rseq_cs in struct rseq
 _ERRORS = 2**64 - 4095
 _SIGTRAP, _EVENT_STOP = 5, 128
 PRIVATE_ANONYMOUS, _MOVE_THERE = 0x22, 3  # of mmap() and mremap()
@@ -62,7 +65,10 @@ class Agent:
         self._before = ptrace.registers(tid, self._machine)
         self._at = self._instruction()
         self._blocked = ptrace.mask(tid)
-        ptrace.mask(tid, ptrace.ALL_SIGNALS)
+        # A step outside of a restartable sequence makes the kernel forget that the thread was inside one.
+        area = ptrace.sequence_area(tid)
+        self._sequence = (area + _SEQUENCE_AT, self._peek(area + _SEQUENCE_AT, 8)) if area else None
+        ptrace.mask(tid, ptrace.ALL_SIGNALS & ~(1 << _SIGTRAP - 1))  # a step resets the handler of a blocked SIGTRAP
         self._late: list[int] = []
         self._dead = False
         self._room = 0
@@ -141,16 +147,22 @@ class Agent:
         """Write into a scratch page in the process, which is mapped on first use."""
         if not self._room:
             self._room = self.map(0, _PAGE, 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
+        self._poke(self._room + at, data)
+
+    def _poke(self, address: int, data: bytes) -> None:
         memory = os.open(f"/proc/{self.pid}/mem", os.O_RDWR | os.O_CLOEXEC)
         try:
-            os.pwrite(memory, data, self._room + at)
+            os.pwrite(memory, data, address)
         finally:
             os.close(memory)
 
     def _read(self, at: int, size: int) -> bytes:
+        return self._peek(self._room + at, size)
+
+    def _peek(self, address: int, size: int) -> bytes:
         memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            return os.pread(memory, size, self._room + at)
+            return os.pread(memory, size, address)
         finally:
             os.close(memory)
 
@@ -197,6 +209,8 @@ class Agent:
             self.call("close", number)
         ptrace.set_registers(self._tid, self._before)
         ptrace.mask(self._tid, self._blocked)
+        if self._sequence and any(self._sequence[1]):
+            self._poke(*self._sequence)
         for number in self._late:
             os.kill(self.pid, number)
 
@@ -223,7 +237,25 @@ class Still:
 
     def take(self) -> None:
         """Hold every thread and wait until all have stopped; raises SeizeError."""
-        until = time.monotonic() + _STOPS_S
+        taking = _thread.allocate_lock()
+        with taking:
+            try:
+                _thread.start_new_thread(self._reap_while, (taking,))
+            except RuntimeError as error:  # a limit of tasks, or a time namespace on an old kernel
+                print(f"an exec() could block the hold: {error}", file=sys.stderr, flush=True)
+            self._take(time.monotonic() + _STOPS_S)
+
+    def _reap_while(self, taking: _thread.LockType) -> None:
+        """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
+        while not taking.acquire(timeout=0.05):
+            for tid, pid in list(self.threads.items()):
+                try:
+                    if tid != pid and processes.state(tid) == "Z":
+                        os.waitpid(tid, _WALL | os.WNOHANG)
+                except ChildProcessError:
+                    continue
+
+    def _take(self, until: float) -> None:
         fresh = True
         while fresh:  # one that runs may make others
             fresh = False
@@ -236,7 +268,10 @@ class Still:
         try:
             ptrace.hold(tid)
             self.threads[tid] = pid
-            while ptrace.stop_of(tid, wait=False) is None:
+            while (status := ptrace.stop_of(tid, wait=False)) is None or ptrace.signalled(status):
+                if status is not None:  # a signal was faster than we, and must not get lost
+                    ptrace.interrupt(tid)
+                    ptrace.let_on(tid, status)
                 if time.monotonic() > until:
                     raise SeizeError(f"thread {tid} does not stop")
                 time.sleep(0.0002)

@@ -107,6 +107,18 @@ class Waits:
         except OSError:
             return  # it has ended
 
+    def lasting(self) -> Waits:
+        """Those of these waits that were interrupted a while ago and still go on, as `before` for a new look."""
+        waits = Waits()
+        for thread, call in self._calls.items():
+            try:
+                if _call_of(thread) == (_RESTART, call[1]):
+                    waits._calls[thread] = call
+            except OSError:
+                continue  # it has ended
+        waits._ends = self._ends
+        return waits
+
     def confirm(self) -> None:
         """Call when the job has just stopped: forget the deadlines of calls that ended since we looked.
 

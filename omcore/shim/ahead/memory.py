@@ -1,0 +1,83 @@
+"""Which memory of a job can be copied ahead, and how much of it is in use.  Reads /proc and stops nothing."""
+
+from __future__ import annotations
+
+from omcore.shim import processes
+from omcore.shim.ahead import spans
+from omcore.shim.ahead.line import MOST_PROCESSES
+
+_LEAST_PROCESS = 8 << 20
+_LEAST_MAPPING = 256 << 10
+_RINGS = ("[aio]", "[io_uring]")
+
+
+class Mappings:
+    """The address space of a process; raises OSError if that has ended."""
+
+    def __init__(self, pid: int) -> None:
+        self.private: spans.Spans = []  # writable and of no file; one span a mapping
+        self.end = 0
+        self.rings = False
+        with open(f"/proc/{pid}/maps", encoding="utf-8", errors="replace") as file:
+            for row in file:
+                span, permissions, _, _, inode, *rest = row.split(None, 5)
+                name = rest[0].strip() if rest else ""
+                start, end = (int(word, 16) for word in span.split("-"))
+                self.end = self.end if name == "[vsyscall]" else end
+                self.rings = self.rings or any(ring in name for ring in _RINGS)
+                plain = inode == "0" and (not name or name.startswith(("[heap]", "[anon:")))
+                if plain and permissions == "rw-p" and end - start >= _LEAST_MAPPING:
+                    self.private.append((start, end))
+
+
+def _sizes(pid: int, name: str) -> dict[str, int]:
+    with open(f"/proc/{pid}/{name}", encoding="utf-8", errors="replace") as file:
+        rows = [row.split() for row in file if row.endswith(" kB\n") and not row.startswith("Name:")]
+    return {row[0].rstrip(":"): int(row[1]) << 10 for row in rows}
+
+
+def written_unseen(pid: int, mappings: Mappings) -> bool:
+    """Whether the kernel or a device may write to a process's pages past their protection; raises OSError."""
+    return mappings.rings or _sizes(pid, "status").get("VmPin", 0) > 0
+
+
+def filtered(found: list[processes.Task]) -> bool:
+    """Whether a thread filters its system calls.  CRIU cannot save it while CRIU has a filter itself."""
+    for thread in (thread for task in found for thread in processes.threads(task.pid)):
+        try:
+            if processes.filters_calls(thread):
+                return True
+        except OSError:
+            continue  # it has ended
+    return False
+
+
+def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:
+    """The processes that are worth watching, with their private bytes; `known` ones are left out.
+
+    Memory that is still shared since a fork is left to CRIU, which restores it shared.
+    """
+    sizes = {}
+    for pid in (task.pid for task in found if task.pid not in known):
+        try:
+            size = _sizes(pid, "status").get("RssAnon", 0)
+            if size < _LEAST_PROCESS or written_unseen(pid, Mappings(pid)):
+                continue
+            if len(found) == 1 or _sizes(pid, "smaps_rollup").get("Pss_Anon", 0) > 0.75 * size:
+                sizes[pid] = size
+        except OSError:
+            continue  # it has ended, or hides its memory
+    return dict(sorted(sizes.items(), key=lambda item: -item[1])[: MOST_PROCESSES - len(known)])
+
+
+def touched(pid: int, anew: bool) -> int:
+    """Private bytes that a process has read or written since the last call with `anew`; 0 if it has ended."""
+    try:
+        if anew:
+            with open(f"/proc/{pid}/clear_refs", "w", encoding="utf-8") as file:
+                file.write("2")  # only the accessed bits of anonymous pages; soft-dirty bits stay
+            return 0
+        sizes = _sizes(pid, "smaps_rollup")
+    except OSError:
+        return 0
+    return max(0, sizes.get("Referenced", 0) - sizes.get("Rss", 0) + sizes.get("Anonymous", 0))

@@ -1,0 +1,36 @@
+"""When to stop copying ahead, and what that leaves for the freeze.  Pure: the same rules run a move and forecast it."""
+
+from __future__ import annotations
+
+LEAST_BYTES = 64 << 20
+"""A smaller job gains too little."""
+MOST_ROUNDS = 10
+LEAST_LEFT_S = 0.005
+"""What is left may always take this long to send: another round would stop the job for as long."""
+_SHRINKS = 0.8
+
+
+def hopeless(left: float, whole: float) -> bool:
+    """Whether the job changes so much of its memory during a round that a plain move is better."""
+    return 2 * left >= whole
+
+
+def enough(rounds: int, copied: float, left: float, fits: float) -> bool:
+    """Whether to freeze after a round of `copied` bytes: what is `left` fits, or another round would not help."""
+    return left <= fits or left > _SHRINKS * copied or rounds >= MOST_ROUNDS
+
+
+def foresee(whole: int, hot: int, writes_per_s: float, sends_per_s: float) -> tuple[int, int] | None:
+    """Bytes that all rounds would copy, and that they would leave; None if they are hopeless.
+
+    The job changes `hot` bytes all the time, and `writes_per_s` further ones.
+    """
+    rounds, total, copied = 0, 0, whole
+    while True:
+        rounds, total = rounds + 1, total + copied
+        left = int(hot + writes_per_s * copied / sends_per_s)
+        if hopeless(left, whole):
+            return None
+        if enough(rounds, copied, left, sends_per_s * LEAST_LEFT_S):
+            return total, left
+        copied = left

@@ -1,0 +1,192 @@
+"""Memory that is copied while the job runs arrives exactly, whatever the job does meanwhile."""
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from omcore.client import SocketClient
+from omcore.errors import CheckpointFailed, MigrationError
+from omcore.linux import written_pages
+from omcore.migration.preflight import Preflight
+from omcore.pod.pod import Pod
+from omcore.protocol import requests
+from omcore.protocol.messages import NeedsChecked
+from omcore.types import MoveResult, Pace, RunSpec, replace
+from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.podkit import CRIU
+from tests.io.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
+from tests.trees import files_below
+
+__all__ = ["ash", "birch", "root"]
+
+pytestmark = [
+    pytest.mark.criu,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.skipif(not written_pages.available(), reason="this kernel cannot watch writes"),
+]
+MIB = 1 << 20
+CHURN = "-c", Path(__file__).with_name("churn.py").read_text(), "96"
+SLOW = Pace(rate=64 * MIB)
+HOLDS = "import ctypes, os, time; data = bytearray(b'x') * (96 << 20); os.write(1, b'exec\\n')\n"
+
+
+class Job:
+    """A job that answers each word with that word."""
+
+    def __init__(self, home: Engine, run: RunSpec, client: SocketClient | None = None) -> None:
+        self.home, self.client = home, client or home.client
+        self.stream = self.client.run(run)
+        self.typed = 0
+
+    async def start(self) -> "Job":
+        self.id = await attached(self.stream)
+        assert await self.line() == "exec"
+        return self
+
+    async def line(self) -> str:
+        errors = b""
+        async with asyncio.timeout(40):
+            async for item in self.stream:
+                if isinstance(item, requests.Output):
+                    self.stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
+                    if item.stream == "out":
+                        return item.data.decode().strip()
+                    errors += item.data
+        raise AssertionError(f"it has ended: {errors.decode()}")
+
+    async def do(self, *words: str) -> None:
+        for word in words:
+            self.stream.send(requests.Input(self.typed, f"{word}\n".encode()))
+            self.typed += len(word) + 1
+            assert await self.line() == word
+
+    async def moving(self, to: str, pace: Pace = SLOW) -> asyncio.Task[MoveResult]:
+        """Begin a move, and return in its first round."""
+        move = asyncio.create_task(self.client.migrate(self.id, to, pace=pace))
+        await until(lambda: move.done() or any(one.copies_ahead for one in self.home.node.jobs.moving.moves(0.0)))
+        assert not move.done(), move.result()
+        return move
+
+
+@pytest.fixture
+async def job(ash: Engine, birch: Engine) -> Job:
+    await pair(ash, birch)
+    return await Job(ash, spec(sys.executable, *CHURN)).start()
+
+
+def mostly_ahead(moved: MoveResult) -> bool:
+    return moved.ahead is not None and not moved.ahead.given_up and moved.bytes - moved.ahead.bytes_done < 56 * MIB
+
+
+def watched(pid: int) -> bool:
+    return " uw " in Path(f"/proc/{pid}/smaps").read_text()
+
+
+async def there_and_back(job: Job, back: Pace = SLOW) -> None:
+    for to, words, pace in (("birch", ["spawn", "fork"], SLOW), ("home", ["fork"], back)):
+        move = await job.moving(to, pace)
+        await job.do(*words)
+        assert mostly_ahead(await move), move.result()
+        await job.do("check", "trap")
+
+
+async def test_every_page_arrives_whatever_the_job_does_meanwhile(job: Job) -> None:
+    await there_and_back(job, Pace(MIB, "zstd"))
+
+
+async def of_an_ordinary_user() -> None:
+    async with system_engines() as (ash, _):
+        ana = await as_user(ash, ANA)
+        await there_and_back(await Job(ash, replace(job_spec(""), command=("/usr/bin/python3", *CHURN)), ana).start())
+        await ana.close()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
+def test_it_takes_no_privilege() -> None:
+    in_own_world("tests.io.test_copy_ahead", "of_an_ordinary_user", limited=True)
+
+
+@pytest.mark.parametrize("word", ["exec", "rewrite"])
+async def test_a_job_that_replaces_all_its_memory_gets_the_plain_move(job: Job, word: str) -> None:
+    move = await job.moving("birch", Pace(48 * MIB))
+    await job.do(word)
+    moved = await move
+    assert moved.ahead is not None
+    assert moved.ahead.given_up
+    await job.do("check")
+
+
+async def test_a_cancelled_move_leaves_no_trace(job: Job, ash: Engine, birch: Engine) -> None:
+    pid = ash.node.jobs.held[job.id].root_pid()
+    descriptors = os.listdir(f"/proc/{pid}/fd")
+    move = await job.moving("birch", Pace(rate=MIB))
+    await job.do("check")  # input reaches it meanwhile
+    assert watched(pid)
+    await ash.client.cancel_move(job.id)
+    with pytest.raises(MigrationError, match="cancelled"):
+        await move
+    await until(lambda: not (watched(pid) or any(files_below(one.places.images, ".img") for one in (ash, birch))))
+    assert os.listdir(f"/proc/{pid}/fd") == descriptors
+    await job.do("check", "trap")
+
+
+async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images(
+    job: Job, ash: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held = ash.node.jobs.held[job.id]
+
+    async def fails(pod: Pod, images: Path, _: float) -> float:
+        monkeypatch.undo()
+        assert files_below(images, "ahead.img")
+        assert held.pod is not None
+        os.kill(held.pod.shim_pid, signal.SIGKILL)
+        await until(lambda: held.pod is None)
+        raise CheckpointFailed("not today")
+
+    monkeypatch.setattr(Pod, "restore", fails)
+    with pytest.raises(MigrationError, match="not today"):
+        await ash.client.migrate(job.id, "birch")
+    await job.do("check")
+
+
+async def test_plain_for_an_older_engine_and_on_request(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+    for to, pace in (("birch", Pace(ahead=False)), ("home", Pace(freeze_s=600.0))):
+        assert (await job.client.migrate(job.id, to, pace=pace)).ahead is None
+    check = Preflight.check
+
+    async def older(*arguments: Any) -> NeedsChecked:
+        return replace(await check(*arguments), ahead=None)
+
+    monkeypatch.setattr(Preflight, "check", older)
+    assert (await job.client.plan(job.id)).targets[0].ahead_why_not == "birch has an older omview"
+    assert (await job.client.migrate(job.id, "birch")).ahead is None
+    await job.do("check")
+
+
+async def test_the_forecast_tells_a_quiet_job_from_a_busy_one(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    found = []
+    for rest in ("time.sleep(600)", "while True: data[::4096] = bytes(len(data) // 4096)"):
+        job = await Job(ash, spec(sys.executable, "-c", HOLDS + rest)).start()
+        found.append((await ash.client.plan(job.id)).targets[0])
+        spared = ash.node.jobs.held[job.id].source.ahead.spared(96 * MIB, 100e6)  # as the balancer asks
+        assert bool(spared) == bool(found[-1].ahead_bytes)
+        await ash.client.signal(job.id, 9)
+    assert found[0].ahead_bytes > 90 * MIB
+    assert "faster than" in found[1].ahead_why_not
+
+
+async def test_a_wait_is_not_cut_short_by_the_rounds(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    began = time.monotonic()
+    waits = HOLDS + "os.write(1, b'%d' % ctypes.CDLL(None).poll(None, 0, 3000)); time.sleep(600)"
+    job = await Job(ash, spec(sys.executable, "-c", waits)).start()
+    assert mostly_ahead(await ash.client.migrate(job.id, "birch"))
+    assert await job.line() == "0"
+    assert time.monotonic() - began >= 3
