@@ -63,10 +63,15 @@ class EngineUnreachable(TransportError):
     title = "No engine"
 
 
+OTHER_FILES, AFTER_ROUNDS = "other_files", "after_rounds"
+"""Codes of failed moves: a file was missing or differed at the restore; the freeze after copying ahead was undone."""
+
+
 class MigrationError(OmError):
     """A move that did not happen; the job goes on where it was."""
 
     title = "Not moved"
+    code = ""  # for failures that another try may get past
 
 
 class Refused(MigrationError):

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.checkpoint.get_criu import MINIMUM, prefix_command
+from omcore.errors import OTHER_FILES
 from omcore.paths import find_paths
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 
@@ -194,6 +195,9 @@ def _words(text: str, hint: str) -> Explain:
     return lambda match: (text.format(*match.groups()), hint.format(*match.groups()))
 
 
+_BAD_SIZE = r"File (\S+) has bad size (\d+) \(expect (\d+)\)"
+_BAD_BUILD = r"File (\S+) has bad build-ID"
+_MISSING = r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd"
 _MEANINGS: tuple[tuple[str, Explain], ...] = (
     (r"io_uring", _words("the job uses io_uring, which cannot be moved", "Many programs have a switch against it.")),
     (
@@ -216,11 +220,11 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         _words("the job is being traced (a debugger or strace)", "Detach the debugger and try again."),
     ),
     (
-        r"File (\S+) has bad size (\d+) \(expect (\d+)\)",
+        _BAD_SIZE,
         _words("the file /{0} is another one there: {1} bytes, not {2}", SAME_VERSION),
     ),
     (
-        r"File (\S+) has bad build-ID",
+        _BAD_BUILD,
         _words("the program or library /{0} is another build there", SAME_VERSION),
     ),
     (
@@ -228,7 +232,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         _words("the file /{0} has other permissions there", "Give it the same permissions."),
     ),
     (
-        r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd",
+        _MISSING,
         lambda match: (
             f"the file /{name} is missing there" if (name := match[1] or match[2]) else "a file is missing there",
             SAME_FILES,
@@ -279,6 +283,12 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (r"cpu.*(?:mismatch|not supported|capabilities)|CPU", _words("the CPU there lacks features", "Choose another.")),
 )
+
+
+def code_of(log: str) -> str:
+    """The code of `MigrationError` for a CRIU log."""
+    of_files = "|".join((_BAD_SIZE, _BAD_BUILD, _MISSING))
+    return OTHER_FILES if any(re.search(of_files, error) for error in last_errors(log)) else ""
 
 
 def explain(log: str) -> tuple[str, str]:

@@ -54,7 +54,9 @@ def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
     if r.state is CopyState.HELD:
         return [(r.peer, Held(job=p.job, epoch=r.move, session=r.session))]
     if r.state is CopyState.VOID:
-        said = Voided(job=p.job, epoch=r.move, session=r.session, images=True, reason=r.reason, hint=r.hint)
+        said = Voided(
+            job=p.job, epoch=r.move, session=r.session, images=True, reason=r.reason, hint=r.hint, code=r.code
+        )
         return [(r.authority, said), (r.peer, said)]
     return []
 
@@ -163,7 +165,7 @@ def invitation_failed(p: ParticipantCore, event: PodFailed | StreamBroken) -> No
         void_empty(p, event.reason, event.hint)
 
 
-def void_empty(p: ParticipantCore, reason: str, hint: str = "") -> None:
+def void_empty(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
     """INVITED, or not all of the job is here: write that this session will never run, delete, say so."""
     r = p.held
     if r.move is None:
@@ -171,7 +173,9 @@ def void_empty(p: ParticipantCore, reason: str, hint: str = "") -> None:
     gone = replace(r.bury(Fate.VOIDED, r.move), state=CopyState.GONE, move=None, peer=None, session=None, reason="")
     p.write(gone)
     p.emit(KillPod(p.job, r.pod), DeleteImages(p.job, r.pod))
-    said = Voided(job=p.job, epoch=r.move, session=r.session, images=False, reason=bounded(reason), hint=bounded(hint))
+    said = Voided(
+        job=p.job, epoch=r.move, session=r.session, images=False, reason=bounded(reason), hint=bounded(hint), code=code
+    )
     p.send(r.authority, said)
     p.send(r.peer, said)
 
@@ -225,19 +229,19 @@ def restored(p: ParticipantCore, event: RestoreDone) -> None:
 def restore_failed(p: ParticipantCore, event: RestoreFailed) -> None:
     """RESTORING: give the vote up, keep the images until the source runs."""
     if event.pod == p.held.pod:
-        void(p, event.reason, event.hint)
+        void(p, event.reason, event.hint, event.code)
 
 
-def void(p: ParticipantCore, reason: str, hint: str = "") -> None:
+def void(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
     """RESTORING or READY: will never run under this epoch; the images stay, for a source that may be dead.
 
     Those of a lazy move do not: nobody can make a job of them any more.
     """
     r = p.held
     if r.part:
-        void_empty(p, reason, hint)
+        void_empty(p, reason, hint, code)
         return
-    p.write(replace(r, state=CopyState.VOID, reason=bounded(reason), hint=bounded(hint)))
+    p.write(replace(r, state=CopyState.VOID, reason=bounded(reason), hint=bounded(hint), code=code))
     p.emit(KillPod(p.job, r.pod))
 
 
@@ -296,7 +300,9 @@ def voided_again(p: ParticipantCore, sender: NodeId, message: Go | Reclaim) -> N
     """VOID: say it again, to this session only."""
     r = p.held
     if _ours(p, message) and r.move is not None:
-        said = Voided(job=p.job, epoch=r.move, session=r.session, images=True, reason=r.reason, hint=r.hint)
+        said = Voided(
+            job=p.job, epoch=r.move, session=r.session, images=True, reason=r.reason, hint=r.hint, code=r.code
+        )
         p.send(sender, said)
     else:
         _foreign(p, sender, message)
@@ -311,7 +317,16 @@ def probed(p: ParticipantCore, sender: NodeId, message: Probe) -> None:
     r = p.held
     if r.state is CopyState.VOID and r.move == message.epoch and r.session == message.session:
         p.send(
-            sender, Voided(job=p.job, epoch=message.epoch, session=r.session, images=True, reason=r.reason, hint=r.hint)
+            sender,
+            Voided(
+                job=p.job,
+                epoch=message.epoch,
+                session=r.session,
+                images=True,
+                reason=r.reason,
+                hint=r.hint,
+                code=r.code,
+            ),
         )
     else:
         _foreign(p, sender, message)

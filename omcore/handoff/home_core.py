@@ -24,6 +24,7 @@ class HomeCore(Machine):
         "dropping",
         "ending",
         "hint",
+        "code",
         "invitation",
         "journal",
         "new",
@@ -67,6 +68,7 @@ class HomeCore(Machine):
         self.disk_error = ""
         self.reason = ""
         self.hint = ""
+        self.code = ""
 
     @property
     def book(self) -> Journal:
@@ -114,12 +116,12 @@ class HomeCore(Machine):
         self.request = self.invitation = None
         self.source_gone = self.dest_gone = self.salvaging = self.dropping = self.attested = False
         self.ran = "unknown"
-        self.reason = self.hint = ""
+        self.reason = self.hint = self.code = ""
 
-    def fail(self, reason: str, hint: str = "") -> None:
+    def fail(self, reason: str, hint: str = "", code: str = "") -> None:
         """Remember why the open move will have failed; the first reason stays."""
         if not self.reason:
-            self.reason, self.hint = reason, hint
+            self.reason, self.hint, self.code = reason, hint, code
 
     def mark(self, *, source_gone: bool = False, dest_gone: bool = False) -> None:
         """Note a proof of absence."""

@@ -280,7 +280,7 @@ def _close_request(h: HomeCore, epoch: Epoch, ok: bool, reason: str, hint: str) 
     ticket = h.request.ticket if h.request else ""
     h.emit(
         Progress(h.job, epoch, Step.DONE if ok else Step.BACK, bounded(reason)),
-        MoveEnded(h.job, epoch, ok, to, ticket, bounded(reason), bounded(hint)),
+        MoveEnded(h.job, epoch, ok, to, ticket, bounded(reason), bounded(hint), "" if ok else h.code),
     )
     h.forget_move()
     _next(h)
@@ -309,7 +309,7 @@ def committed(h: HomeCore, ok: bool) -> None:
 
 def voided(h: HomeCore, sender: NodeId, message: Voided) -> None:
     """FREEZING, UNSURE: the dest gave up before any GO."""
-    h.fail(message.reason or "the destination gave it back", message.hint)
+    h.fail(message.reason or "the destination gave it back", message.hint, message.code)
     if h.source_gone:
         home_doubt.source_lost(h, images=message.images)
     else:
@@ -325,7 +325,7 @@ def ready_late(h: HomeCore) -> None:
 
 def undone(h: HomeCore, sender: NodeId, message: Undone) -> None:
     """The source runs as m + 1."""
-    h.fail(message.reason or "taken back", message.hint)
+    h.fail(message.reason or "taken back", message.hint, message.code)
     _back(h)
 
 

@@ -199,6 +199,7 @@ class RestoreFailed(msgspec.Struct, frozen=True):
     pod: Epoch
     reason: str
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class RoundsDone(msgspec.Struct, frozen=True):

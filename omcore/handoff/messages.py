@@ -76,6 +76,7 @@ class Voided(Envelope, frozen=True, kw_only=True):
     images: bool
     reason: str = ""
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class Abort(Envelope, frozen=True, kw_only=True):
@@ -90,6 +91,7 @@ class Undone(Envelope, frozen=True, kw_only=True):
     reason: str = ""
     hint: str = ""
     relay: bytes = b""
+    code: str = ""  # as in `MigrationError`
 
 
 class Reclaim(Envelope, frozen=True, kw_only=True):

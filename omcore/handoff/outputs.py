@@ -197,6 +197,7 @@ class MoveEnded(msgspec.Struct, frozen=True):
     ticket: str
     reason: str = ""
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class Doubt(msgspec.Struct, frozen=True):

@@ -148,6 +148,7 @@ class Record(msgspec.Struct, frozen=True):
     reason: str = ""
     hint: str = ""
     before: tuple[NodeId, ...] = ()  # authorities that were taken over
+    code: str = ""  # as in `MigrationError`
 
     def fate(self, epoch: Epoch) -> Tombstone | None:
         """How `epoch` ended here, if it did and is still remembered."""

@@ -142,7 +142,7 @@ def shipped(p: ParticipantCore, event: ShipDone) -> None:
 # ---- undo
 
 
-def undo(p: ParticipantCore, reason: str, hint: str = "") -> None:
+def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
     """FROZEN, or SEALED on somebody's word: run on under m + 1.  UNDONE is said when it really runs."""
     r = p.held
     if r.move is None:
@@ -162,6 +162,7 @@ def undo(p: ParticipantCore, reason: str, hint: str = "") -> None:
             killed=False,
             reason=bounded(reason),
             hint=bounded(hint),
+            code=code[:32],
         )
     )
     p.copy_dead = False
@@ -198,7 +199,7 @@ def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> 
     elif isinstance(message, Abort):
         undo(p, "taken back by home")
     elif message.session == r.session and sender == r.peer:
-        undo(p, message.reason or "the destination gave it back", message.hint)
+        undo(p, message.reason or "the destination gave it back", message.hint, message.code)
     else:
         p.drop(sender, message, "another session")
 
@@ -279,7 +280,7 @@ def resumed(p: ParticipantCore, event: ResumeDone) -> None:
         p.emit(NoteGrant(p.job, m))
         said = Resumed(job=p.job, epoch=m, session=session, relay=event.relay)
     else:
-        said = Undone(job=p.job, epoch=m, session=session, reason=r.reason, hint=r.hint, relay=event.relay)
+        said = Undone(job=p.job, epoch=m, session=session, reason=r.reason, hint=r.hint, code=r.code, relay=event.relay)
     p.send(r.authority, said)
     p.send(peer, said)
     p.emit(DeleteImages(p.job, r.pod if won else m))

@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Protocol
 
-from omcore.checkpoint.criu import SAME_FILES, SAME_VERSION
-from omcore.errors import MigrationError, Refused, RemoteProtocolError, UsageError
+from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import signal_name
 from omcore.jobs.home.terminal import MOST_SIGNALS
 from omcore.jobs.home_networks import HomeNetworks
@@ -20,8 +19,6 @@ from omcore.migration.resolve import Resolver
 from omcore.migration.takeover import ANYWAY, Takeovers
 from omcore.protocol import requests
 from omcore.types import Actor, Files, JobId, MovePlan, MoveResult
-
-SHIP_AGAIN = 2
 
 
 class Parts(Protocol):
@@ -65,17 +62,6 @@ class AtHome:
         else:
             check_owner(self._jobs, message.job, actor)
 
-    async def _migrate(self, job: JobId, files: Files | None, **how: Any) -> MoveResult:
-        """Move a job.  Files are shipped before the freeze, so a program that it starts meanwhile takes a new try."""
-        ships = (files or self._jobs.home_of(job).meta.files) == "ship"
-        for _ in range(SHIP_AGAIN if ships else 0):
-            try:
-                return await self._moving.migrate(job, files=files, **how)
-            except MigrationError as error:
-                if not error.hint.endswith((SAME_VERSION, SAME_FILES)):
-                    raise
-        return await self._moving.migrate(job, files=files, **how)
-
     async def obey(self, message: Any, actor: Actor) -> MovePlan | MoveResult | requests.Text | None:
         """Carry out a request about a job whose home is here, or shall be.  Raises `OmError`."""
         self.check(message, actor)
@@ -84,7 +70,7 @@ class AtHome:
                 return await self._moving.plan(message.job, message.choice)
             case requests.Migrate():
                 move = partial(
-                    self._migrate,
+                    self._moving.migrate,
                     to=message.to,
                     tcp=message.tcp,
                     files=message.files,

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from omcore.checkpoint.needs import Needs, still
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
+from omcore.errors import MigrationError, NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
@@ -27,6 +27,7 @@ from omcore.migration.move_times import MoveTimes
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
+from omcore.migration.retry import MOST_TRIES, next_pace
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
@@ -259,6 +260,20 @@ class Migrator:
         user = home.meta.user
         terms = MoveTerms(ties, checked_tcp(tcp or ties.tcp), pace=checked_pace(pace), lazy=lazy, user=user, park=park)
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
+        for _ in range(MOST_TRIES - 1):
+            try:
+                return await self._move(home, dest, by, terms, files, max_freeze_s)
+            except MigrationError as error:
+                if (again := next_pace(error.code, files or home.meta.files, terms.pace)) is None:
+                    raise
+                terms = replace(terms, pace=again)
+        return await self._move(home, dest, by, terms, files, max_freeze_s)
+
+    async def _move(
+        self, home: HomeJob, dest: NodeId, by: str, terms: MoveTerms, files: Files | None, max_freeze_s: float
+    ) -> MoveResult:
+        """One try."""
+        job, lazy, park = home.id, terms.lazy, terms.park
         self._check_request(home, dest, by)
         check_leaves(self._jobs, home, dest, lazy)
         if park and (lazy or self._jobs.permissions.system):
@@ -290,7 +305,7 @@ class Migrator:
                 track.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
                 learned = self._experience.of((source, dest, lazy), self._context.now())
                 times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
-                ahead = outlook(examined, answer, name(dest), learned, pace.rate)
+                ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
                 track.forecast_s, track.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
                 self._context.changed()

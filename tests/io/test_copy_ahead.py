@@ -150,8 +150,8 @@ async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images
         raise CheckpointFailed("not today")
 
     monkeypatch.setattr(Pod, "restore", fails)
-    with pytest.raises(MigrationError, match="not today"):
-        await ash.client.migrate(job.id, "birch")
+    assert (await ash.client.migrate(job.id, "birch")).ahead is None  # the second try is a plain one
+    assert "not today" in ash.node.jobs.moving.moves(0.0)[1].error
     await job.do("check")
 
 

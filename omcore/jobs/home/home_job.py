@@ -249,6 +249,7 @@ class HomeJob(HomeBook):
 
     def cancel_move(self, track: Track) -> bool:
         """Take the open move back; False: it is too late."""
+        track.cancelled = True
         if track.ticket not in self._tracks:
             # It waits for its turn, or both ends are still being asked whether it can work.
             text = f"{self.meta.name} stays on {self.context.cluster.name(self.owner)}: cancelled."
@@ -266,6 +267,8 @@ class HomeJob(HomeBook):
         """Signal it, once, wherever it runs; a move does not keep it from being killed.  False: too many wait."""
         taken = self.terminal.signal(signum)
         if signum == signal.SIGKILL and can_cancel(self.machine):
+            if (track := self._current()) is not None:
+                track.cancelled = True
             self.feed(inputs.CancelRequested())
         return taken
 
@@ -303,10 +306,8 @@ class HomeJob(HomeBook):
             self.context.cluster.event("moved", self.meta.name, text)
             self.note = ""
         else:
-            refused = track.step in (Step.CHECK, Step.PREPARE)
-            kind = Refused if refused else MigrationError
             text = f"{self.meta.name} stays on {self.context.cluster.name(self.owner)}: {action.reason}."
-            track.ended(Step.REFUSED if refused else Step.BACK, self.context.now(), kind(text, action.hint))
+            refused = track.failed(text, action.hint, action.code, self.context.now())
             self.context.cluster.event("refused" if refused else "taken back", self.meta.name, action.reason)
             self.note = action.reason
         self.context.changed()

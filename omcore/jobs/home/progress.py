@@ -6,7 +6,7 @@ import asyncio
 
 import msgspec
 
-from omcore.errors import MigrationError
+from omcore.errors import AFTER_ROUNDS, MigrationError, Refused
 from omcore.protocol.messages import Progressed
 from omcore.text import clean
 from omcore.types import CopiedAhead, JobId, MoveView, NodeId, Step, replace
@@ -54,6 +54,7 @@ class Track(msgspec.Struct):
     error: str = ""
     hint: str = ""
     ahead: CopiedAhead | None = None
+    cancelled: bool = False
 
     @property
     def bytes_sent(self) -> int:
@@ -94,6 +95,15 @@ class Track(msgspec.Struct):
                 self.freeze_dest_s = message.frozen_s
         if message.step in FROZEN_STEPS:
             self.step_to(Step(message.step), now)
+
+    def failed(self, text: str, hint: str, code: str, now: float) -> bool:
+        """The job stays where it was; True if it was never frozen."""
+        refused = self.step in (Step.CHECK, Step.PREPARE)
+        error = (Refused if refused else MigrationError)(text, hint)
+        if not self.cancelled:
+            error.code = code or (AFTER_ROUNDS if self.ahead and self.ahead.rounds and not refused else "")
+        self.ended(Step.REFUSED if refused else Step.BACK, now, error)
+        return refused
 
     def ended(self, step: Step, now: float, error: MigrationError | None = None) -> None:
         """The move is over."""

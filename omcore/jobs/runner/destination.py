@@ -9,8 +9,9 @@ import asyncio
 import logging
 import time
 
+from omcore.checkpoint.criu import code_of
 from omcore.config import move_ports
-from omcore.errors import ImageRefused, OmError, PodError, Refused
+from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError, Refused
 from omcore.handoff import inputs, outputs
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
@@ -173,7 +174,8 @@ class Destination:
                 record = self._held.record
                 source = self._context.cluster.name(record.peer) if record and record.peer else ""
                 self._context.audit.note("image refused", job=self._held.id, source=source, why=reason)
-            self._held.feed(inputs.RestoreFailed(action.pod, reason, hint))
+            code = code_of(error.log_tail) if isinstance(error, CheckpointFailed) else ""
+            self._held.feed(inputs.RestoreFailed(action.pod, reason, hint, code))
         else:
             self._jobs.events.kept_both(self._held.id, pod.told)
             self._held.feed(inputs.RestoreDone(action.pod))

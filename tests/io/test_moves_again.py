@@ -1,0 +1,43 @@
+"""A move that fails for a file is tried again where files are shipped, whoever asked for it."""
+
+from pathlib import Path
+
+import pytest
+
+from omcore.errors import OTHER_FILES, MigrationError
+from omcore.pod.pod import Pod
+from omcore.types import Files
+from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.podkit import CRIU
+
+__all__ = ["ash", "birch", "root"]
+
+pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+
+
+@pytest.mark.parametrize("files", ["ship", "check"])
+async def test_a_file_that_is_missing_at_the_restore(
+    ash: Engine, birch: Engine, files: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    file = tmp_path / "open"
+    job = await attached(ash.client.run(spec("sh", "-c", f"exec sleep 600 3>{file}", detach=True)))
+    await until(file.exists)
+
+    async def without_it(pod: Pod, images: Path, seconds: float) -> float:
+        monkeypatch.undo()
+        away = file.rename(tmp_path / "away")
+        try:
+            return await pod.restore(images, seconds)
+        finally:
+            away.rename(file)
+
+    monkeypatch.setattr(Pod, "restore", without_it)
+    moving = ash.node.jobs.moving
+    if files == "ship":
+        assert (await moving.migrate(job, "birch", by="drain", files=files)).ok
+    else:
+        with pytest.raises(MigrationError) as failed:
+            await moving.migrate(job, "birch", by="drain", files=files)
+        assert failed.value.code == OTHER_FILES
+    assert len(moving.moves(0.0)) == (2 if files == "ship" else 1)
