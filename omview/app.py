@@ -159,6 +159,7 @@ class OmView(App[int]):
         if self._complaint:
             self.sentence("keys", self._complaint, spec="bad")
         self.theme_changed_signal.subscribe(self, lambda _: self._repaint())
+        self.app_resume_signal.subscribe(self, lambda _: self.screen.refresh(layout=True))  # `fg` finds it blank
         self._arm()
 
     def _arm(self) -> None:

@@ -149,6 +149,9 @@ def drawn_row(width: int, columns: tuple[Place, ...], row: Row, ground: str, tag
     label = row.label and fmt.cut_middle(row.label.rstrip(), (end - x) // 2 - 1) + " "
     x = sheet.put(x, 0, label, "text b" if row.job else "guest")
     program, rest = command_words(row.program[0], row.arguments, end - x)
+    spare = end - x - REASON_LEAST - 2
+    if row.job and row.why_not and fmt.cells(program) <= spare < fmt.cells(program + rest):
+        rest = ""  # what keeps a job from moving matters more than its arguments
     x = sheet.put(x, 0, program, "muted" if row.job and row.label else row.program[1])
     x = sheet.put(x, 0, rest, "muted") + 2
     if row.why_not and end - x >= REASON_LEAST:

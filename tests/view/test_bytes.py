@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import fcntl
 import os
 import pty
@@ -102,3 +103,15 @@ def test_sixteen_colours_are_enough_for_a_plain_terminal() -> None:
     assert colours(terminal.data)
     assert b"38;2;" not in terminal.data
     assert b"38;5;" not in terminal.data
+
+
+@pytest.mark.slow
+def test_the_whole_screen_is_drawn_after_fg() -> None:
+    terminal = Terminal()
+    terminal.until("? help")
+    terminal.process.send_signal(signal.SIGTSTP)
+    os.waitid(os.P_PID, terminal.process.pid, os.WSTOPPED)
+    terminal.process.send_signal(signal.SIGCONT)
+    terminal.until("1 Cluster")
+    terminal.press("q")
+    assert terminal.close() == 0

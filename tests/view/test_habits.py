@@ -48,6 +48,11 @@ async def test_why_it_cannot_move_takes_one_key() -> None:
         assert "no: It is traced" in cursor(app)
 
 
+async def test_what_a_job_needs_is_in_its_row_even_if_its_command_is_long() -> None:
+    async with running(demo.DemoClient(STILL), "3", size=SIZE) as (app, pilot):
+        await shows(app, pilot, "blender  fix: ")
+
+
 async def test_a_drain_takes_two_keys() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "D", size=SIZE) as (_, pilot):
