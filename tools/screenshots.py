@@ -29,7 +29,7 @@ from omview.widgets.canvas import Canvas
 from tools.benchlab import PYTHON, Hosts, hosts
 from tools.browser import chromium, find_chromium
 
-SETTLE_S = 420.0  # so that the charts have something to show
+SETTLE_S = 300.0  # so that the charts have something to show
 SHOWN_S = 60.0
 WEB_S = 20.0  # until the page has the app, and that its figures
 
