@@ -25,6 +25,7 @@ from omview.widgets.sums import best_strip, sums_line
 ORDER_S, HOLD_S = 2.0, 3.0
 LAYOUTS = ("auto", "cards", "rows", "bars", "map")
 HIGHEST = 36  # rows of a card: a higher chart tells no more
+WITH_PROGRAMS = 16  # rows; a lower card does not say who makes the load
 EXAMPLES = ("gpu", "load>1", "free>8G", "name=atlas[1-4]", "!lost", "stay")
 MAP_LEAST = 10  # rows; below that a list tells more
 
@@ -141,7 +142,7 @@ class ClusterPicture:
         if height < LEAST[1] or sheet.width < LEAST[0] + 4:
             return False
         self.fit = True
-        if self.layout not in {"auto", "cards"}:
+        if self.layout != "cards" and (self.layout != "auto" or height < WITH_PROGRAMS):
             return False
         self.shown = "cards"
         height = min(height, HIGHEST)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import signal
 import fcntl
 import os
 import pty
 import re
 import select
+import signal
 import struct
 import subprocess
 import sys

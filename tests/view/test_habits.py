@@ -181,6 +181,12 @@ def test_later_commands_give_their_keys_up_to_those_of_the_user() -> None:
     assert (keys["job.output"], keys["order.time"], keys["job.renice"]) == ((NO_KEY,), (NO_KEY,), ("f7",))
 
 
+@pytest.mark.parametrize("size", [(80, 24), SIZE, (160, 50), (220, 60)])
+async def test_the_first_screen_of_one_machine_says_who_makes_the_load(size: tuple[int, int]) -> None:
+    async with running(demo.DemoClient(demo.view(nodes=STILL.nodes[:1], jobs=(), moves=())), size=size) as (app, pilot):
+        await shows(app, pilot, "rsync")
+
+
 async def test_a_node_at_a_glance() -> None:
     async with running(demo.DemoClient(), "2", size=SIZE) as (app, pilot):
         for words in (

@@ -178,13 +178,13 @@ def test_a_node_that_did_not_answer_stays_missing_until_it_does() -> None:
     assert not book.missing
 
 
-def test_a_very_wide_table_says_why_not() -> None:
+def test_a_table_with_room_says_why_not() -> None:
     shown = demo.view()
     job = next(each for each in shown.jobs if each.why_not)
     row = next(each for each in procs.see(demo.processes(), shown, None) if each.job and each.job.id == job.id)
     made = procs.row(row, "", {}, None)
     assert made.why_not == job.why_not
-    for width, told in ((220, True), (120, False)):
+    for width, told in ((220, True), (120, True), (80, False)):
         sheet = Sheet(width, 1)
         columns = process_table.places(width, names=5)
         sheet.paste(process_table.drawn_row(width, tuple(columns), made, "bg", ""), 0, 0)
