@@ -75,6 +75,7 @@ class Hardening:
         self.old_libraries = OldLibraries([])
         self.apart = list(apart)  # of `scratch.PLACES`, those that it has for itself
         self.home = home  # the root is home's file system
+        self.own_net = False
         self.tap = -1  # of a network that lives at home
 
 
@@ -147,7 +148,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     syscalls.set_name(b"omview-pod")
     hardening = Hardening(userns, core, home, config["apart"])
     hardening.old_libraries = files.old
-    hardening.tap = link
+    hardening.own_net, hardening.tap = bool(own_net), link
     return host, hardening
 
 

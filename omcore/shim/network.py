@@ -6,6 +6,7 @@ Plain ioctls, IPv4 only.  Runs in the pod's PID 1, which administers the pod's n
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
 import struct
 
@@ -14,6 +15,8 @@ from omcore.linux import syscalls
 LINK = "eth0"
 _AF_INET, _SOCK_DGRAM_CLOEXEC = 2, 2 | 0o2000000
 _SIOCADDRT, _SIOCSIFFLAGS, _SIOCSIFADDR, _SIOCSIFNETMASK = 0x890B, 0x8914, 0x8916, 0x891C
+_SIOCGIFMTU, _SIOCSIFMTU = 0x8921, 0x8922
+_MTU = struct.Struct("16si20x")
 _IFF_UP_MULTICAST = 0x1001
 _RTF_UP, _RTF_GATEWAY, _RTF_HOST = 1, 2, 4
 _ROUTE = struct.Struct("L16s16s16sHhLLhPLLH")  # struct rtentry of <linux/route.h>, with the compiler's own gaps
@@ -30,6 +33,21 @@ def configure(address: str, gateway: str) -> None:
         _route(fd, "0.0.0.0", gateway, _RTF_UP | _RTF_GATEWAY)
     finally:
         os.close(fd)
+
+
+def narrow(on: bool) -> None:
+    """Lower the MTU of the pod's links a little before a restore, or raise it again afterwards.
+
+    A restored connection sends segments of 536 bytes, whatever its ends had agreed on, until its MTU changes.
+    """
+    fd = syscalls.open_socket(_AF_INET, _SOCK_DGRAM_CLOEXEC)
+    for link in (LINK.encode(), b"lo"):
+        try:
+            _, mtu = _MTU.unpack(fcntl.ioctl(fd, _SIOCGIFMTU, _MTU.pack(link, 0)))
+            fcntl.ioctl(fd, _SIOCSIFMTU, _MTU.pack(link, mtu + (-4 if on else 4)))
+        except OSError:
+            continue  # it has only a loopback
+    os.close(fd)
 
 
 def _name(address: str) -> bytes:

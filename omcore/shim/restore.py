@@ -7,7 +7,7 @@ import sys
 
 from omcore import faults
 from omcore.linux import ptrace
-from omcore.shim import exec, processes
+from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, loopback, round_trips, settings, tcp, timers
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
@@ -45,6 +45,8 @@ class Restoring(JobCopy):
         except OSError:
             os.close(images)
             raise
+        if self.hardening.own_net:
+            network.narrow(True)
         if call["fetch"]:  # the daemon first; the restore begins when it is ready
             pid = self.pages.fetch(lambda more: exec.start_criu(call["fetch"], images, None, more=more), images)
         else:
@@ -105,6 +107,8 @@ class Restoring(JobCopy):
 
     def _restored(self, work: CriuRun, failed: bool, took: float) -> None:
         relay, saved = self.relay, work.saved
+        if self.hardening.own_net:
+            network.narrow(False)
         found = [] if failed else self._tasks()
         doctored = "" if failed else self._doctored(saved, found)
         faults.point("dest.restore.failed" if failed else "dest.restore.done")

@@ -37,7 +37,9 @@ import socket, struct, sys
 sock = socket.create_connection((sys.argv[1], 7000))
 print("up", flush=True)
 sys.stdin.readline()
-print(struct.unpack("8xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 12))[0] / 1e6)
+timer_us, = struct.unpack("8xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 12))
+sock.send(b"x")
+print(timer_us / 1e6, sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG))
 """
 READS_LATE = """
 import socket, sys
@@ -149,11 +151,13 @@ def test_what_a_job_wrote_before_it_closed_still_arrives(scene: Scene, then: str
 
 
 @pytest.mark.parametrize("host", [SERVER, "127.0.0.1"])
-def test_a_moved_connection_does_not_wait_seconds_to_repeat_a_segment(scene: Scene, host: str) -> None:
+def test_a_moved_connection_keeps_its_short_timer_and_its_large_segments(scene: Scene, host: str) -> None:
     scene.beside("node3" if host == SERVER else "node1", *TRAFFIC, "serve", "7000")
     job = scene.job("quick", "--home-port", "7000", sys.executable, "-c", TELLS_ITS_TIMER, host)
     scene.cluster.migrate("quick", "node2")
-    assert float(ended_well(job)) < 0.5
+    timer_s, segment = map(float, ended_well(job).split())
+    assert timer_s < 0.5
+    assert segment > 9000
 
 
 def test_a_caller_that_the_job_leaves_waiting_keeps_it_where_it_is(scene: Scene) -> None:
