@@ -233,7 +233,9 @@ def difference(plain: End, moved: End) -> str:
         theirs, ours = plain.output.splitlines(), moved.output.splitlines()
         number = next((n for n, pair in enumerate(zip(theirs, ours, strict=False)) if pair[0] != pair[1]), None)
         if number is None:
-            return f"its output has {len(ours)} lines, not {len(theirs)}"
+            return f"its output has {len(ours)} lines, not {len(theirs)}" + "".join(
+                f": {line[:80]!r}" for line in ours[len(theirs) :][:1]
+            )
         return f"its output differs in line {number + 1}: {ours[number][:80]!r}, not {theirs[number][:80]!r}"
     names = sorted(name for name in {*plain.files, *moved.files} if plain.files.get(name) != moved.files.get(name))
     return f"other files than without moves: {', '.join(names[:5])}" if names else ""
@@ -368,7 +370,7 @@ def _stamp(program: Program) -> str:
 
 
 def _clear(work: Path) -> None:
-    for path in work.parent.glob(f"{work.name}*"):
+    for path in (work, *work.parent.glob(f"{work.name}.*")):
         shutil.rmtree(path, ignore_errors=True) if path.is_dir() else path.unlink(missing_ok=True)
 
 
@@ -380,7 +382,7 @@ def _furnish(given: Path, work: Path) -> None:
 
 async def _plainly(where: Hosts, program: Program, kept: Path, work: Path) -> None:
     """Prepare a program's files, run it without omview, and cache files and result.  Raises Unfit."""
-    new = work.parent / "new"
+    new = work.parent / f".new-{program.name}"
     given = new / "given"
     shutil.rmtree(new, ignore_errors=True)
     given.mkdir(parents=True)
