@@ -65,6 +65,8 @@ class EngineUnreachable(TransportError):
 
 OTHER_FILES, AFTER_ROUNDS = "other_files", "after_rounds"
 """Codes of failed moves: a file was missing or differed at the restore; the freeze after copying ahead was undone."""
+IN_A_MOMENT = "Try again in a moment."
+"""The hint for an obstacle that comes and goes in a busy program.  A move follows it by itself, a few times."""
 
 
 class MigrationError(OmError):

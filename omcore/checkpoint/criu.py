@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.checkpoint.get_criu import MINIMUM, prefix_command
-from omcore.errors import OTHER_FILES
+from omcore.errors import IN_A_MOMENT, OTHER_FILES
 from omcore.paths import find_paths
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 
@@ -209,7 +209,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         r"Connected TCP socket|tcp-established|In-flight connection",
-        _words("the job has an open TCP connection", "Wait until it is closed, or keep the job here."),
+        _words("the job has an open TCP connection", IN_A_MOMENT),
     ),
     (
         r"proper root mount|nested|Can't dump nested|different namespaces|pid namespaces",

@@ -18,6 +18,7 @@ from omcore.checkpoint.findings import examine
 from omcore.checkpoint.job_facts import Findings, Held
 from omcore.checkpoint.needs import NeededFile, Needs, check_needs, needs_of
 from omcore.checkpoint.refused import SENTENCES, Refused
+from omcore.errors import IN_A_MOMENT
 from omcore.linux.sockets import Sock
 from omcore.text import clean, mib
 from omcore.types import Check, Movable
@@ -261,7 +262,7 @@ def _connections(findings: Findings, tcp: str) -> Iterator[Check]:
     if fate != "close" and tcp != "keep":  # there callers are kept back until the job has accepted the others
         waiting = [Held(s.owner, f"port {s.port}") for s in findings.sockets if s.waiting]
         text = "{owner} has not accepted a connection that waits at {thing}"
-        yield from _each("tcp_waiting", waiting, text, "Try again in a moment.")
+        yield from _each("tcp_waiting", waiting, text, IN_A_MOMENT)
 
 
 def fate_of_connections(sockets: Iterable[Sock], rootless: bool, tcp: str) -> str:

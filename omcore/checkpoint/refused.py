@@ -14,6 +14,7 @@ from collections.abc import Container, Mapping
 
 import msgspec
 
+from omcore.errors import IN_A_MOMENT
 from omcore.linux.proc import read_bytes
 
 SENTENCES: dict[str, tuple[str, str]] = {
@@ -71,7 +72,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "netlink_unread": (
         "{owner} has not read yet what the kernel told it (netlink)",
-        "Try again in a moment.",
+        IN_A_MOMENT,
     ),
     "netlink_groups": (
         "{owner} listens to kernel events (netlink) of a kind that cannot be saved",
@@ -79,11 +80,11 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "unix_waiting": (
         "{owner} has not accepted a connection that waits at {thing}",
-        "Try again in a moment.",
+        IN_A_MOMENT,
     ),
     "unix_unaccepted": (
         "{owner} has sent something over a connection that is not accepted yet ({thing})",
-        "Try again in a moment.",
+        IN_A_MOMENT,
     ),
     "unix_deleted": (
         "{owner} has a socket whose name was deleted ({thing}), which cannot be saved without root",
@@ -95,11 +96,11 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "unix_unread": (
         "{owner} has not read yet messages that say who sent them ({thing})",
-        "Try again in a moment.",
+        IN_A_MOMENT,
     ),
     "udp_cork": (
         "{owner} holds back a datagram that it has not finished (UDP_CORK)",
-        "Try again in a moment.",
+        IN_A_MOMENT,
     ),
 }
 

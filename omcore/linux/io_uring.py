@@ -20,6 +20,7 @@ _REQUESTS_AT = 0x10000000  # IORING_OFF_SQES
 _NOP, _READV, _WRITEV, _EPOLL_CTL = 0, 1, 2, 29
 _LIBUV_ENTRIES = 256
 _MOST_REQUESTS = 50_000_000  # a new ring counts up to the old one while the job is frozen
+_WORKERS_END = int(os.uname().release.partition(".")[0]) >= 7  # before, one outlives the last ring of its thread
 _PLAIN = {"SqThread": "-1", "UserFiles": "0", "UserBufs": "0"}
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -63,12 +64,17 @@ def obstacle(pid: int, number: int, borrowed: int) -> str:
     plain = _PLAIN.items() <= about.items() and int(about["CqMask"], 16) + 1 == 2 * entries
     if not plain or not _known(pid, number, _read(borrowed, entries * _REQUEST, _REQUESTS_AT)):
         return "in a way of its own"
-    if any(_name(f"{pid}/task/{thread}").startswith(b"iou-") for thread in os.listdir(f"/proc/{pid}/task")):
+    if not _WORKERS_END and workers(pid):
         return "with threads of the kernel"
     with open(f"/proc/{pid}/limits", encoding="ascii") as file:
         if any(line.startswith("Max address space") and line.split()[3] != "unlimited" for line in file):
             return "under ulimit -v"
     return "with too many requests behind it" if int(about["SqHead"]) > _MOST_REQUESTS else ""
+
+
+def workers(pid: int) -> list[int]:
+    """The threads that the kernel has added to a process for its rings.  Raises OSError."""
+    return [int(one) for one in os.listdir(f"/proc/{pid}/task") if _name(f"{pid}/task/{one}").startswith(b"iou-")]
 
 
 def _known(pid: int, number: int, requests: bytes) -> bool:

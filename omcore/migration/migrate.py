@@ -27,7 +27,7 @@ from omcore.migration.move_times import MoveTimes
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
-from omcore.migration.retry import MOST_TRIES, next_pace
+from omcore.migration.retry import MOST_TRIES, PAUSE_S, next_pace
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
@@ -264,9 +264,10 @@ class Migrator:
             try:
                 return await self._move(home, dest, by, terms, files, max_freeze_s)
             except MigrationError as error:
-                if (again := next_pace(error.code, files or home.meta.files, terms.pace)) is None:
+                if (again := next_pace(error, files or home.meta.files, terms.pace)) is None:
                     raise
                 terms = replace(terms, pace=again)
+            await asyncio.sleep(PAUSE_S)
         return await self._move(home, dest, by, terms, files, max_freeze_s)
 
     async def _move(

@@ -160,7 +160,8 @@ class Dumping(JobCopy):
             waking.go_on(self._tasks(), self.asleep, self.owed, self.waits)
             self._give_back_system_v()
             self.phase = "running"
-            self._answer(work.call, ok=False, text=f"its image cannot be finished: {error}", hint="", log="")
+            hint = "Try again in a moment." if isinstance(error, loopback.InFlux) else ""
+            self._answer(work.call, ok=False, text=f"its image cannot be finished: {error}", hint=hint, log="")
             return
         mark(self.lock, HELD)
         cut_s = micro(time.monotonic() - began)

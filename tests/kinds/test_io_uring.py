@@ -80,3 +80,40 @@ async def test_a_dump_that_fails_leaves_the_rings(obstacle: str, said: str) -> N
         await job.sink.more("out", 3)
         job.eof()
         assert await job.sink.status() == 0
+
+
+WRITES_LIKE_MARIADB = """
+import ctypes, mmap, os, struct, sys
+libc, params = ctypes.CDLL(None), ctypes.create_string_buffer(120)
+libc.prctl(15, b"mariadbd")
+ring, file, data = libc.syscall(425, 1, params), os.memfd_create("table"), ctypes.create_string_buffer(b"x")
+libc.mmap.restype = ctypes.c_void_p
+counters, requests = ((ctypes.c_char * 4096).from_address(libc.mmap(None, 4096, 3, 1, ring, at)) for at in (0, 1 << 28))
+fields, vector = struct.unpack("30I", params), (ctypes.c_long * 2)(ctypes.addressof(data), 1)
+for count, _ in enumerate(sys.stdin, 1):
+    struct.pack_into("BBHiQQI", requests, 0, 2, 0, 0, file, count - 1, ctypes.addressof(vector), 1)
+    struct.pack_into("I", counters, fields[11], count)
+    assert libc.syscall(426, ring, 1, 1, 1, None, None) == 1
+    while struct.unpack_from("I", counters, fields[21]) != (count,):
+        libc.syscall(426, ring, 0, 1, 1, None, None)
+    struct.pack_into("I", counters, fields[20], count)
+    os.write(1, b"%d" % os.fstat(file).st_size)
+"""
+
+
+async def test_the_kernels_workers_end_for_a_move() -> None:
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", WRITES_LIKE_MARIADB])
+        for undo in (False, True, False):
+            job.type(b"write\n")
+            await job.sink.more("out", 1)
+            if not io_uring.workers(job.pod.root_pid) or not io_uring._WORKERS_END:
+                pytest.skip("this kernel needs no worker for that, or never ends one")
+            if undo:
+                await job.pod.dump(here.images(), 20)
+                await job.pod.undo()
+            else:
+                await job.hop()
+        job.type(b"write\n")
+        job.eof()
+        assert (await job.sink.status(), job.sink.out()) == (0, b"1234")

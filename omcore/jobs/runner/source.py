@@ -99,7 +99,6 @@ class Source:
             self._jobs.records.write_parks(self._held.id, action.epoch if terms.park else None)
             if part is not None and terms.lazy:
                 raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
-            tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
             if not self._freezes(action.epoch):
                 return
             await self._open_stream(action)
@@ -116,7 +115,7 @@ class Source:
                 if not await self.ahead.copy(pod, sender, action.epoch, terms.ahead):
                     terms = replace(terms, ahead=None)
                 self._held.feed(inputs.RoundsDone(action.epoch, allowed_s))
-                tcp = await self._tcp(pod, terms.tcp)  # it has run on meanwhile
+            tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
             await self._jobs.events.clear_pod(self._held.id)
             if not self._freezes(action.epoch):
                 self._slots.leave(self._held.id)

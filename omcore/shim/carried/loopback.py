@@ -32,6 +32,10 @@ _SETTLES_S = 1.0
 _FULL = "a TCP connection inside it has too much unread data"
 
 
+class InFlux(ValueError):
+    """A connection cannot be carried just now."""
+
+
 class Borrowed:
     """Sockets of the stopped job, and what was changed on them; `give_back` undoes that."""
 
@@ -67,7 +71,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
     ends = {}
     for one in tcp.connections(tasks):
         if one.state != _ESTABLISHED:
-            raise ValueError("a TCP connection of it is just opening or closing")
+            raise InFlux("a TCP connection of it is just opening or closing")
         sock = borrowed.take(one.pid, one.fd)
         ends[_plain(sock.getsockname()), _plain(sock.getpeername())] = one, sock
     if not all(is_loopback(near[0]) and (far, near) in ends and near != far for near, far in ends):
@@ -92,7 +96,7 @@ def _peek(sock: _socket.socket) -> bytes:
     size = unread(sock.fileno())
     data = sock.recv(MOST_UNREAD, _socket.MSG_PEEK | _socket.MSG_DONTWAIT) if size else b""
     if len(data) != size:
-        raise ValueError(_FULL)
+        raise InFlux(_FULL)
     return data
 
 
@@ -111,7 +115,7 @@ def _until(done: Callable[[], bool], complaint: str) -> None:
     until = time.monotonic() + _SETTLES_S
     while not done():
         if time.monotonic() > until:
-            raise ValueError(complaint)
+            raise InFlux(complaint)
         time.sleep(0.0005)
 
 

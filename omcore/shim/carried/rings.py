@@ -13,7 +13,7 @@ from omcore.linux import io_uring, ptrace
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import stops
-from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent, have_it_call
 from omcore.shim.carried.anonymous_memory import Descriptor, Place
 
 TYPE_CHECKING = False
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
 _RETRY_S = 10.0  # the kernel frees the memory of a closed ring later, and a user has a limit on it
+_WORKERS_S, _WALL, _ONLY_ASK = 3.0, 0x40000000, 0xFFFFFFFF
 _LOWEST = 1 << 16  # some systems allow no mapping below
 
 
@@ -53,6 +54,8 @@ class Rings:
         if len(inodes) < len(found):
             raise ValueError("its processes share an io_uring")
         _inside([_look(*where, inode) for inode, where in inodes.items()], self._take_out)
+        for pid in {pid for pid, _ in found}:
+            _end_workers(pid)
 
     def save(self) -> list[list[Any]]:
         """The rings, for the relay state."""
@@ -122,6 +125,45 @@ def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> Non
         finally:
             ptrace.let_go(pid)
         stops.stands(pid)
+
+
+def _end_workers(pid: int) -> None:
+    """Let the kernel's worker threads end while the program's own stay stopped.
+
+    A worker ends when the thread that it serves has noticed that the ring is closed.  That takes a system call.
+    """
+    until, left = time.monotonic() + _WORKERS_S, []
+    try:
+        for worker in io_uring.workers(pid):
+            ptrace.hold(worker)
+            left.append(worker)
+        while left := [worker for worker in left if not _ends(worker)]:
+            if time.monotonic() > until:
+                raise ValueError(f"process {pid} uses io_uring with threads of the kernel")
+            time.sleep(0.005)
+            for thread in set(processes.threads(pid)) - set(left):
+                have_it_call(thread, "personality", _ONLY_ASK)
+    finally:
+        for worker in left:
+            _stop_again(worker)
+    stops.stands(pid)
+
+
+def _ends(worker: int) -> bool:
+    """Let a held worker run; True if it has ended."""
+    found, status = os.waitpid(worker, _WALL | os.WNOHANG)
+    if found and os.WIFSTOPPED(status):
+        ptrace.ptrace(ptrace.CONT, worker)
+    return bool(found) and not os.WIFSTOPPED(status)
+
+
+def _stop_again(worker: int) -> None:
+    try:
+        ptrace.interrupt(worker)
+        os.waitpid(worker, _WALL)
+    except (ptrace.SeizeError, ChildProcessError):
+        return  # it has ended
+    ptrace.let_go(worker)
 
 
 def _put_back(agent: Agent, rings: list[Ring]) -> None:
