@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from omcore.checkpoint.needs import Needs, still
-from omcore.errors import MigrationError, NotMovable, OmError, Refused, RemoteProtocolError
+from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
@@ -27,7 +27,7 @@ from omcore.migration.move_times import MoveTimes
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
-from omcore.migration.retry import MOST_TRIES, PAUSE_S, next_pace
+from omcore.migration.retry import with_retries
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
@@ -260,15 +260,11 @@ class Migrator:
         user = home.meta.user
         terms = MoveTerms(ties, checked_tcp(tcp or ties.tcp), pace=checked_pace(pace), lazy=lazy, user=user, park=park)
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
-        for _ in range(MOST_TRIES - 1):
-            try:
-                return await self._move(home, dest, by, terms, files, max_freeze_s)
-            except MigrationError as error:
-                if (again := next_pace(error, files or home.meta.files, terms.pace)) is None:
-                    raise
-                terms = replace(terms, pace=again)
-            await asyncio.sleep(PAUSE_S)
-        return await self._move(home, dest, by, terms, files, max_freeze_s)
+        return await with_retries(
+            lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s),
+            files or home.meta.files,
+            terms.pace,
+        )
 
     async def _move(
         self, home: HomeJob, dest: NodeId, by: str, terms: MoveTerms, files: Files | None, max_freeze_s: float

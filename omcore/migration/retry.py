@@ -1,15 +1,36 @@
-"""Which failed moves are tried again, and how.  Pure."""
+"""Which failed moves are tried again, and how."""
 
 from __future__ import annotations
 
-from omcore.errors import AFTER_ROUNDS, IN_A_MOMENT, OTHER_FILES, MigrationError
-from omcore.types import Files, Pace, replace
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from omcore.errors import AFTER_ROUNDS, IN_A_MOMENT, OTHER_FILES, MigrationError, PeerUnreachable
+from omcore.types import Files, MoveResult, Pace, replace
 
 MOST_TRIES = 4
 PAUSE_S = 0.15
 
 
-def next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
+async def with_retries(move: Callable[[Pace], Awaitable[MoveResult]], files: Files, pace: Pace) -> MoveResult:
+    """Move, and try again where that may help; raises OmError."""
+    failures: list[MigrationError] = []
+    while True:
+        try:
+            return await move(pace)
+        except MigrationError as error:
+            failures.append(error)
+            if len(failures) == MOST_TRIES or (again := _next_pace(error, files, pace)) is None:
+                raise
+            pace = again
+        except PeerUnreachable:
+            if failures:  # that one says where the job is
+                raise failures[-1] from None
+            raise
+        await asyncio.sleep(PAUSE_S)
+
+
+def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
     """How to move after this failure; None: not at all."""
     if error.hint.endswith(IN_A_MOMENT):  # another node puts its name first
         return pace
