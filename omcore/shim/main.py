@@ -13,7 +13,6 @@ import time
 
 from omcore.linux import syscalls
 from omcore.protocol import frames
-from omcore.shim.carried.clocks import Clock
 from omcore.shim.copy import Copy
 from omcore.shim.engine_link import Link
 from omcore.shim.input_demand import Demand
@@ -93,7 +92,7 @@ class Pod(Copy):
         elif fd == self.pages.status:
             self.pages_ready()
         elif fd == self.rounds.fd and self.phase == "running":
-            self.rounds.serve(Clock(self.own_time, self.root))
+            self.rounds.serve(self.own_time, self.root)
         elif self.criu and self.criu.skipping and fd == self.criu.skipping.fd:
             self.criu.skipping.serve()
         elif self.link and fd == self.link.fd:

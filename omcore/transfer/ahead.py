@@ -16,6 +16,7 @@ from omcore import faults
 from omcore.shim.ahead import line
 from omcore.transfer import rounds
 from omcore.transfer.frames import CHUNK, PATCH, PLACE, STORED, Link
+from omcore.transfer.memory import Ballast
 from omcore.transfer.reports import PROGRESS_S, Say
 
 _LOOK_S = 0.25
@@ -30,10 +31,13 @@ class _Plain(Exception):
 class Ahead:
     """The rounds of one move.  The job's pages stay protected until `pod` is closed."""
 
-    def __init__(self, pod: socket.socket, link: Link, send: Callable[[memoryview], None], say: Say) -> None:
+    def __init__(
+        self, pod: socket.socket, link: Link, send: Callable[[memoryview], None], ballast: Ballast, say: Say
+    ) -> None:
         self._pod = pod
         self._link = link
         self._send = send
+        self._ballast = ballast
         self._say = say
         self._buffer = memoryview(bytearray(CHUNK))
         self._round = self._sent = self._planned = 0
@@ -118,6 +122,7 @@ class Ahead:
 
     def _copy_batch(self, batch: list[line.Run], memories: dict[int, int], store: int) -> list[line.Run]:
         unread, places, filled = [], [], 0
+        self._ballast.give(CHUNK)
         for pid, address, length, offset in batch:
             piece, whole = self._buffer[filled : filled + length], False
             with contextlib.suppress(OSError):  # unmapped, or no room in the store: CRIU has to save it

@@ -32,6 +32,7 @@ class Ballast:
 
     def __init__(self) -> None:
         self._blocks: list[mmap.mmap] = []
+        self._owed = 0
 
     def take(self, size: int, seconds: float, anyway: bool = False) -> None:
         """Allocate up to `size` bytes in at most this many seconds; nothing if plenty is at hand."""
@@ -48,6 +49,13 @@ class Ballast:
                 block.madvise(_POPULATE_WRITE)
         except OSError:
             return  # no memory, or an old kernel: then without
+
+    def give(self, size: int) -> None:
+        """Release about so many bytes.  What lies free for seconds, the host of a virtual machine takes back."""
+        self._owed += size
+        while self._owed > 0 and self._blocks:
+            self._blocks.pop().close()
+            self._owed -= _BLOCK
 
     def drop(self) -> None:
         """Release the memory."""

@@ -65,17 +65,17 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
             link, packer, Rate(task["rate"], time.monotonic()), Progress("source.ship", task["expect_bytes"], say)
         )
         line = lines.get()
-        ballast.drop()  # now the dump takes it
         if task["root"] is None:
             directory = open_directory(task["directory"])
             early: dict[str, int] = {}
             if line.get("ahead") and (pod := call_pod(task["directory"], DOOR)):
                 os.unlink(DOOR, dir_fd=directory)
-                ahead = Ahead(kept.enter_context(pod), link, outgoing.send, say)
+                ahead = Ahead(kept.enter_context(pod), link, outgoing.send, ballast, say)
                 if size := ahead.run(directory, line["within_s"], line["left_s"], line["most_bytes"]):
                     early[STORE] = size
                 outgoing.progress = Progress("source.ship", max(0, task["expect_bytes"] - ahead.spared), say)
                 line = _next_line(link, lines)
+            ballast.drop()  # now the dump takes it
             if line.get("watch"):
                 grown, line = send_growing(outgoing, directory, lines)
                 early |= grown

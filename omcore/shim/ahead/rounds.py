@@ -15,13 +15,12 @@ from omcore.shim import processes
 from omcore.shim.ahead import line, memory, spans
 from omcore.shim.ahead.watch import Watch
 from omcore.shim.carried.agent import Still
+from omcore.shim.carried.clocks import Clock
 from omcore.shim.carried.interrupted_calls import Waits
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
-
-    from omcore.shim.carried.clocks import Clock
 
 
 class Rounds:
@@ -48,7 +47,7 @@ class Rounds:
             os.close(self.fd)
         self.fd, self.watches, self._top = -1, {}, 0
 
-    def serve(self, clock: Clock) -> None:
+    def serve(self, own_time: int, root: int) -> None:
         """Answer the worker's next question."""
         try:
             if self._listens:
@@ -56,14 +55,17 @@ class Rounds:
                 os.close(door)
             question, _ = line.hear(self.fd)
             try:
-                answer = self._round(clock) if question["op"] == "round" else self._left(question.get("unread"))
+                if question["op"] == "round":
+                    answer = self._round(Clock(own_time, root))
+                else:
+                    answer = self._left(question.get("unread"))
             except (SeizeError, OSError) as error:
                 line.tell(self.fd, {"no": str(error)})
                 raise
             line.tell(self.fd, answer, [self.watches[pid].memory for pid in answer.get("pids", ())])
         except BlockingIOError:
             return
-        except (SeizeError, OSError, ValueError, KeyError, TypeError):
+        except (SeizeError, OSError, ValueError, LookupError, TypeError):  # the job would die with us
             self.end()
 
     def _round(self, clock: Clock) -> dict[str, Any]:

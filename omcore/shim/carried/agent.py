@@ -248,9 +248,9 @@ class Still:
     def _reap_while(self, taking: _thread.LockType) -> None:
         """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
         while not taking.acquire(timeout=0.05):
-            for tid, pid in list(self.threads.items()):
+            for tid in [tid for task in processes.tasks() for tid in processes.threads(task.pid) if tid != task.pid]:
                 try:
-                    if tid != pid and processes.state(tid) == "Z":
+                    if processes.state(tid) == "Z":
                         os.waitpid(tid, _WALL | os.WNOHANG)
                 except ChildProcessError:
                     continue

@@ -40,6 +40,8 @@ def offset(pid: int = 0) -> int:
         return dict(_offsets(str(pid or "self")))["monotonic"]
     except OSError:
         return 0  # a kernel without time namespaces
+    except KeyError:
+        raise ProcessLookupError(3, f"process {pid} has just ended") from None
 
 
 def go_on(images: int) -> None:
