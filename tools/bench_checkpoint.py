@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
-LAB, ROUNDS = "bench-checkpoint", 3
+LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
 
 
@@ -46,16 +46,19 @@ def busy_s() -> float:
     return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
 
 
-def cost(made: Hosts) -> Number:
+def costs(made: Hosts) -> Iterator[Number]:
     """All that this machine does for one checkpoint: the runner, two keepers and the command."""
-    used = []
+    used: dict[str, list[float]] = {"whole": [], "changes": []}
     with ticking(made, 400) as name:
-        for _ in range(ROUNDS):
+        while len(used["whole"]) < 2:
             before = busy_s()
-            made.on("node1", OMVIEW, "checkpoint", name)
-            used.append(busy_s() - before)
-    middle = statistics.median(used)
-    return Number("400 MiB each 10 minutes", middle / 6, 0.5, "% of a core", f"{middle:.2f} s on three nodes together")
+            said = made.on("node1", OMVIEW, "checkpoint", name)
+            used["changes" if "of changes" in said else "whole"].append(busy_s() - before)
+    for kind, times in used.items():
+        middle = statistics.median(times)
+        yield Number(
+            f"400 MiB each 10 minutes, {kind}", middle / 6, 0.5, "% of a core", f"{middle:.2f} s on three nodes"
+        )
 
 
 def comeback(made: Hosts, node: str, what: str) -> Number:
@@ -78,7 +81,7 @@ def numbers(made: Hosts) -> Iterator[Number]:
     """Measure all of them."""
     for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
         yield freeze(made, mib, most_s)
-    yield cost(made)
+    yield from costs(made)
     yield comeback(made, "node2", "runner")
     yield comeback(made, "node1", "home")
 

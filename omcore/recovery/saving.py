@@ -32,6 +32,7 @@ from omcore.recovery.store import Entry, open_archives
 from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch_files import RUN, place_of
 from omcore.transfer import compression
+from omcore.transfer.memory import SMALL, TAKE_S, Ballast
 from omcore.types import JobId, NodeId, replace
 from omcore.users.rules import ROOT
 
@@ -113,6 +114,8 @@ class Saver:
         examined = await self._examining.examine(Examine(job, "close"), home)
         if fatal := next((check for check in examined.checks if check.fatal), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint)
+        if examined.rss_bytes > SMALL:
+            await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2))
         fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)
         held, pod = self._running(job, home)
         ties, seen = records.ties(job), records.files(job)
@@ -159,6 +162,13 @@ class Saver:
             if held.pod is pod:
                 await held.let_go(record.pod, "frozen")
         return Cut(at, self._context.now() - began, taken, (out, err, tty), files)
+
+
+def _warm_up(size: int) -> None:
+    """Have the host of a virtual machine provide the image's memory while the job still runs."""
+    ballast = Ballast()
+    ballast.take(size, TAKE_S)
+    ballast.drop()
 
 
 def _lasting(needs: Needs, files: Found) -> Needs:
