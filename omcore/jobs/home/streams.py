@@ -140,7 +140,8 @@ class HomeStreams:
         """Bring the logs to the disk, at most every `SYNC_S`, sooner where the job would have to wait for it."""
         try:
             while self.terminal.unsynced():
-                self._press.clear()
+                if not self.terminal.pressing():
+                    self._press.clear()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(max(0.0, self._synced_at + SYNC_S - self._context.now())):
                         await self._press.wait()
