@@ -99,7 +99,7 @@ def _copies(host: str, shim: int) -> list[Copy]:
             kind = "dying"
         elif criu == "restore":
             kind = "restoring"
-        elif stat.state in "Tt" or _frozen(pid):
+        elif stat.state in "Tt" or _frozen(pid) or _calls_for_its_shim(pid):
             kind = "dumping" if criu else "stopped"
         else:
             kind = "running"
@@ -142,6 +142,14 @@ def _frozen(pid: int) -> bool:
         if "/omview-" in group:
             with open(f"{_cgroups()}{group}/cgroup.events", encoding="ascii") as file:
                 return "frozen 1" in file.read()
+    return False
+
+
+def _calls_for_its_shim(pid: int) -> bool:
+    """Whether it is inside an injected system call: traced, with the signal mask that `Agent` sets."""
+    with suppress(OSError), open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
+        status = file.read()
+        return "TracerPid:\t0\n" not in status and "SigBlk:\tfffffffffffbfeef\n" in status
     return False
 
 

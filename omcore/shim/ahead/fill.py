@@ -77,7 +77,8 @@ class Store:
                 self._write(pid, address, 1, offset)  # the kernel collapses no empty block
             for start, end in spans.joined([(block, block + _HUGE) for block in blocks]):
                 try:
-                    if end - start >= _LEAST_HUGE:
+                    # CRIU's SIGSTOP may still be on its way, and a tracer could swallow it.
+                    if end - start >= _LEAST_HUGE and stops.stands(pid):
                         have_it_call(pid, "madvise", start, end - start, _COLLAPSE)
                 except SeizeError:
                     continue  # small pages do as well
