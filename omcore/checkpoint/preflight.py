@@ -255,6 +255,9 @@ def _connections(findings: Findings, tcp: str) -> Iterator[Check]:
         yield from _each("tcp_closes", outside + inside, text, fatal=False, loss=True)
     elif fate == "":
         hint = "It can move when that is closed; omview migrate --tcp close breaks it, omview run --net home keeps it."
+        own = {f"{host}:{s.port}" for s in findings.sockets if s.port for host in ("127.0.0.1", "[::1]")}
+        if all(held.thing in own for held in outside):
+            hint = IN_A_MOMENT  # the job calls itself, and has not accepted yet
         yield from _each("tcp_established", outside, "{owner} has an open connection to {thing}", hint)
         if not outside:
             text = "{owner} has a connection inside the job, to {thing}, which cannot be saved without root"

@@ -152,6 +152,11 @@ def test_an_open_connection_forbids_it_unless_it_may_be_closed(start: Start) -> 
         assert judge(found, tcp="keep")[0] is Movable.YES
 
 
+def test_a_call_to_itself_that_is_not_accepted_yet_passes(start: Start) -> None:
+    pid = start("s = socket.create_server(('127.0.0.1', 0)); a = socket.create_connection(s.getsockname());" + WAIT)
+    assert {check.hint for check in judge(examine(pid))[1] if check.fatal} == {"Try again in a moment."}
+
+
 def test_connections_inside_need_root_or_a_network_of_their_own(start: Start) -> None:
     talk = "s = socket.create_server(('::', 0), family=socket.AF_INET6, dualstack_ipv6=True);"
     talk += "a = socket.create_connection(('127.0.0.1', s.getsockname()[1]));"
