@@ -253,7 +253,9 @@ async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
                     say(move.step.value)
             note = next((one.note for one in view.jobs if one.id == job), "")
             is_open = any(move.job == job and move.step not in ENDS for move in view.moves)
-            if note not in ("", old_note) and not noted and is_open:  # the reason for its end comes with the result
+            # Why a try has failed comes with the result.
+            of_a_try = any(move.job == job and move.step in ENDS and note in move.error for move in view.moves)
+            if note not in ("", old_note) and not noted and is_open and not of_a_try:
                 noted = note
                 click.echo(f"\nomview: {note}", err=True)
     finally:
