@@ -19,7 +19,18 @@ from omcore.protocol import messages, requests
 from omcore.protocol.codec import MAX_PEER_BYTES, Codec, from_json, pack, to_json, unpack
 from omcore.protocol.messages import PEER
 from omcore.protocol.requests import CONTROL
-from omcore.types import ClusterView, JobId, LoadSample, NodeId, NodeInfo, NodeState, NodeView, RunSpec, Series
+from omcore.types import (
+    ClusterView,
+    CopiedAhead,
+    JobId,
+    LoadSample,
+    NodeId,
+    NodeInfo,
+    NodeState,
+    NodeView,
+    RunSpec,
+    Series,
+)
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
@@ -59,6 +70,8 @@ def no_nan() -> None:
     st.register_type_strategy(float, st.floats(allow_nan=False, allow_infinity=False))
     st.register_type_strategy(int, st.integers(-(2**63), 2**63 - 1))
     st.register_type_strategy(str, st.text(st.characters(codec="utf-8"), max_size=20))
+    for kind in (CopiedAhead, messages.MemoryUse):
+        st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
 
 
 no_nan()

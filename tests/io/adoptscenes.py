@@ -165,6 +165,8 @@ async def balancing_takes_a_program_of_her_shell() -> None:
     name = f"burn{os.getpid()}"  # other tests have busy programs, too
     engines = system_engines(adopt="auto", adopt_programs=(name,))
     async with engines as (ash, birch), shell_of(ANA, place := ash.places.state.parent / "ana") as shell:
+        # Both engines are on one machine, and birch would count its busy programs as a load of its own.
+        birch.node.balancer._processes._programs = lambda now: []  # type: ignore[method-assign]
         shutil.copy("/bin/sh", place / name)
         burn = f"./{name} -c 'until [ -e stop -o ! -e {name} ]; do :; done; exit 9' </dev/null"
         shell.type(f"OMVIEW_STAY=1 {burn} & {burn} & wait $!; echo status $?\n")
