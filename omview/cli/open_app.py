@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import sys
+import termios
 from typing import TYPE_CHECKING
 
 from omcore import startup
@@ -14,8 +15,10 @@ from omcore.errors import UsageError
 
 if TYPE_CHECKING:
     from omview.app import OmView
+    from omview.first_frame import FirstFrame
     from omview.saved_layouts import View
 
+MOUNTED_S = 10.0
 LOOK_S = 2.0  # how often it is seen whether the terminal is still there
 
 
@@ -30,7 +33,15 @@ def open_app(
     in_browser = "TEXTUAL_DRIVER" in os.environ
     if not in_browser and not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("The app needs a terminal.", "for scripts: omview nodes --json; all verbs: omview --help")
-    return asyncio.run(_open(slow, mosmon, plain, first, begin))
+    try:
+        code = asyncio.run(_open(slow, mosmon, plain, first, begin))
+        if in_browser or sys.stdin.isatty():
+            return code
+    except (OSError, termios.error):
+        if in_browser or sys.stdin.isatty():
+            raise
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the terminal is gone, and Python would fail to flush into it
+    return 128 + signal.SIGHUP
 
 
 async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View | None) -> int:
@@ -60,6 +71,8 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
                 undo.callback(early.close)
         from omview.app import OmView
 
+        if early and not sys.stdin.isatty():  # the terminal went away while Textual was loaded
+            return 128 + signal.SIGHUP
         app = OmView(
             client,
             connect=connect,
@@ -75,7 +88,7 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
         if begin is not None:
             app.call_later(app.go, begin.screen)
         startup.loaded()
-        undo.callback(asyncio.create_task(_leave_in_time(app, told)).cancel)
+        undo.callback(asyncio.create_task(_leave_in_time(app, told, early)).cancel)
         code = await app.run_async()
         return code if code is not None else app.return_code or 0
 
@@ -88,7 +101,7 @@ def _told_to_end() -> asyncio.Queue[int]:
     return told
 
 
-async def _leave_in_time(app: OmView, told: asyncio.Queue[int]) -> None:
+async def _leave_in_time(app: OmView, told: asyncio.Queue[int], early: FirstFrame | None) -> None:
     """End the app in order when it is told to end or its terminal goes away.
 
     A vanished terminal is reported by SIGHUP, but not to processes started by nohup or in a host of a lab.
@@ -99,4 +112,6 @@ async def _leave_in_time(app: OmView, told: asyncio.Queue[int]) -> None:
             async with asyncio.timeout(LOOK_S):
                 number = await told.get()
             break
+    if early is not None:  # Textual fails if it is ended while it mounts its first screen
+        await asyncio.to_thread(early.replaced.wait, MOUNTED_S)
     app.exit(return_code=128 + number)
