@@ -166,7 +166,12 @@ def up(count: int) -> list[Machine]:
     if not _lives(cable.with_suffix(".pid")):
         cable.parent.mkdir(parents=True, exist_ok=True)
         cable.unlink(missing_ok=True)
-        process = subprocess.Popen([sys.executable, "-m", "tools.machines.cable", cable], start_new_session=True)
+        process = subprocess.Popen(
+            [sys.executable, "-m", "tools.machines.cable", cable],
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
         cable.with_suffix(".pid").write_text(str(process.pid))
         _until("the network between them", 30, cable.exists)
     machines = [Machine(number) for number in range(1, count + 1)]
