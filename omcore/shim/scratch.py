@@ -167,7 +167,8 @@ def _settle_one(image: int, entry: Entry, seen: list[list[int]]) -> str:
             if touched:
                 put(image, entry, spot, spot.name)
             return ""
-        if here.version == entry.version or (stat.S_ISDIR(entry.mode) and stat.S_ISDIR(here.mode)):
+        same = here.version == entry.version and not _written_unseen(image, entry, spot)
+        if same or (stat.S_ISDIR(entry.mode) and stat.S_ISDIR(here.mode)):
             return ""
         if here.version in seen and not stat.S_ISDIR(here.mode):
             try:
@@ -175,6 +176,14 @@ def _settle_one(image: int, entry: Entry, seen: list[list[int]]) -> str:
             except PermissionError:  # it was another user's from the start
                 return _keep_both(image, entry, spot)
         return _keep_both(image, entry, spot) if touched and not _alike(image, entry, spot) else ""
+
+
+def _written_unseen(image: int, entry: Entry, spot: Spot) -> bool:
+    """Whether a file in use has new content under its old time, as one has that is written through a mapping."""
+    try:
+        return entry.used and stat.S_ISREG(entry.mode) and not _alike(image, entry, spot)
+    except PermissionError:
+        return False  # we could not replace it either
 
 
 def _replace(image: int, entry: Entry, spot: Spot, seen: list[list[int]]) -> str:

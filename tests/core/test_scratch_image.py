@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
 
+from omcore.shim.scratch import bring
 from omcore.shim.scratch_files import Entry
-from omcore.shim.scratch_image import read, write_list
+from omcore.shim.scratch_image import FILE, add, read, write_list
 
 OUTSIDE = (
     "/tmp/../etc/passwd",
@@ -52,3 +54,16 @@ def test_a_damaged_image_is_refused(tmp_path: Path, data: bytes) -> None:
     (tmp_path / "image").write_bytes(data)
     with pytest.raises((ValueError, TypeError)):
         read(os.open(tmp_path / "image", os.O_RDONLY))
+
+
+def test_what_was_written_through_a_mapping_comes_home(tmp_path: Path) -> None:
+    with tempfile.TemporaryDirectory(dir="/tmp") as place, open(tmp_path / FILE, "w+b") as image:
+        path = Path(place, "semaphore")
+        path.write_text("new")
+        entry = Entry(str(path), path.stat(), used=True)
+        add(entry, image.fileno(), {})
+        write_list(image.fileno(), [entry], {entry.path: [entry.version]})
+        path.write_text("old")
+        os.utime(path, ns=(entry.mtime, entry.mtime))
+        assert bring(os.open(tmp_path, os.O_RDONLY)) == []
+        assert path.read_text() == "new"
