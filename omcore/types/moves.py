@@ -84,6 +84,11 @@ class Pace(msgspec.Struct, frozen=True):
     ahead: bool = True
     freeze_s: float = 0.0
 
+    def __repr__(self) -> str:
+        """Name later fields only where they are set, so that a value of version 0.1.0 prints as it did there."""
+        later = [name for name in self.__struct_fields__[2:] if getattr(self, name) != getattr(Pace(), name)]
+        return "Pace(" + ", ".join(f"{name}={getattr(self, name)!r}" for name in ("rate", "compress", *later)) + ")"
+
 
 PACE = Pace()
 """As fast as it can, compressed where the settings say so."""

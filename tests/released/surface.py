@@ -103,8 +103,6 @@ def _signature(name: str, thing: Any) -> Lines:
         if parameter.name != "self":
             where = "by name" if parameter.kind is parameter.KEYWORD_ONLY else f"at {place}"
             yield f"client {name}({re.sub(r' at 0x[0-9a-f]+', '', str(parameter))}) {where}"
-            for field in getattr(parameter.default, "__struct_fields__", ())[1:]:  # a value may gain fields at its end
-                yield f"client {name}({str(parameter).partition(f', {field}=')[0]})) {where}"
 
 
 def app_keys() -> Lines:
