@@ -9,6 +9,8 @@ from collections.abc import Generator
 import hypothesis
 import pytest
 
+from tests.e2e.kit import Cluster
+
 hypothesis.settings.register_profile("house", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
 hypothesis.settings.load_profile("house")
 
@@ -37,3 +39,16 @@ def pytest_runtest_setup() -> Generator[None, None, None]:
 
 
 pytest_runtest_teardown = pytest_runtest_setup
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """A failure tells what the hosts saw: their jobs and the ends of their engines' logs."""
+    report = yield
+    labs = [value for value in getattr(item, "funcargs", {}).values() if isinstance(value, Cluster)]
+    for cluster in labs if report.failed and report.when == "call" else ():
+        for node in ("node1", "node2", "node3"):
+            report.sections.append((f"{node} jobs", cluster.omview(node, "jobs", "--all").stdout))
+            log = "tail -n 30 /run/omview-lab/engine.log /run/omview-lab/state/omview/*/engine.log 2>/dev/null"
+            report.sections.append((f"{node} log", cluster.on(node, "sh", "-c", log).stdout))
+    return report

@@ -18,8 +18,9 @@ pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed"
 RELEASED = "5f3bac1"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def mixed(shared: Path) -> Iterator[Cluster]:
+    """A lab for each try: one that failed leaves its jobs and another engine behind."""
     yield from lab_of_three(shared)
 
 
