@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import faulthandler
 import signal
+import subprocess
 from collections.abc import Generator
+from contextlib import suppress
 
 import hypothesis
 import pytest
@@ -46,9 +48,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """A failure tells what the hosts saw: their jobs and the ends of their engines' logs."""
     report = yield
     labs = [value for value in getattr(item, "funcargs", {}).values() if isinstance(value, Cluster)]
-    for cluster in labs if report.failed and report.when == "call" else ():
+    if labs and report.failed and report.when == "call":
+        log = "tail -n 30 /run/omview-lab/engine.log /run/omview-lab/state/omview/*/engine.log 2>/dev/null"
         for node in ("node1", "node2", "node3"):
-            report.sections.append((f"{node} jobs", cluster.omview(node, "jobs", "--all").stdout))
-            log = "tail -n 30 /run/omview-lab/engine.log /run/omview-lab/state/omview/*/engine.log 2>/dev/null"
-            report.sections.append((f"{node} log", cluster.on(node, "sh", "-c", log).stdout))
+            with suppress(AssertionError, OSError, subprocess.TimeoutExpired):  # the host may be off
+                report.sections.append((f"{node} jobs", labs[0].omview(node, "jobs", "--all").stdout))
+                report.sections.append((f"{node} log", labs[0].on(node, "sh", "-c", log).stdout))
     return report

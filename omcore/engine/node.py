@@ -129,6 +129,7 @@ class Node(Parts):
         await self.control.start()
         self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
         await self.deputies.start()
+        self.gossip_loop.perform(self.gossip.arrive(self.now()))  # before any answer: who answers is not lost
         for work in (
             self.packets.receive(),
             self._tick(),

@@ -87,6 +87,10 @@ class Gossip:
         """Note that the transport could not connect or send to `number`."""
         return self.board.failed(number, now) + self.members.failed(number, now)
 
+    def arrive(self, now: float) -> list[Output]:
+        """Tell others at once that this node runs; else they learn it from its first probes."""
+        return self.members.arrive(now)
+
     def leave(self, now: float) -> list[Output]:
         """Say goodbye.  Keep ticking for a second afterwards if possible, so that the word spreads."""
         return self.members.leave(now)

@@ -28,7 +28,7 @@ from omcore.gossip.roster import Roster
 from omcore.gossip.suspicion import least_s
 from omcore.gossip.sync import Sync
 
-GOODBYES = 16  # nodes told directly that we leave
+TOLD = 16  # nodes told directly that we come or leave; the news goes on from there
 INSIST_PART = 0.5  # of the least time to object: who was late by so much objects before it has heard of a suspicion
 INSIST_PAUSE_S = 2.0
 
@@ -142,13 +142,20 @@ class Members:
         self._prober.failed(number)
         return self._local.collect()
 
+    def arrive(self, now: float) -> list[Output]:
+        """Say that this node runs, to those who may still hold its goodbye."""
+        self._advance(now)
+        for number in self._opinions.roster.down.draw(self._local.rng, TOLD):
+            self._opinions.send(number, Kind.NEWS)
+        return self._local.collect()
+
     def leave(self, now: float) -> list[Output]:
         """Say goodbye, and contradict nothing afterwards.  Keep ticking for a second if possible."""
         self._advance(now)
         local = self._local
         local.leaving = True
         self._opinions.spread(Status.LEFT, local.me, local.incarnation)
-        for number in self._opinions.roster.alive.draw(local.rng, GOODBYES):
+        for number in self._opinions.roster.alive.draw(local.rng, TOLD):
             self._opinions.send(number, Kind.NEWS, records=[self._goodbye()])
         return local.collect()
 

@@ -62,6 +62,7 @@ PASSING = ("file_missing", "file_size")
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
 _TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
+_WAIT_FOR_IT = "Wait until it is heard of again: omview nodes"
 LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview migrate --plain"
 
 
@@ -147,6 +148,8 @@ class Migrator:
             yield Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
         if home.moving:
             yield Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
+        if self._is_lost(home.owner):
+            yield Check(False, True, "lost", f"{self._context.cluster.name(home.owner)} is lost", _WAIT_FOR_IT)
 
     async def forecast_process(self, examined: Examined, whole: HomeJob | None = None) -> tuple[Forecast, ...]:
         """Return where a process could go that is no job yet: one of this machine, or one of the job `whole`."""
@@ -386,14 +389,13 @@ class Migrator:
             there = self._context.cluster.name(dest)
             text, hint, _ = _closed(there, info.settings)
             raise Refused(f"{name} cannot move to {there}: {text}.", hint)
-        # A node never heard of yet may just be slow to connect: it is asked, and says no by its silence.
-        lost = {
-            n for n, state, _, age in self._context.gossip.view(self._context.now()) if state is NodeState.LOST and age
-        }
-        for node in {dest, home.owner} - {self._context.me}:
-            if self._context.cluster.number(node) in lost:
-                text = f"{self._context.cluster.name(node)} is lost: nothing can move to or from it."
-                raise Refused(text, "Wait until it is heard of again: omview nodes")
+        for node in filter(self._is_lost, (dest, home.owner)):
+            raise Refused(f"{self._context.cluster.name(node)} is lost: nothing can move to or from it.", _WAIT_FOR_IT)
+
+    def _is_lost(self, node: NodeId) -> bool:
+        """A node never heard of yet may just be slow to connect: it is asked, and says no by its silence."""
+        number, rows = self._context.cluster.number(node), self._context.gossip.view(self._context.now())
+        return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
     async def _checked(
         self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track

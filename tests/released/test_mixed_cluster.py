@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.conftest import lab_of_three, shared
-from tests.e2e.kit import Cluster, counted, finish
+from tests.e2e.kit import SECONDS, Cluster, counted, finish
 from tests.released.surface import ROOT
 
 __all__ = ["shared"]
@@ -43,9 +44,9 @@ def install(mixed: Cluster, commit: str) -> tuple[str, ...]:
 
 def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
     """Move a job as soon as a restarted engine takes orders again."""
-    for _ in range(60):
-        if mixed.omview(home, "can-move", job, "--to", to).returncode == 0:
-            break
+    deadline = time.monotonic() + SECONDS
+    while (said := mixed.omview(home, "can-move", job, "--to", to)).returncode:
+        assert time.monotonic() < deadline, said.stdout + said.stderr
     mixed.migrate(job, to, home)
 
 
@@ -76,3 +77,13 @@ def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commi
         ended, out, _ = finish(job)
         assert ended == status
         counted(out)
+
+
+def test_a_job_moves_right_after_its_node_got_a_new_engine(mixed: Cluster) -> None:
+    job = mixed.ticker("restarts")
+    for _ in range(3):
+        mixed.migrate("restarts", "node2")
+        assert mixed.omview("node2", "serve", "--restart").returncode == 0
+        mixed.migrate("restarts", "node1")
+    mixed.stop("restarts")
+    counted(finish(job)[1])

@@ -167,8 +167,10 @@ def test_a_node_that_leaves_is_not_lost_and_may_return() -> None:
     reborn = Members(2, CONFIG, Random(9), incarnation=2)
     reborn.set_members(range(6))
     net.replace(2, reborn)
-    net.run(36.0)
+    net.perform(2, reborn.arrive(net.t))
+    net.run(30.05)
     assert running(net) == [6] * 6
+    net.run(36.0)
     assert {by for _, by, event in net.events if event == NodeJoined(2)} == {0, 1, 3, 4, 5}
     assert net.lost() == []
 
