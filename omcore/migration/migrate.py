@@ -27,7 +27,7 @@ from omcore.migration.move_times import MoveTimes
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
-from omcore.migration.retry import with_retries
+from omcore.migration.retry import with_looks, with_retries
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
@@ -108,7 +108,8 @@ class Migrator:
                 False, True, "lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}"
             )
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
-        examined = await self._examine(home, checked_tcp(choice.tcp) if choice.tcp else "", lazy, sample=True)
+        tcp = checked_tcp(choice.tcp) if choice.tcp else ""
+        examined = await with_looks(lambda: self._examine(home, tcp, lazy, sample=True))
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.owner), None)
         before: Needs | None = None
@@ -133,12 +134,12 @@ class Migrator:
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
-            examined = await self._examine(home, checked_tcp(choice.tcp) if choice.tcp else "", lazy)
+            examined = await with_looks(lambda: self._examine(home, tcp, lazy))
         found = plan_targets(list(targets))
         number = self._context.cluster.number(home.owner)
         checks = (*self._own_checks(home), *examined.checks)
         files = choice.files or home.meta.files
-        tcp = choice.tcp or ties.tcp
+        tcp = tcp or ties.tcp
         return MovePlan(job, number, examined.rss_bytes, found, checks, home.meta.name, files=files, tcp=tcp, lazy=lazy)
 
     def _own_checks(self, home: HomeJob) -> Iterator[Check]:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from omcore.errors import AFTER_ROUNDS, IN_A_MOMENT, OTHER_FILES, MigrationError, PeerUnreachable
+from omcore.protocol.messages import Examined
 from omcore.types import Files, MoveResult, Pace, replace
 
 MOST_TRIES = 4
@@ -30,9 +31,25 @@ async def with_retries(move: Callable[[Pace], Awaitable[MoveResult]], files: Fil
         await asyncio.sleep(PAUSE_S)
 
 
+async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
+    """Look at a job as often as a move would try it, so that `can-move` and the move agree."""
+    for _ in range(MOST_TRIES - 1):
+        examined = await look()
+        obstacles = [check for check in examined.checks if check.fatal]
+        if not (obstacles and all(momentary(check.hint) for check in obstacles)):
+            return examined
+        await asyncio.sleep(PAUSE_S)
+    return await look()
+
+
+def momentary(hint: str) -> bool:
+    """Whether an obstacle comes and goes."""
+    return hint.endswith(IN_A_MOMENT)  # another node puts its name first
+
+
 def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
     """How to move after this failure; None: not at all."""
-    if error.hint.endswith(IN_A_MOMENT):  # another node puts its name first
+    if momentary(error.hint):
         return pace
     if error.code == OTHER_FILES and files == "ship":
         return pace  # files are shipped before the freeze, and it may have started another program since

@@ -8,7 +8,8 @@ import pytest
 
 from omcore.errors import IN_A_MOMENT, NotMovable, PeerUnreachable
 from omcore.migration import retry
-from omcore.types import Pace
+from omcore.protocol.messages import Examined
+from omcore.types import Check, Movable, Pace
 
 BUSY, GPU = NotMovable("a caller waits", f"birch says: {IN_A_MOMENT}"), NotMovable("it holds a GPU")
 
@@ -25,3 +26,13 @@ async def test_only_momentary_obstacles_get_more_tries(
     with pytest.raises(NotMovable, match=told.text):
         await retry.with_retries(move, "check", Pace())
     assert move.await_count == len(failures)
+
+
+@pytest.mark.parametrize(("found", "looks"), [(["", BUSY], 1), ([BUSY, ""], 2), ([BUSY, GPU, ""], 2), ([BUSY] * 5, 4)])
+async def test_can_move_looks_as_often_as_a_move_tries(
+    found: list[NotMovable | str], looks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retry, "PAUSE_S", 0)
+    checks = [(Check(False, True, "", one.text, one.hint),) if isinstance(one, NotMovable) else () for one in found]
+    answers = [Examined(Movable.YES, one, b"", 0, 0.0) for one in checks]
+    assert await retry.with_looks(AsyncMock(side_effect=answers)) is answers[looks - 1]

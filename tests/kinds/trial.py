@@ -26,6 +26,7 @@ from omcore import lab
 from omcore.client import SocketClient, connect
 from omcore.errors import LabError, OmError
 from omcore.lab.cluster import engine_socket, host_environment
+from omcore.migration.retry import momentary
 from omcore.types import JobView, MovePlan, Verdict, verdict
 from tests.kinds.programs import PROGRAMS, Program
 
@@ -323,7 +324,7 @@ class Attempt:
         """Ask whether the job can move, and ask again for a few seconds if the answer advises that."""
         for _ in range(ASKS):
             plan = await client.plan(job.id)
-            if not any(check.fatal and check.hint == "Try again in a moment." for check in plan.checks):
+            if not any(check.fatal and momentary(check.hint) for check in plan.checks):
                 break
             await asyncio.sleep(WORK_S)
         return plan
