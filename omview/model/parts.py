@@ -45,10 +45,15 @@ def is_deputy(proc: ProcView) -> bool:
     return proc.job is not None and proc.name == DEPUTY
 
 
+def part_behind(proc: ProcView) -> JobId | None:
+    """Return the part for which a process stands, if it is a deputy."""
+    words = proc.command.split() if is_deputy(proc) else ()
+    return JobId(words[1]) if len(words) > 1 else None
+
+
 def parents(procs: Iterable[ProcView]) -> dict[JobId, tuple[int, int]]:
     """Return node and PID of the parent of each part: that of its deputy."""
-    deputies = ((proc.command.split(), proc) for proc in procs if is_deputy(proc))
-    return {JobId(words[1]): (proc.key.node, proc.ppid) for words, proc in deputies if len(words) > 1}
+    return {part: (proc.key.node, proc.ppid) for proc in procs if (part := part_behind(proc))}
 
 
 def whole_jobs(procs: Iterable[ProcView], view: ClusterView, *, parts: bool) -> list[tuple[ProcView, int]]:

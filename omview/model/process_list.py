@@ -16,7 +16,7 @@ from omview.model import processes as procs
 from omview.model.adoptable import Adoptable
 from omview.model.cluster import live_jobs, since
 from omview.model.machinery import is_hidden
-from omview.model.parts import parents, whole_jobs
+from omview.model.parts import parents, part_behind, whole_jobs
 from omview.model.processes import EXAMPLES, Filter, ProcBook
 from omview.model.tags import Tags
 
@@ -245,12 +245,13 @@ class ProcList:
             self._held = None
 
     def _heir(self, view: ClusterView, now: float) -> ProcKey | None:
-        """Return where the cursor goes when its process moved away with its job: to the job's new process."""
-        if self._held is None or self._held.job is None or self.key in self.book.procs:
+        """Return where the cursor goes when its process moved away, with its job or as a part: to the new process."""
+        if self._held is None or self._held.job is None or self.key is None:
             return None
-        proc, known = self._held.proc, self._held.job.id
+        proc, remains = self._held.proc, self.book.procs.get(self.key)
+        known = part_behind(remains) if remains else self._held.job.id
         job = next((job for job in live_jobs(view) if job.id == known), None)
-        left = job is not None and (job.node != proc.key.node or job.state is JobState.MOVING)
+        left = job is not None and (bool(remains) or job.node != proc.key.node or job.state is JobState.MOVING)
         if job is None or not (left or proc.root):
             return None  # one of many processes of a job that stays: its neighbour will do
         root = next((key for key, each in self._seen.items() if each.proc.job == job.id and each.proc.root), None)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 
-from omcore.types import JobId, ProcKey, ProcView, replace
+from omcore.types import JobId, ProcDelta, ProcKey, ProcView, replace
 from omview.model import parts, processes
+from omview.model.process_list import ProcList
 from tests import demo
 from tests.view.test_app import asked, running, shows, text
 
@@ -32,6 +33,20 @@ PROCS = (
 def test_a_part_stands_below_its_parent_and_its_deputy_is_not_shown() -> None:
     rows = processes.tree(processes.see(PROCS, VIEW, None), parts.parents(PROCS))
     assert [branch + seen.proc.command for seen, branch in rows] == ["bash four.sh", "├ awk here", "└ awk there"]
+
+
+def test_the_cursor_goes_with_a_process_that_leaves_its_job() -> None:
+    shown, (*others, deputy, there) = ProcList(), PROCS
+    shown.book.apply(ProcDelta((1, 2), (*others, proc(1, 12, 10, "awk there", 50.0, JOB.id)), full=True))
+    shown.update(VIEW, 100.0)
+    shown.go_to(deputy.key, 100.0)
+    shown.update(VIEW, 101.0)
+    for now, delta in enumerate((ProcDelta((1,), (deputy,)), ProcDelta((2,), (there,))), 110):
+        shown.book.apply(delta)
+        shown.update(VIEW, now)
+        assert (current := shown.current()) is not None
+        assert current.proc.command == "awk there"
+    assert shown.key == there.key
 
 
 def test_a_job_means_all_of_it() -> None:
