@@ -57,12 +57,12 @@ def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
 def write(packing: Packing, to: int, base: int = -1) -> Manifest:
     """Write the archive, synced; the manifest keeps its base only if that has most of the blocks.  Raises OSError."""
     images, manifest = Path(packing.images), packing.manifest
-    sizes = vault.sizes_of(images)
-    digests, known = changes.digests(vault.chunks_of(images, sizes)), b""
-    manifest = replace(manifest, image_bytes=len(digests) + sum(size for _, size in sizes))
+    sizes, known = vault.sizes_of(images), b""
     if manifest.base is not None:
         with contextlib.suppress(NotTrusted):
             known = _first(_DIGESTS, _chunks(base, manifest.job, manifest.base))
+    digests = changes.digests(vault.chunks_of(images, sizes), known)
+    manifest = replace(manifest, image_bytes=len(digests) + sum(size for _, size in sizes))
     plan, body = changes.compare(sizes, digests, known), vault.chunks_of(images, sizes)
     if 2 * plan.new * changes.BLOCK < manifest.image_bytes:
         head, body = pack(plan), changes.changed(plan, body)

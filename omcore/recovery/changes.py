@@ -8,8 +8,8 @@ The blocks of all images are numbered end to end, and the new ones are numbered 
 
 from __future__ import annotations
 
-import hashlib
 import os
+import secrets
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, groupby
@@ -18,10 +18,10 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import NotTrusted
-from omcore.trust.vault import Sizes, new_image
+from omcore.trust.vault import Sizes, keyed_digest, new_image
 
 BLOCK = 4096
-_DIGEST = 16
+_DIGEST, _KEY = 16, 32
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -41,13 +41,16 @@ def blocks(chunks: Iterable[bytes]) -> Iterator[memoryview]:
             yield view[start : start + BLOCK]
 
 
-def digests(chunks: Iterable[bytes]) -> bytes:
-    """Return the digests of all blocks, end to end."""
-    return b"".join(b"".join([hashlib.sha256(one).digest()[:_DIGEST] for one in blocks([chunk])]) for chunk in chunks)
+def digests(chunks: Iterable[bytes], base: bytes = b"") -> bytes:
+    """Return a key, and the digests of all blocks under it.  The key is that of the base's digests, or a new one."""
+    key = base[:_KEY] if len(base) >= _KEY else secrets.token_bytes(_KEY)
+    digest = keyed_digest(key)
+    return key + b"".join(b"".join(map(digest, blocks([chunk]))) for chunk in chunks)
 
 
 def compare(sizes: Sizes, now: bytes, base: bytes) -> Plan:
     """Plan images that have the digests `now`."""
+    now, base = now[_KEY:], base[_KEY:]
     known = {base[at : at + _DIGEST]: at // _DIGEST for at in range(0, len(base), _DIGEST)}
     old, new, sources = len(base) // _DIGEST, 0, []
     for at in range(0, len(now), _DIGEST):

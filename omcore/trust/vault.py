@@ -16,6 +16,7 @@ import re
 import secrets
 import struct
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from typing import IO, Annotated
@@ -79,6 +80,17 @@ class _Cipher:
             return self._cipher.decrypt(nonce, file.read(length + _TAG), bound), bool(last)
         except InvalidTag:
             raise NotTrusted("the parked images are damaged, or of another job") from None
+
+
+def keyed_digest(key: bytes) -> Callable[[memoryview], bytes]:
+    """Return a function that makes 16 bytes of a block.  Key and digests must stay secret, or blocks can be forged.
+
+    It is GMAC: over the choice of the key, two blocks of 4 KiB collide with a chance below 2^-119.  On a processor
+    without instructions for SHA it takes a tenth of the time of SHA-256.
+    """
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    return partial(AESGCM(key).encrypt, bytes(12), b"")
 
 
 def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:

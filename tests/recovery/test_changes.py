@@ -41,7 +41,8 @@ def state():
 
 def plan_of(base: list[bytes], now: list[bytes]) -> changes.Plan:
     sizes = [(f"{number}.img", len(data)) for number, data in enumerate(now)]
-    return changes.compare(sizes, changes.digests(now), changes.digests(base))
+    known = changes.digests(base)
+    return changes.compare(sizes, changes.digests(now, known), known)
 
 
 @given(FILES, FILES)
