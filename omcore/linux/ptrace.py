@@ -53,6 +53,13 @@ class Machine:
         (value,) = struct.unpack_from("<Q", registers, self.places[name])
         return int(value)
 
+    def put(self, registers: bytes, **values: int) -> bytes:
+        """Return the registers with other values for some."""
+        changed = bytearray(registers)
+        for name, value in values.items():
+            struct.pack_into("<Q", changed, self.places[name], value)
+        return bytes(changed)
+
     def find_call(self, code: bytes) -> int:
         """Where in a mapping's bytes an instruction calls the kernel; -1: nowhere."""
         at = code.find(self.call)
@@ -62,13 +69,10 @@ class Machine:
 
     def calling(self, registers: bytes, at: int, name: str, *arguments: int) -> bytes:
         """The registers of a thread that is about to call the kernel at `at`."""
-        changed = bytearray(registers)
         values = {"pc": at, "number": self.numbers[name], **dict(zip(_ARGUMENTS, arguments, strict=False))}
         if "asked" in self.places:
             values["asked"] = _UNTOUCHED  # else the kernel would go on with a call that was interrupted
-        for name, value in values.items():
-            struct.pack_into("<Q", changed, self.places[name], value)
-        return bytes(changed)
+        return self.put(registers, **values)
 
 
 MACHINES = {
@@ -81,7 +85,7 @@ MACHINES = {
             **{"madvise": 28, "userfaultfd": 323, "io_uring_setup": 425},
         },
         {
-            **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80},
+            **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88},
             **{"first": 112, "second": 104, "third": 96, "fourth": 56, "fifth": 72, "sixth": 64},
         },
     ),

@@ -297,3 +297,15 @@ def borrow(pid: int, fd: int) -> int:
         return -1
     finally:
         os.close(pidfd)
+
+
+def peek(pid: int, address: int, size: int) -> bytes:
+    """Read from a process's memory; raises OSError."""
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        return os.pread(memory.fileno(), size, address)
+
+
+def poke(pid: int, address: int, data: bytes) -> None:
+    """Write into a process's memory, also where it may only read; raises OSError."""
+    with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+        os.pwrite(memory.fileno(), data, address)

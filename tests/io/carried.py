@@ -242,6 +242,72 @@ async def sleeping() -> None:
             assert job.sink.out() == b"up\nwrong: []\n", (moves, job.sink.out())
 
 
+TRANSFERS = """
+import os, socket, struct, sys, threading, time
+DATA = os.urandom(3 << 20)
+PIECES = DATA[:7], b"", DATA[7:99999], DATA[99999:]
+results, came, ending = {}, {}, False
+def pair():
+    ends = socket.socketpair()
+    ends[1].setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("2q", 9000, 0))
+    return [end.detach() for end in ends]
+def sock(fd):
+    return socket.socket(fileno=os.dup(fd))
+def full(fd):  # this call has written nothing when it is stopped
+    return os.write(fd, DATA[:65536]) + os.write(fd, DATA[65536:])
+def endless(read):
+    while not ending:
+        if len(read(len(DATA))) != len(DATA):
+            return 0
+    return len(DATA)
+def start(name, call, *arguments):
+    def run():
+        results[name] = call(*arguments)
+    (thread := threading.Thread(target=run)).start()
+    return thread
+ways = {
+    "write": (os.pipe(), lambda fd: os.write(fd, DATA)),
+    "write to a full pipe": (os.pipe(), full),
+    "writev": (os.pipe(), lambda fd: os.writev(fd, PIECES)),
+    "send": (pair(), lambda fd: sock(fd).send(DATA)),
+    "sendmsg": (pair(), lambda fd: sock(fd).sendmsg(PIECES)),
+}
+waiting = [start(name, call, ends[1]) for name, (ends, call) in ways.items()]
+hears, tells = socket.socketpair()
+tells.send(DATA[:1])
+waiting.append(start("recv", lambda: len(DATA) * (hears.recv(len(DATA), socket.MSG_WAITALL) == DATA)))
+zero = os.open("/dev/zero", os.O_RDONLY)
+busy = [start("zero", endless, lambda size: os.read(zero, size)), start("getrandom", endless, os.getrandom)]
+def take(size):
+    for name, (ends, _) in ways.items():
+        while len(came.setdefault(name, b"")) < size and (name not in results or results[name] == len(DATA)):
+            came[name] += os.read(ends[0], size - len(came[name]))
+for step, _ in enumerate(sys.stdin):
+    take(step // 2 * 300000)  # each second time the same call is stopped again
+    for thread in waiting:
+        while thread.is_alive() and open(f"/proc/{thread.native_id}/syscall").read().split()[0] in ("running", "202"):
+            time.sleep(0.001)
+    print("early:", sorted(results), flush=True)
+ending = True
+tells.sendall(DATA[1:])
+take(len(DATA))
+[thread.join() for thread in waiting + busy]
+print("wrong:", [name for name, size in results.items() if size != len(DATA) or came.get(name, DATA) != DATA])
+"""
+"""Threads in single calls that move much, and that would not notice if these came back with less."""
+
+
+async def transfers() -> None:
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", TRANSFERS])
+        for count, moves in enumerate((True, True, False, False, True, False, True), 1):
+            assert (said := await says(job, count)) == "early: []", (count, said)
+            await (job.hop() if moves else undone(job))
+        job.eof()
+        assert await job.sink.status() == 0, job.sink.out("err")
+        assert job.sink.out().endswith(b"wrong: []\n"), job.sink.out()
+
+
 async def timers() -> None:
     for moves in (False, True):
         async with home() as here:

@@ -17,6 +17,7 @@ SCENES = {
     "sharing": [],
     "renamed": [],
     "sleeping": [X86],
+    "transfers": [X86],
     "timers": [],
     "settings": [],
     "elsewhere": [MANY],

@@ -18,7 +18,7 @@ from omcore.shim import images, processes
 from omcore.shim.carried import interrupted_calls
 from omcore.shim.carried.clocks import Clock
 
-EINTR, WRITE, POLL, FOREVER = 2**64 - 4, 1, 7, 2**32 - 1
+EINTR, PAUSE, POLL, FOREVER = 2**64 - 4, 34, 7, 2**32 - 1
 
 
 def core(ax: int, asked: int, dx: int) -> bytes:
@@ -47,7 +47,7 @@ def test_what_waits_is_made_again_and_nothing_else(tmp_path: Path) -> None:
     assert len(changed) == len(core(EINTR, POLL, FOREVER))
     assert b"\x58" + interrupted_calls._padded(POLL, 10) in changed
     assert b"\x88\x01" + images.number(0x7F00_0000_007E)[:-1] in changed  # back before the instruction
-    for other in (core(EINTR, WRITE, FOREVER), core(1, POLL, FOREVER)):
+    for other in (core(EINTR, PAUSE, FOREVER), core(1, POLL, FOREVER)):
         assert after(other, tmp_path) == other
 
 

@@ -1062,6 +1062,18 @@ SCRIPTS = (
         command="exec 3>$'caf\\xe9'; echo one >&3; read go; echo two >&3; cat caf*; rm caf*",
     ),
     Program(
+        name="python-unbuffered",
+        about="python -u, waiting at a full pipe",
+        alive=("python3",),
+        command="exec 3<&0; python3 -u -c 'print(str(list(range(99999))))' | { read go <&3; cat; }",
+    ),
+    Program(
+        name="dd",
+        about="dd, counting blocks of /dev/urandom",
+        alive=("dd",),
+        command="dd if=/dev/urandom bs=16M count=250 status=none | wc -c",
+    ),
+    Program(
         name="ping",
         about="ping",
         packages="iputils-ping",

@@ -10,7 +10,7 @@ from omcore.linux import free_pages
 from omcore.linux.ptrace import SeizeError
 from omcore.shim.ahead import line, spans, threads
 from omcore.shim.carried import stops
-from omcore.shim.carried.agent import have_it_call
+from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
 from omcore.shim.ahead import line, memory, spans
 from omcore.shim.ahead.watch import Watch
-from omcore.shim.carried.agent import Still
 from omcore.shim.carried.clocks import Clock
+from omcore.shim.carried.holding import Still
 from omcore.shim.carried.interrupted_calls import Waits
 
 TYPE_CHECKING = False

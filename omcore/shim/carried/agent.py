@@ -6,24 +6,14 @@ that several processes can share one open file.
 
 from __future__ import annotations
 
-import _thread
 import errno
 import os
 import struct
-import sys
-import time
 
 from omcore.linux import ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
-from omcore.shim.carried import stops
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.shim.carried.interrupted_calls import Waits
-
-_WALL = 0x40000000
-_STOPS_S = 2.0
 _PAGE = 4096
 _SEQUENCE_AT = 8  # of rseq_cs in struct rseq
 _ERRORS = 2**64 - 4095
@@ -67,7 +57,7 @@ class Agent:
         self._blocked = ptrace.mask(tid)
         # A step outside of a restartable sequence makes the kernel forget that the thread was inside one.
         area = ptrace.sequence_area(tid)
-        self._sequence = (area + _SEQUENCE_AT, self._peek(area + _SEQUENCE_AT, 8)) if area else None
+        self._sequence = (area + _SEQUENCE_AT, processes.peek(self.pid, area + _SEQUENCE_AT, 8)) if area else None
         ptrace.mask(tid, ptrace.ALL_SIGNALS & ~(1 << _SIGTRAP - 1))  # a step resets the handler of a blocked SIGTRAP
         self._late: list[int] = []
         self._dead = False
@@ -79,11 +69,7 @@ class Agent:
         with open(f"/proc/{self.pid}/maps", encoding="utf-8", errors="surrogateescape") as file:
             span = next((line.split()[0] for line in file if line.endswith("[vdso]\n")), "0-0")
         start, end = (int(word, 16) for word in span.split("-"))
-        memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            found = self._machine.find_call(os.pread(memory, end - start, start)) if end else -1
-        finally:
-            os.close(memory)
+        found = self._machine.find_call(processes.peek(self.pid, start, end - start)) if end else -1
         if found < 0:
             raise SeizeError("no instruction that calls the kernel was found in it")
         return start + found
@@ -147,24 +133,10 @@ class Agent:
         """Write into a scratch page in the process, which is mapped on first use."""
         if not self._room:
             self._room = self.map(0, _PAGE, 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
-        self._poke(self._room + at, data)
-
-    def _poke(self, address: int, data: bytes) -> None:
-        memory = os.open(f"/proc/{self.pid}/mem", os.O_RDWR | os.O_CLOEXEC)
-        try:
-            os.pwrite(memory, data, address)
-        finally:
-            os.close(memory)
+        processes.poke(self.pid, self._room + at, data)
 
     def _read(self, at: int, size: int) -> bytes:
-        return self._peek(self._room + at, size)
-
-    def _peek(self, address: int, size: int) -> bytes:
-        memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            return os.pread(memory, size, address)
-        finally:
-            os.close(memory)
+        return processes.peek(self.pid, self._room + at, size)
 
     def map(self, *arguments: int) -> int:
         """Call mmap() in the process; `leave` unmaps the result."""
@@ -210,92 +182,6 @@ class Agent:
         ptrace.set_registers(self._tid, self._before)
         ptrace.mask(self._tid, self._blocked)
         if self._sequence and any(self._sequence[1]):
-            self._poke(*self._sequence)
+            processes.poke(self.pid, *self._sequence)
         for number in self._late:
             os.kill(self.pid, number)
-
-
-def have_it_call(thread: int, name: str, *arguments: int) -> int:
-    """Have one thread of a stopped process make a call; it is stopped afterwards.  Raises SeizeError."""
-    ptrace.hold(thread)
-    try:
-        stops.arrive(thread)
-        agent = Agent(thread, thread)
-        try:
-            return agent.call(name, *arguments)
-        finally:
-            agent.leave()
-    finally:
-        ptrace.let_go(thread)
-
-
-class Still:
-    """Holds all threads of the running job by ptrace."""
-
-    def __init__(self) -> None:
-        self.threads: dict[int, int] = {}  # their processes
-
-    def take(self) -> None:
-        """Hold every thread and wait until all have stopped; raises SeizeError."""
-        taking = _thread.allocate_lock()
-        with taking:
-            try:
-                _thread.start_new_thread(self._reap_while, (taking,))
-            except RuntimeError as error:  # a limit of tasks, or a time namespace on an old kernel
-                print(f"an exec() could block the hold: {error}", file=sys.stderr, flush=True)
-            self._take(time.monotonic() + _STOPS_S)
-
-    def _reap_while(self, taking: _thread.LockType) -> None:
-        """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
-        while not taking.acquire(timeout=0.05):
-            for tid in [tid for task in processes.tasks() for tid in processes.threads(task.pid) if tid != task.pid]:
-                try:
-                    if processes.state(tid) == "Z":
-                        os.waitpid(tid, _WALL | os.WNOHANG)
-                except ChildProcessError:
-                    continue
-
-    def _take(self, until: float) -> None:
-        fresh = True
-        while fresh:  # one that runs may make others
-            fresh = False
-            for task in processes.tasks():
-                for tid in processes.threads(task.pid):
-                    if tid not in self.threads and self._hold(tid, task.pid, until):
-                        fresh = True
-
-    def _hold(self, tid: int, pid: int, until: float) -> bool:
-        try:
-            ptrace.hold(tid)
-            self.threads[tid] = pid
-            while (status := ptrace.stop_of(tid, wait=False)) is None or ptrace.signalled(status):
-                if status is not None:  # a signal was faster than we, and must not get lost
-                    ptrace.interrupt(tid)
-                    ptrace.let_on(tid, status)
-                if time.monotonic() > until:
-                    raise SeizeError(f"thread {tid} does not stop")
-                time.sleep(0.0002)
-        except SeizeError:
-            if _lives(pid, tid):
-                raise
-            self.threads.pop(tid, None)
-            return False
-        return True
-
-    def leave(self, waits: Waits) -> None:
-        """Release all threads, and restart the calls that the hold interrupted."""
-        for tid in self.threads:
-            try:
-                stops.wait_on(tid, waits)
-                ptrace.release(tid)
-            except SeizeError:
-                continue  # it was killed
-        self.threads = {}
-
-
-def _lives(pid: int, tid: int) -> bool:
-    try:
-        with open(f"/proc/{pid}/task/{tid}/stat", encoding="utf-8", errors="replace") as file:
-            return file.read().rpartition(")")[2].split()[0] not in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
-        return False

@@ -21,7 +21,8 @@ from omcore.linux import ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent, Door, Still
+from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent, Door
+from omcore.shim.carried.holding import Still
 from omcore.shim.carried.system_v import MARK
 
 TYPE_CHECKING = False

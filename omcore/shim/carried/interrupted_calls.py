@@ -2,7 +2,7 @@
 
 CRIU restarts most calls itself.  But poll(), sleeps and a few others would return EINTR without a signal.  Programs
 take that for an error (tail -f and script end), ignore it (perl), or sleep their whole time again (sleep).  So these
-calls are restarted too, with the time that they have left.
+calls are restarted too, with the time that they have left.  `short_calls.py` finishes those that are done in part.
 
 The kernel does not tell when a call began, so that is estimated from when its thread last ran.
 On ARM there is nothing to do: the kernel itself puts a thread back before its call when it stops it there.
@@ -15,6 +15,7 @@ import struct
 
 from omcore.shim import images as podimages
 from omcore.shim import processes
+from omcore.shim.carried import short_calls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 _HEADER = 12  # two magic numbers, the length of the message
 _THREAD, _REGISTERS = 2, 2  # fields of core_entry and thread_info_x86 in CRIU's images/core*.proto
-_AX, _ASKED, _IP = 11, 16, 17  # of user_x86_regs_entry
+_AX, _CX, _ASKED, _IP = 11, 12, 16, 17  # of user_x86_regs_entry
 _ARGUMENTS = 15, 14, 13, 8  # di, si, dx, r10
 _EINTR, _FOREVER = 2**64 - 4, 2**32 - 1
 _OUR_STOP = 1 << 18 | 1 << 16  # SIGSTOP, by which CRIU leaves all stopped, and SIGCHLD, which tells their parents
@@ -34,9 +35,11 @@ _CALL_BYTES = 2  # of the instruction that calls the kernel
 _READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 45, 47, 65
 _SIGTIMEDWAIT, _FUTEX, _RESTART, _SEMTIMEDOP, _CLOCK_NANOSLEEP, _EPOLL_WAIT = 128, 202, 219, 220, 230, 232
 _EPOLL_PWAIT, _ACCEPT4, _IO_URING_ENTER, _EPOLL_PWAIT2 = 281, 288, 426, 441
-_OF_SOCKETS = (_READ, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4)
+_READV, _SENDFILE, _CONNECT, _IO_GETEVENTS, _SPLICE, _RECVMMSG, _SENDMMSG = 19, 40, 42, 208, 275, 299, 307
+_RECEIVING = (_READ, _READV, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4, _RECVMMSG)
+_OF_SOCKETS = (*_RECEIVING, *short_calls.WRITES, _SENDFILE, _CONNECT, _SPLICE, _SENDMMSG)
 """Calls that return EINTR after a stop only if their socket has a timeout."""
-_PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP, _IO_URING_ENTER)
+_PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP, _IO_GETEVENTS, _IO_URING_ENTER)
 """Calls that are restarted with unchanged arguments."""
 _MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
 """For each call, the argument that is its timeout in milliseconds."""
@@ -79,12 +82,14 @@ class Waits:
         waits = cls()
         waits.clock, waits.came = clock, True
         for thread, ends, number, *arguments in saved:
-            waits._calls[thread], waits._ends[thread] = (number, arguments), ends
+            waits._calls[thread] = number, arguments
+            if ends:
+                waits._ends[thread] = ends
         return waits
 
     def save(self, threads: Iterable[int]) -> list[list[int]]:
         """The calls and deadlines of these threads, as rows for the relay state."""
-        return [[thread, self._ends[thread], self._calls[thread][0], *self._calls[thread][1]] for thread in threads]
+        return [[one, self._ends.get(one, 0), self._calls[one][0], *self._calls[one][1]] for one in threads]
 
     def _look(self, thread: int, began: _Beginnings, before: Waits) -> None:
         try:
@@ -150,7 +155,7 @@ class Waits:
 
         Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.
         """
-        if any(_shows(*call) for call in self._calls.values() if call[0] not in _OF_SOCKETS):
+        if any(_shows(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
             return True
         return any(pid not in self._calls and processes.mostly_waits(pid) for pid in pids)
 
@@ -159,11 +164,18 @@ class Waits:
         threads = processes.threads(pid)
         return [thread for thread in threads if thread in self._calls] if self.came else threads
 
+    def number(self, thread: int, asked: int, arguments: list[int]) -> int:
+        """The call that a stopped thread has made; the registers of a restored one do not say it."""
+        known = self._calls.get(thread)
+        return known[0] if self.came and known and known[1] == arguments else asked
+
+    def note_short(self, thread: int, call: Call) -> None:
+        """Have `save` name a call that is to be finished after the restore."""
+        self._calls[thread] = call
+
     def again(self, thread: int, number: int, arguments: list[int]) -> Call | None:
         """The call that replaces a thread's interrupted one; None if the thread must get EINTR."""
         known = self._calls.get(thread)
-        if self.came and known:
-            number = known[0]
         if number == _RESTART:
             if not known or known[1] != arguments:
                 return None
@@ -258,13 +270,10 @@ def _length(thread: int, number: int, arguments: list[int]) -> int | None:
 
 def _span(thread: int, address: int) -> int:
     """Read a timespec from a thread's memory, as nanoseconds; raises OSError."""
-    memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        seconds, rest = struct.unpack("qq", os.pread(memory, 16, address))
+        seconds, rest = struct.unpack("qq", processes.peek(thread, address, 16))
     except (struct.error, OverflowError) as error:
         raise OSError(f"thread {thread} has no time at {address:#x}") from error
-    finally:
-        os.close(memory)
     return min(int(seconds * _SECOND + rest), 2**62)  # `sleep infinity` must fit into the relay state
 
 
@@ -304,7 +313,7 @@ def _shortened(thread: int, number: int, arguments: list[int], left: int) -> Cal
 def wait_on(images: int, waits: Waits) -> list[int]:
     """Have the threads of a dumped, stopped job go on waiting where it interrupted them; x86-64 only.
 
-    Returns the threads with a known deadline; their calls are restarted when the job is resumed.
+    Returns the threads with a known deadline or a short call; those are mended when the job is resumed.
     """
     timed: list[int] = []
     if os.uname().machine != "x86_64":
@@ -326,9 +335,12 @@ def _again(data: bytearray, tid: int, waits: Waits, timed: list[int]) -> bool:
         return False
     registers = _fields(data, *place)
     values = {number: podimages.varint(data, place[0])[0] for number, place in registers.items()}
-    if values[_AX] != _EINTR:
-        return False
     arguments = [values.get(number, 0) for number in _ARGUMENTS]
+    if values[_AX] != _EINTR:
+        if short_calls.is_short(tid, values[_ASKED], arguments, values[_AX], values[_IP], values.get(_CX, 0)):
+            waits.note_short(tid, (values[_ASKED], arguments))
+            timed.append(tid)
+        return False
     if waits.timed(tid, values[_ASKED], arguments):
         timed.append(tid)
         return False

@@ -13,8 +13,9 @@ from omcore.linux import io_uring, ptrace
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import stops
-from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent, have_it_call
+from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.shim.carried.anonymous_memory import Descriptor, Place
+from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

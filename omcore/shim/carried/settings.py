@@ -10,7 +10,7 @@ import os
 
 from omcore.linux import ptrace, syscalls
 from omcore.shim import processes
-from omcore.shim.carried.agent import have_it_call
+from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

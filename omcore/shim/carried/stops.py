@@ -10,17 +10,18 @@ from __future__ import annotations
 
 import os
 import struct
+import sys
 import time
 
 from omcore.linux import ptrace
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried import interrupted_calls
+from omcore.shim.carried import interrupted_calls, short_calls
 from omcore.shim.processes import SIGCHLD, SIGCONT
 
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
-_EINTR, _RESTARTS = 2**64 - 4, 2**64 - 514  # ERESTARTNOHAND: made again, unless a handler runs before that
+_EINTR = 2**64 - 4
 _ARGUMENTS = "first", "second", "third", "fourth"
 _CORE_SIGNALS = ((3, 10), (5, 9))  # in CRIU's core_entry: those of the process, of the thread
 _CONT = struct.pack("<i", SIGCONT)  # how its description begins
@@ -94,7 +95,7 @@ def forget(
                 ptrace.hold(thread)
                 try:
                     arrive(thread, until)
-                    wait_on(thread, waits)
+                    wait_on(thread, waits, frozen)
                     if told and thread == pid:
                         _unsay(thread, asleep)
                 finally:
@@ -139,20 +140,23 @@ def arrive(thread: int, until: float = 0.0) -> int:
     return status
 
 
-def wait_on(thread: int, waits: interrupted_calls.Waits) -> None:
-    """Restart a held thread's call if the stop made it return EINTR; x86-64 only, see `interrupted_calls.py`."""
+def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -> None:
+    """Let a held thread go on with the call that the stop has ended; x86-64 only, see `interrupted_calls.py`."""
     machine = ptrace.MACHINES.get(os.uname().machine)
     if machine is None or "asked" not in machine.places:
         return
     now = ptrace.registers(thread, machine)
-    if machine.get(now, "result") != _EINTR:
-        return
-    call = waits.again(thread, machine.get(now, "asked"), [machine.get(now, name) for name in _ARGUMENTS])
-    if call is not None:
-        changed = bytearray(now)
-        for name, value in (("asked", call[0]), ("result", _RESTARTS), *zip(_ARGUMENTS, call[1], strict=True)):
-            struct.pack_into("<Q", changed, machine.places[name], value)
-        ptrace.set_registers(thread, bytes(changed))
+    result, pc, rcx, *arguments = (machine.get(now, name) for name in ("result", "pc", "rcx", *_ARGUMENTS))
+    number = waits.number(thread, machine.get(now, "asked"), arguments)
+    if result == _EINTR:
+        if (call := waits.again(thread, number, arguments)) is not None:
+            changed = dict(zip(_ARGUMENTS, call[1], strict=True))
+            ptrace.set_registers(thread, machine.put(now, asked=call[0], result=short_calls.RESTARTS, **changed))
+    elif not frozen and short_calls.is_short(thread, number, arguments, result, pc, rcx):
+        try:
+            short_calls.finish(thread, number, arguments, now)
+        except (ptrace.SeizeError, OSError) as error:  # it may have no code in memory of its own making
+            print(f"a call of thread {thread} stays short: {error}", file=sys.stderr, flush=True)
 
 
 def _unsay(pid: int, asleep: list[int]) -> None:

@@ -10,7 +10,8 @@ from __future__ import annotations
 import ctypes
 import os
 
-from omcore.shim.carried.agent import Agent, Still
+from omcore.shim.carried.agent import Agent
+from omcore.shim.carried.holding import Still
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
