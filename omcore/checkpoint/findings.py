@@ -14,7 +14,7 @@ from omcore.checkpoint.job_facts import Findings, Held, MappedFile, OpenFile, Ta
 from omcore.checkpoint.refused import Refused
 from omcore.checkpoint.shared_memory import Key, find_sharers, memory_key
 from omcore.linux import io_uring, ptrace
-from omcore.linux.proc import PAGE_BYTES, Stat, parse_stat, read_bytes, task_ids, tree
+from omcore.linux.proc import PAGE_BYTES, Stat, cpu_ns, parse_stat, read_bytes, task_ids, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.sockets import Sock, SocketReader
 from omcore.shim.processes import MOUNTS_NOTE, borrow, descriptors
@@ -183,6 +183,7 @@ class _Examination:
         )
         found.highest_pid = max(found.highest_pid, int((status.get("NSpid", "").split() or [str(pid)])[-1]))
         found.rss_bytes += stat.rss_pages * PAGE_BYTES
+        found.cpu_s = max(found.cpu_s, cpu_ns(pid) / 1e9)
         if stat.state in "ZX":
             self._without_main_thread(pid)
             return  # a zombie has nothing but its exit status, which CRIU keeps

@@ -73,6 +73,7 @@ class Findings(msgspec.Struct):
     weak_root: bool = False  # the engine is root without CAP_SYS_RESOURCE: it cannot save processes of others
     arch: str = ""
     rss_bytes: int = 0
+    cpu_s: float = 0.0  # the most that one of its processes has used on this node
     tasks: list[Task] = []
     mapped: list[MappedFile] = []
     files: list[OpenFile] = []

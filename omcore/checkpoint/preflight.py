@@ -38,6 +38,7 @@ _WITHOUT_QUEUES = {
     "mysqld": "--innodb-use-native-aio=0",
     "uvicorn": "--loop asyncio",
 }
+_NOTED_CPU_S = 5.0
 _SHOWN = 4  # of one kind; the rest is counted
 _SUPPORTED_FAMILIES = frozenset({"tcp", "udp", "unix", "netlink", "packet", "raw", "multipath"})
 
@@ -66,7 +67,7 @@ def judge(
     fatal = [check for check in checks if check.fatal]
     if not fatal:
         lossy = any(check.loss for check in checks)
-        return Movable.LOSS if lossy else Movable.YES, (_summary(findings), *checks)
+        return Movable.LOSS if lossy else Movable.YES, (_summary(findings), *checks, *_cpu_clock(findings))
     checks.sort(key=lambda check: not check.fatal)
     return (Movable.NO if any(c.code in _NEVER for c in fatal) else Movable.FIX), tuple(checks)
 
@@ -78,6 +79,13 @@ def _summary(findings: Findings) -> Check:
         f"{mib(findings.rss_bytes)}"
     )
     return Check(True, False, "tree", text)
+
+
+def _cpu_clock(findings: Findings) -> Iterator[Check]:
+    """A note and no loss: it holds for every busy program, and the balancer takes none that would lose something."""
+    if findings.cpu_s >= _NOTED_CPU_S:
+        text = "its CPU time, as clock() and getrusage() tell it, counts from 0 again"
+        yield Check(False, False, "cpu_clock", text, "Only if it decides by that: omview lock")
 
 
 def _kinds(findings: Findings) -> Iterator[Check]:
