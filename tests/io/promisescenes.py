@@ -247,7 +247,7 @@ async def one_user_crowds_out_no_other() -> None:
 
         with process_of(ANA) as hers, process_of(BOB) as his:
             many = [bob.open(requests.SignalProcess(ProcKey(2, his, start_of(his)), 18)) for _ in range(60)]
-            await everything(many[0])
+            await everything(many[20])  # beyond what birch takes at once
             await ana.signal_process(ProcKey(2, hers, start_of(hers)), 18)
             assert many[-1].inbox.empty()  # she did not wait behind him
             assert not birch.node.guard.dropped[ash.node.me, Verdict.RATE]
