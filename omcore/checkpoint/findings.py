@@ -17,7 +17,9 @@ from omcore.linux import io_uring, ptrace
 from omcore.linux.proc import PAGE_BYTES, Stat, cpu_ns, parse_stat, read_bytes, task_ids, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.sockets import Sock, SocketReader
+from omcore.shim.carried import listings
 from omcore.shim.processes import MOUNTS_NOTE, borrow, descriptors
+from omcore.shim.scratch_files import place_of
 from omcore.types import replace
 
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
@@ -342,6 +344,8 @@ class _Examination:
             return
         if st.S_ISDIR(s.st_mode) and losses.signals_changes(pid, int(fd)):
             self.found.losses.append(Refused("dnotify", who, target))
+        if st.S_ISDIR(s.st_mode) and place_of(target) and listings.under_way(pid, int(fd)):
+            self.found.refused.append(Refused("listing", who, target))
         info = _fields(read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024))
         if not info or os.readlink(f"/proc/{pid}/fd/{fd}") != target:
             return  # closed while we looked

@@ -70,6 +70,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "{owner} blocks the signal of a debugger (SIGTRAP) and has got it",
         "It can when it has taken that.",
     ),
+    "listing": (
+        "{owner} is in the middle of listing {thing}, whose names would come in another order on the next node",
+        IN_A_MOMENT,
+    ),
     "netlink_unread": (
         "{owner} has not read yet what the kernel told it (netlink)",
         IN_A_MOMENT,

@@ -50,6 +50,7 @@ _ITIMERSPEC, _SECOND, _TFD_IOC_SET_TICKS = struct.Struct("4q"), 10**9, 0x4008540
 _AF_UNIX, _SOCK_STREAM = 1, 1
 _KCMP = {"x86_64": 312, "aarch64": 272}
 _IOPRIO = {"x86_64": (251, 252), "aarch64": (30, 31)}  # ioprio_set, ioprio_get
+_GETDENTS = {"x86_64": 217, "aarch64": 61}
 _PIDFD_GETFD = 438  # the same number on every architecture
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -356,3 +357,10 @@ def set_option(fd: int, level: int, option: int, number: int) -> None:
     """Set a socket option that is a number."""
     value = ctypes.c_int32(number)
     _check(_libc.setsockopt(fd, level, option, ctypes.byref(value), 4), "setsockopt")
+
+
+def skip_names(directory: int) -> None:
+    """Read an open directory to its end.  Python's own listings rewind it afterwards."""
+    room = ctypes.create_string_buffer(1 << 16)
+    while _check(_libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
+        pass

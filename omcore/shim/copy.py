@@ -20,6 +20,7 @@ import time
 from omcore.linux import ptrace
 from omcore.shim import exec, network, part, processes, scratch, tap
 from omcore.shim.ahead import memory
+from omcore.shim.carried import listings
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
 from omcore.shim.restore import Restoring
@@ -241,7 +242,10 @@ class Copy(Dumping, Restoring):
             if self.phase != "restoring":
                 raise
             self._clear()
-            self._answer(work.call, ok=False, text=f"after criu: {error}", hint="", log="")
+            if isinstance(error, listings.Elsewhere):
+                self._answer(work.call, ok=False, text=str(error), hint="Try again in a moment.", log="")
+            else:
+                self._answer(work.call, ok=False, text=f"after criu: {error}", hint="", log="")
         finally:
             os.close(work.images)
         if self.kdat:

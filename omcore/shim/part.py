@@ -27,6 +27,7 @@ from omcore.shim.carried import (
     inner_terminals,
     inotify,
     interrupted_calls,
+    listings,
     settings,
     stops,
     timers,
@@ -340,6 +341,7 @@ class Departure:
             "lazy": False,
             "timers": timers.look(self.timers, self.clock),
             "settings": {str(thread): own for thread, own in self.settings.items()},
+            "listings": listings.look(self.pids),
             "waits": self.waits.save(timed),
             "connections": [],
         }

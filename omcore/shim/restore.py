@@ -9,7 +9,17 @@ from omcore import faults
 from omcore.linux import ptrace
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, loopback, round_trips, settings, tcp, timers
+from omcore.shim.carried import (
+    clocks,
+    inner_terminals,
+    interrupted_calls,
+    listings,
+    loopback,
+    round_trips,
+    settings,
+    tcp,
+    timers,
+)
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.stdio import Relay
@@ -162,6 +172,7 @@ class Restoring(JobCopy):
             if "loopback" not in saved:
                 raise ValueError("it was started by an older omview, which cannot save the connections inside it")
             loopback.restore(found, saved["loopback"])
+        listings.go_on(podimages.rows(saved.get("listings", []), listings.SAVED))
         try:
             self.rings.restore(saved.get("rings", []))
         except ptrace.SeizeError as error:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from omcore.checkpoint.preflight import examine, judge
+from omcore.errors import CheckpointFailed
 from omcore.pod.pod import Scratch
 from omcore.shim.scratch_files import PLACES
+from omcore.types import Movable
 from tests.io.podkit import CRIU, Home, Job, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
@@ -193,3 +197,31 @@ async def test_another_programs_tmpdir_is_its_own(place: Path) -> None:
         await trip.ask(f"echo mine > {place}/mine")
         await trip.go()
         assert await trip.ask(f"ls {place}") == "mine"
+
+
+LISTING = """
+import os, sys
+for line in sys.stdin:
+    exec(line.removesuffix("; echo .\\n"))
+    print(".", flush=True)
+"""
+
+
+async def test_a_listing_gives_each_name_once_or_the_job_stays(place: Path) -> None:
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", LISTING])
+        trip = Trip(here, job, time.time_ns() - 10**9)
+        make = f"[open(f'{place}/{{n}}', 'w').close() for n in range(COUNT)]; names = os.scandir('{place}')"
+        await trip.ask(make.replace("COUNT", "9"))
+        for apart in (EVERYWHERE, ()):
+            await trip.ask(f"names = os.scandir('{place}'); next(names)")  # the C library has read all nine
+            assert judge(examine(job.pod.root_pid))[0] is Movable.YES
+            await trip.go(apart)
+            assert await trip.ask("print(len(list(names)))") == "8"
+        await trip.ask(make.replace("COUNT", "3000") + "; seen = [next(names)]")
+        assert [check.code for check in judge(examine(job.pod.root_pid))[1] if check.fatal] == ["listing"]
+        with pytest.raises(CheckpointFailed, match="in the middle of listing"):
+            await trip.go()
+        await job.pod.undo()
+        await trip.go(apart=())  # there it is the very same directory
+        assert await trip.ask("seen += names; print(len(seen), len({one.name for one in seen}))") == "3000 3000"
