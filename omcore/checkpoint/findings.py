@@ -44,7 +44,9 @@ def examine(root_pid: int) -> Findings:
     Never raises for a process that ends meanwhile: then `alive` is False, or it is just not in the list. Who may
     not read a process (ptrace rule) finds it in `unreadable`.
     """
-    return _Examination(root_pid).run()
+    found = _Examination(root_pid).run()
+    # A program that changes its descriptors between two readings can seem to have a rare obstacle.
+    return _Examination(root_pid).run() if found.refused else found
 
 
 def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import select
+import socket
 import subprocess
 import sys
 import time
@@ -124,6 +125,21 @@ def test_a_file_that_is_closed_during_the_look_is_not_called_foreign(monkeypatch
         found = examine(os.getpid())
         assert file.closed
     assert __file__ not in [one.path for one in found.files]
+
+
+def test_a_watched_file_that_is_closed_during_the_look_is_no_obstacle(monkeypatch: pytest.MonkeyPatch) -> None:
+    with select.epoll() as waits, socket.socket() as caller:
+        waits.register(caller)
+
+        def closing(path: str, size: int) -> bytes | None:
+            info = read_bytes(path, size)
+            if path == f"/proc/{os.getpid()}/fdinfo/{waits.fileno()}":
+                caller.close()
+            return info
+
+        monkeypatch.setattr("omcore.checkpoint.findings.read_bytes", closing)
+        assert "epoll_lost" not in [one.code for one in examine(os.getpid()).refused]
+        assert caller.fileno() == -1
 
 
 def test_a_connection_to_a_child_born_during_the_look_is_inside(
