@@ -180,9 +180,7 @@ class HistoryScreen(FilteredScreen):
         self._head(sheet, y, past, columns)
         y += 2 if sheet.height >= 30 else 1
         if past.oldest is None:
-            sheet.put(
-                2, y, "Nothing recorded yet. History starts when the engine does, with its first whole minute.", "muted"
-            )
+            sheet.put(2, y, "Nothing recorded yet. History begins with the engine's first whole minute.", "muted")
             return
         y = self.draw_filter(sheet, y, len(look.view.nodes))
         cursor = self._cursor(past, columns)
