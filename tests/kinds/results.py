@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess
+import sys
 from pathlib import Path
 from typing import Literal
 
@@ -100,8 +101,9 @@ def save(results: Results) -> None:
 
 
 def _json(value: object) -> str:
-    """Encode a value, with a placeholder for the temporary directories of this run."""
-    return re.sub(r'[^ "]*omview-kinds[^ "\\]*', "PLACE", msgspec.json.encode(value).decode())
+    """Encode a value, with a placeholder for the directories of this run and of its Python."""
+    text = msgspec.json.encode(value).decode().replace(f"{sys.base_prefix}/bin/", "PLACE/")
+    return re.sub(r'[^ "]*omview-kinds[^ "\\]*', "PLACE", text)
 
 
 def version() -> str:
