@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
+import re
 import statistics
 import subprocess
 import sys
@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from omcore.lab.record import HostStatus
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 LAB, ROUNDS = "bench-checkpoint", 5
@@ -40,25 +41,27 @@ def freeze(made: Hosts, mib: int, most_s: float) -> Number:
     return Number(f"{mib} MiB stand still", statistics.median(times), most_s, "s", f"longest {max(times):.3f}")
 
 
-def busy_s() -> float:
-    """Return the CPU time of this whole machine so far."""
-    user, nice, system, _, _, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
-    return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
+def busy_s(host: HostStatus) -> float:
+    """Return the CPU time of a host's engine and jobs so far."""
+    for group in host.cgroup:
+        if found := re.search(r"usage_usec (\d+)", Path(group, "cpu.stat").read_text()):
+            return int(found[1]) / 1e6
+    raise SystemExit("the hosts have no control groups of version 2: run this as root")
 
 
 def costs(made: Hosts) -> Iterator[Number]:
-    """All that this machine does for one checkpoint: the runner, two keepers and the command."""
-    used: dict[str, list[float]] = {"whole": [], "changes": []}
+    """What one checkpoint costs the job's node, and each of the two other keepers."""
+    used: dict[str, list[list[float]]] = {"whole": [], "changes": []}
     with ticking(made, 400) as name:
         while len(used["whole"]) < 2:
-            before = busy_s()
+            before = list(map(busy_s, made.status.hosts))
             said = made.on("node1", OMVIEW, "checkpoint", name)
-            used["changes" if "of changes" in said else "whole"].append(busy_s() - before)
-    for kind, times in used.items():
-        middle = statistics.median(times)
-        yield Number(
-            f"400 MiB each 10 minutes, {kind}", middle / 6, 0.5, "% of a core", f"{middle:.2f} s on three nodes"
-        )
+            each = [busy_s(host) - then for host, then in zip(made.status.hosts, before, strict=True)]
+            used["changes" if "of changes" in said else "whole"].append(each)
+    for kind, rows in used.items():
+        runner, *keepers = map(statistics.median, zip(*rows, strict=True))
+        why = f"{runner:.2f} s on its node, {max(keepers):.2f} s on each other keeper"
+        yield Number(f"400 MiB each 10 minutes, {kind}", runner / 6, 0.5, "% of a core", why)
 
 
 def comeback(made: Hosts, node: str, what: str) -> Number:
