@@ -16,8 +16,8 @@ from tests.e2e.kit import Cluster
 hypothesis.settings.register_profile("house", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
 hypothesis.settings.load_profile("house")
 
-# A shell without job control starts what it puts into the background deaf to these, and children would inherit that.
-for number in (signal.SIGINT, signal.SIGQUIT):
+# nohup, and a shell without job control, start programs deaf to these, and children would inherit that.
+for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
