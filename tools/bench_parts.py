@@ -92,8 +92,9 @@ def leaving() -> list[Number]:
             return made.on("node1", OMVIEW, "logs", "many")
 
         wait_for(lambda: said().count("READY") == CHILDREN)
-        each = "".join(f"{OMVIEW} migrate many/{pid} node2 >/dev/null; " for pid in re.findall(r"READY (\d+)", said()))
-        took = timed(made.words("node1", "sh", "-ec", each))
+        each = [f"many/{pid}" for pid in re.findall(r"READY (\d+)", said())]
+        _, began, _, ended = made.on("node1", PYTHON, "-m", "tools.move_all", "node2", *each).split()
+        took = float(ended) - float(began)
         wait_for_gaps(said, CHILDREN)
         frozen = gaps(said())
         log = made.on("node1", "sh", "-c", "cat /run/omview-lab/engine.log /run/omview-lab/state/*/*/engine.log || :")
@@ -103,7 +104,7 @@ def leaving() -> list[Number]:
         Number("a child of 16 MiB stands still", statistics.median(frozen), 0.25, "s", f"longest {max(frozen):.3f}"),
         Number("  its parent", statistics.median(held), 20, "ms", f"longest {max(held):.1f}"),
         Number("  its deputy", max(map(int, re.findall(r"Pss: +(\d+)", memory))), 64, "KiB", "PSS"),
-        Number("  from one child to the next", took / CHILDREN, 0.5, "s", "with the start of `omview migrate`"),
+        Number("  from one child to the next", took / CHILDREN, 0.5, "s", "asked for one after the other"),
     ]
 
 
