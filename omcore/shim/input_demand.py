@@ -110,5 +110,4 @@ def _blocked_on(thread: int) -> tuple[list[int], int]:
 
 
 def _memory(thread: int, address: int, size: int) -> bytes:
-    with open(f"/proc/{thread}/mem", "rb", buffering=0) as file:
-        return os.pread(file.fileno(), size, address) if address < 1 << 63 else b""
+    return processes.peek(thread, address, size) if address < 1 << 63 else b""
