@@ -267,15 +267,18 @@ class Keeper:
             send = messages.SendCheckpoint(
                 order.by, order.manifest.serial, door, ticket.transfer + ticket.key, has_base
             )
-            sending = context.spawn(self._have_sent(source, send))
+            sending = context.spawn(self._have_sent(source, send, receiver))
             stack.callback(sending.cancel)
             await receiver.connected()
             faults.point("checkpoint.fetching")
             await receiver.sealed()
 
-    async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint) -> None:
+    async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint, receiver: BulkReceiver) -> None:
         with contextlib.suppress(OmError):  # the stream tells how it went
-            await ask_long(self._context, source, order, Manifest)
+            try:
+                await ask_long(self._context, source, order, Manifest)
+            except Refused:  # no stream will come
+                await receiver.close()
 
     def entry(self, by: Authority, serial: Serial) -> Entry:
         """Return a checkpoint to one who knows the job's token; raises `Refused`."""

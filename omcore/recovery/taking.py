@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 
 from omcore import faults
@@ -128,14 +129,27 @@ class Taker:
                 break
             try:
                 await self._enlist(job, node)
-                order = KeepCheckpoint(job.by, manifest, max(0.0, time.time() - new.at), context.me)
-                await ask_long(context, node, order, Nothing)
+                await self._have_kept(job, node, manifest, new)
             except OmError as error:
                 refusal = refusal or clean(error.text, 400)
             else:
                 new = replace(new, keepers=(*new.keepers, node))
                 job.confirmed.add(node)
         return new, refusal
+
+    async def _have_kept(self, job: Protected, node: NodeId, manifest: Manifest, new: Counted) -> None:
+        """Have a node fetch it; the job's node is busy, so it sends only once if another keeper can pass it on."""
+        context = self._context
+
+        async def fetch(source: NodeId) -> None:
+            order = KeepCheckpoint(job.by, manifest, max(0.0, time.time() - new.at), source)
+            await ask_long(context, node, order, Nothing)
+
+        if job.home.owner == context.me != new.keepers[-1]:
+            with contextlib.suppress(OmError):  # they need not trust or reach each other
+                await fetch(new.keepers[-1])
+                return
+        await fetch(context.me)
 
     def _may_keep(self, job: Protected, node: NodeId) -> bool:
         """A keeper can read the job's memory, so it must be a node to which the job could move."""
