@@ -38,7 +38,7 @@ SIGCHLD, _SIGURG = 17, 23  # the same numbers on every architecture CRIU runs on
 _SIGINFO = 128
 _SIG_SETMASK = 2
 _SFD_CLOEXEC_NONBLOCK = 0o2000000 | 0o4000
-_MNT_DETACH = 2
+_MNT_DETACH, _NOFOLLOW = 2, 8
 _SOCK_CLOEXEC = 0o2000000
 _SOCK_CLOEXEC_NONBLOCK = 0o2000000 | 0o4000
 _SOL_SOCKET, _SO_PEERCRED = 1, 17
@@ -52,6 +52,7 @@ _KCMP = {"x86_64": 312, "aarch64": 272}
 _IOPRIO = {"x86_64": (251, 252), "aarch64": (30, 31)}  # ioprio_set, ioprio_get
 _GETDENTS = {"x86_64": 217, "aarch64": 61}
 _PIDFD_GETFD = 438  # the same number on every architecture
+_PUNCH_HOLE = 3
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -74,10 +75,35 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = 
     _check(_libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
 
 
+def loose_tmpfs(below: str, options: str) -> int:
+    """Make a tmpfs that has no path and ends with its last descriptor; returns one of its root.
+
+    It is mounted in the directory `below` for a moment: fsmount() needs a namespace, and a pod allows no further one.
+    """
+    place = f"{below}/.omview-{os.urandom(8).hex()}"
+    os.mkdir(place, 0o700)
+    flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+    point = os.open(place, flags)  # by its name, the job could have it mounted over anything
+    try:
+        mount("omview-images", f"/proc/self/fd/{point}", "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, options)
+        try:
+            return os.open(place, flags)
+        finally:
+            _check(_libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+    finally:
+        os.close(point)
+        os.rmdir(place)
+
+
 def pivot_root() -> None:
     """Make the current directory, which is the root of a mount, the root of this namespace; the old root goes."""
     _check(_libc.pivot_root(b".", b"."), "pivot_root")
     _check(_libc.umount2(b".", _MNT_DETACH), "umount")
+
+
+def punch(fd: int, start: int, size: int) -> None:
+    """Free a range of a file, which reads as zeros afterwards."""
+    _check(_libc.fallocate(fd, _PUNCH_HOLE, ctypes.c_long(start), ctypes.c_long(size)), "fallocate")
 
 
 def syncfs(fd: int) -> None:

@@ -135,11 +135,21 @@ class Pod(PodConnection):
 
         Raises OmError or OSError.
         """
+        handed = await self._handed_over("tap", 3)
+        return [os.dup(self._pidfd), *handed]
+
+    async def quick_images(self) -> int:
+        """Return a directory in memory for the next `dump`; it ends with the descriptor.  Raises OmError or OSError."""
+        if not (handed := await self._handed_over("quick_images", 1)):
+            raise PodError("its pod has handed no directory over")
+        return handed[0]
+
+    async def _handed_over(self, operation: str, most: int) -> list[int]:
         with socket.socket(socket.AF_UNIX) as sock, short_name(self.directory) as place:
             sock.setblocking(False)
             sock.connect(f"{place}/{PAGES}")
-            await self._simple("tap")
-            return [os.dup(self._pidfd), *socket.recv_fds(sock, 1, 3)[1]]
+            await self._simple(operation)
+            return socket.recv_fds(sock, 1, most)[1]
 
     async def probe(self) -> None:
         """Have CRIU find out about this kernel, in a pod that is still empty; raises PodError."""
@@ -168,7 +178,7 @@ class Pod(PodConnection):
 
     async def dump(
         self,
-        images: Path,
+        images: Path | None,
         timeout: float,
         tcp: str = "",
         freezer: str = "",
@@ -177,6 +187,7 @@ class Pod(PodConnection):
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
+        `images` None: into the directory of `quick_images`.
         `timeout` in seconds > 0; `tcp` says what becomes of connections (`omcore.checkpoint.criu.TCP`).  With
         `freezer`, the cgroup in which the caller has frozen the job, the dump is lazy: most pages stay here, and go
         over the page stream that must have come to the pod already; until then the pod must live.
@@ -187,7 +198,7 @@ class Pod(PodConnection):
         argv = dump_argv(self._need_criu(), self._inner_root, self._key, self._userns, tcp, freezer)
         answer = await self._call(
             "dump",
-            images=str(images),
+            images=str(images or ""),
             argv=argv,
             timeout=_seconds(timeout),
             tcp=tcp,

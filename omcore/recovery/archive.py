@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import NotTrusted, Refused, RemoteProtocolError
+from omcore.linux import syscalls
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Base, Manifest
 from omcore.recovery import changes
@@ -28,15 +29,27 @@ from omcore.types import replace
 ARCHIVE, BASE = "archive.img", "base.img"
 SPARE_BYTES = 64 << 20
 """A checkpoint leaves so much of a disk free, for journals and for the job's own files."""
+_FREED = 4 * CHUNK  # whole huge pages
 _DIGESTS, _PLAN, _BLOCKS = "block-digests.img", "block-plan.img", "blocks.img"
 
 
 class Packing(msgspec.Struct, frozen=True):
-    """A checkpoint, and the directory of its images."""
+    """A checkpoint, and the most that its archive may take."""
+
+    manifest: Manifest
+    room_bytes: int
+
+
+class Unpacking(msgspec.Struct, frozen=True):
+    """A checkpoint, and the directory for its images."""
 
     images: str
     manifest: Manifest
-    room_bytes: int = 0  # for the archive
+
+
+def path_of(directory: int) -> Path:
+    """Return a path for an open directory, which may have no other."""
+    return Path(f"/proc/self/fd/{directory}")
 
 
 def free_bytes(disk: Path | int) -> int:
@@ -54,16 +67,19 @@ def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
         raise Refused(text, "End a job that has some; or root raises user_share in config.toml.")
 
 
-def write(packing: Packing, to: int, base: int = -1) -> Manifest:
-    """Write the archive, synced; the manifest keeps its base only if that has most of the blocks.  Raises OSError."""
-    images, manifest = Path(packing.images), packing.manifest
+def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest:
+    """Write the archive, synced, and use the images up.  Raises OSError.
+
+    The manifest keeps its base only if that has most of the blocks.
+    """
+    images, manifest = path_of(directory), packing.manifest
     sizes, known = vault.sizes_of(images), b""
     if manifest.base is not None:
         with contextlib.suppress(NotTrusted):
             known = _first(_DIGESTS, _chunks(base, manifest.job, manifest.base))
     digests = changes.digests(vault.chunks_of(images, sizes), known)
     manifest = replace(manifest, image_bytes=len(digests) + sum(size for _, size in sizes))
-    plan, body = changes.compare(sizes, digests, known), vault.chunks_of(images, sizes)
+    plan, body = changes.compare(sizes, digests, known), _used_up(images, sizes)
     if 2 * plan.new * changes.BLOCK < manifest.image_bytes:
         head, body = pack(plan), changes.changed(plan, body)
         sizes = [(_PLAN, len(head)), (_BLOCKS, plan.new * changes.BLOCK)]
@@ -75,6 +91,17 @@ def write(packing: Packing, to: int, base: int = -1) -> Manifest:
         return replace(manifest, size_bytes=vault.encrypt(file, sizes, packed, manifest.key, manifest.job))
 
 
+def _used_up(images: Path, sizes: vault.Sizes) -> Iterator[bytes]:
+    """Read the images and free them meanwhile, so that the archive's page cache takes no further memory."""
+    for name, size in sizes:
+        with open(images / name, "r+b", buffering=0) as image:
+            done = 0
+            for chunk in vault.chunks_of(images, [(name, size)]):
+                if (done := done + len(chunk)) % _FREED == 0:
+                    syscalls.punch(image.fileno(), done - _FREED, _FREED)
+                yield chunk
+
+
 def _fitting(chunks: Iterable[bytes], disk: int, room_bytes: int) -> Iterator[bytes]:
     for chunk in chunks:
         need_room(disk, len(chunk), room_bytes)
@@ -82,9 +109,9 @@ def _fitting(chunks: Iterable[bytes], disk: int, room_bytes: int) -> Iterator[by
         yield chunk
 
 
-def read(packing: Packing, archive: int, base: int = -1) -> str:
+def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
     """Unpack the images; returns the name of the file that is damaged, or "".  Raises OSError."""
-    images, manifest, suspect = Path(packing.images), packing.manifest, ARCHIVE
+    images, manifest, suspect = Path(unpacking.images), unpacking.manifest, ARCHIVE
     own = _chunks(archive, manifest.job, manifest)
 
     def both(of: Base) -> Iterator[bytes]:

@@ -20,6 +20,7 @@ from omcore.errors import CheckpointFailed
 from omcore.files.volumes import identity
 from omcore.linux.proc import tree, visible_pids
 from omcore.protocol.codec import pack
+from omcore.recovery.archive import path_of
 from omcore.shim.scratch_files import PLACES, RUN, place_of
 from omcore.text import clean, mib
 from omcore.types import replace
@@ -77,7 +78,6 @@ class Saving(msgspec.Struct, frozen=True):
 
     pid: int
     apart: tuple[str, ...]  # places that are in its image
-    images: str
     most_bytes: int
     own_root: bool  # it sees the files of this node, not those of its home
 
@@ -103,20 +103,20 @@ def elsewhere(volumes: dict[str, str]) -> str:
     return next((path for path, words in volumes.items() if not words or identity(path) != words), "")
 
 
-def save(job: Saving) -> Found:
+def save(job: Saving, images: int) -> Found:
     """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
-    files = OpenFiles(job)
+    files = OpenFiles(job, path_of(images))
     files.save()
     return files.found
 
 
-def finish(found: Found) -> None:
+def finish(found: Found, images: int) -> None:
     """While the job runs again: write the list, and wait until the disks have what it wrote, closed files too."""
     job, directories = found.job, (*found.volumes, *found.working)
     common = writers((one.path for one in found.saved if one.use == "appends"), beside=job.pid)
     files = tuple(replace(one, common=one.path in common) for one in found.saved)
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
-    Path(job.images, LIST).write_bytes(pack(SavedFiles(files, found.modes, mounts)))
+    (path_of(images) / LIST).write_bytes(pack(SavedFiles(files, found.modes, mounts)))
     synced: set[int] = set()
     for directory in directories:
         path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
@@ -133,11 +133,11 @@ def finish(found: Found) -> None:
 class OpenFiles:
     """Collects the files of one checkpoint."""
 
-    def __init__(self, job: Saving) -> None:
+    def __init__(self, job: Saving, images: Path) -> None:
         self._pid = job.pid
         self._root = f"/proc/{job.pid}/root"
         self._in_image = (*job.apart, RUN)
-        self._images = Path(job.images)
+        self._images = images
         self._most_bytes = self._room = job.most_bytes
         self.found = Found(job)
         self._saved = self.found.saved

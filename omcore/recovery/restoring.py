@@ -130,7 +130,8 @@ class Restorer:
         except FileNotFoundError:
             damaged = archive.ARCHIVE
         else:
-            damaged = await session.owner.do(archive.read, archive.Packing(session.files.images, manifest), *archives)
+            unpacking = archive.Unpacking(session.files.images, manifest)
+            damaged = await session.owner.do(archive.read, unpacking, *archives)
         if damaged:
             alone = manifest.base is not None and damaged == archive.ARCHIVE
             spoilt = [manifest.serial] if alone else store.users_of(manifest.job, manifest.whole)

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import secrets
 import shutil
 import time
 from collections import defaultdict
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
 from omcore import faults
 from omcore.checkpoint.needs import Needs
-from omcore.errors import CheckpointFailed, NotMovable
+from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.files import scratch
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -50,6 +53,13 @@ class Cut(NamedTuple):
     files: Found
 
 
+class Images(NamedTuple):
+    """The directory of a dump."""
+
+    fd: int
+    path: Path | None  # None: see `Pod.quick_images`
+
+
 class Saver:
     """Saves the jobs that run here, when their homes ask."""
 
@@ -76,21 +86,31 @@ class Saver:
             return entry.manifest
         async with self._turns[uid], self._keeper.filling(job, serial) as place:
             archive.need_room(place, 0, self._keeper.room(owner))
-            images = await new_images(self._jobs, owner)
-            try:
+            async with self._images(self._running(job, home)[1], owner) as images:
                 manifest, at = await self._save(home, order, images, owner)
                 about_of(manifest)
                 manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
-                packing = archive.Packing(str(images), manifest, self._keeper.room(owner))
-                manifest = await owner.do(archive.write, packing, *open_archives(place, manifest, new=True))
-            finally:
-                await asyncio.to_thread(shutil.rmtree, images, True)
+                packing = archive.Packing(manifest, self._keeper.room(owner))
+                archives = open_archives(place, manifest, new=True)
+                manifest = await owner.do(archive.write, packing, os.dup(images.fd), *archives)
             if manifest.base is None:
                 await asyncio.to_thread((place / archive.BASE).unlink, True)
             faults.point("checkpoint.packed")
             entry = Entry(manifest, at, await self._keeper.why_not(manifest, home, owner))
             await self._keeper.finish(home, order.by, entry)
         return manifest
+
+    @contextlib.asynccontextmanager
+    async def _images(self, pod: Pod, owner: Owner) -> AsyncIterator[Images]:
+        """A directory in memory for one dump; the pod's quick one, where kernel and pod have that."""
+        path, fd = None, await _quick_images(pod, owner)
+        try:
+            if fd < 0:
+                path = await new_images(self._jobs, owner)
+                fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+            yield Images(fd, path)
+        finally:
+            await asyncio.to_thread(_delete, Images(fd, path))
 
     def _base(self, new: Manifest, place: Path) -> Base | None:
         """Link the last whole archive into the place of a new one, if that may build on it."""
@@ -109,23 +129,25 @@ class Saver:
             raise NotMovable(f"It does not run on {self._context.info.name} just now.", "See: omview jobs")
         return held, pod
 
-    async def _save(self, home: NodeId, order: TakeCheckpoint, images: Path, owner: Owner) -> tuple[Manifest, float]:
+    async def _save(self, home: NodeId, order: TakeCheckpoint, images: Images, owner: Owner) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
         examined = await self._examining.examine(Examine(job, "close"), home)
         if fatal := next((check for check in examined.checks if check.fatal), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint)
         if examined.rss_bytes > SMALL:
-            await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2))
+            await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)
         fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)
         held, pod = self._running(job, home)
         ties, seen = records.ties(job), records.files(job)
         tcp = "keep" if ties.own_net else fate
-        saving = Saving(pod.root_pid, seen.apart, str(images), self._context.config.checkpoint_files, seen.home is None)
+        saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None)
         # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
-        freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, owner))
+        own = images._replace(fd=os.dup(images.fd))
+        freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, own, owner))
+        freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
         files = cut.files
-        await owner.do(open_files.finish, files)
+        await owner.do(open_files.finish, files, os.dup(images.fd))
         manifest = Manifest(
             job=job,
             serial=(order.by.generation, order.number),
@@ -146,13 +168,13 @@ class Saver:
         )
         return manifest, cut.at
 
-    async def _freeze(self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, owner: Owner) -> Cut:
+    async def _freeze(self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: Owner) -> Cut:
         record, at, began = held.machine.held, time.time(), self._context.now()
         try:
-            await pod.dump(Path(saving.images), DUMP_S * self._context.patience(), tcp, scratch=Scratch())
+            await pod.dump(images.path, DUMP_S * self._context.patience(), tcp, scratch=Scratch())
             faults.point("checkpoint.frozen")
             taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
-            files = await owner.do(open_files.save, saving)
+            files = await owner.do(open_files.save, saving, os.dup(images.fd))
             if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
                 raise CheckpointFailed("A move that was taken back let it go on too early.", "Try again.")
         except CheckpointFailed as error:
@@ -164,10 +186,28 @@ class Saver:
         return Cut(at, self._context.now() - began, taken, (out, err, tty), files)
 
 
-def _warm_up(size: int) -> None:
+async def _quick_images(pod: Pod, owner: Owner) -> int:
+    try:
+        fd = await pod.quick_images()
+    except (OmError, OSError):
+        return -1
+    if os.fstat(fd).st_gid == (owner.account.gid if owner.account else os.getegid()):
+        return fd
+    os.close(fd)  # it takes files only from the group that the pod was started with
+    return -1
+
+
+def _delete(images: Images) -> None:
+    if images.fd >= 0:
+        os.close(images.fd)
+    if images.path is not None:
+        shutil.rmtree(images.path, ignore_errors=True)
+
+
+def _warm_up(size: int, huge: bool) -> None:
     """Have the host of a virtual machine provide the image's memory while the job still runs."""
     ballast = Ballast()
-    ballast.take(size, TAKE_S)
+    ballast.take(size, TAKE_S, anyway=huge)
     ballast.drop()
 
 

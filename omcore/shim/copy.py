@@ -38,6 +38,7 @@ _NEEDED = {
     "probe": "empty",
     "memory": "running",
     "ahead": "running",
+    "quick_images": "running",
     "dump": "running",
     "part": "running",
     "deputies": "running",

@@ -7,7 +7,7 @@ import termios
 import time
 
 from omcore import faults
-from omcore.linux import ptrace
+from omcore.linux import ptrace, syscalls
 from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
 from omcore.shim.ahead import memory
@@ -41,7 +41,24 @@ if TYPE_CHECKING:
 class Dumping(JobCopy):
     """Stops the job for a dump, and resumes it if the move fails."""
 
+    quick = -1  # the directory for the next dump that names none
+
+    def _quick_images(self, call: dict[str, Any]) -> None:
+        """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
+        with open(self.pages.stream(), "wb") as stream:
+            if self.quick >= 0:
+                os.close(self._take_quick())
+            self.quick = syscalls.loose_tmpfs("/run", "huge=within_size,mode=700")
+            syscalls.send_fds(stream.fileno(), [self.quick])
+        self._answer(call, ok=True)
+
+    def _take_quick(self) -> int:
+        quick, self.quick = self.quick, -1
+        return quick
+
     def _dump(self, call: dict[str, Any]) -> None:
+        if not call["images"] and self.quick < 0:
+            raise Refused("it has just come from another pod", "Try again.")
         if self.pages.fetching:
             raise Refused("its memory is still arriving here", "Try again in a moment.")
         if self.scratch.apart and not call["scratch"]:
@@ -77,7 +94,7 @@ class Dumping(JobCopy):
         own = settings.of_tree((task.pid for task in found), self.usual)
         self.missing.add(own)
         clocked = timers.find(task.pid for task in found)
-        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY) if call["images"] else self._take_quick()
         self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
         self._fetch_kdat()
         pids = [task.pid for task in found]

@@ -31,6 +31,7 @@ NEW = ".new"  # what a file is called until it is whole
 _MAGIC = b"OMVVAULT"
 _SALT, _TAG = 16, 16
 CHUNK = 1 << 20
+_PIECE = 256 << 10  # read at a time: it stays in one core's cache while it is compressed and encrypted
 _GROWTH = 8192  # of a chunk that cannot be compressed
 _FRAME = struct.Struct(">IB")
 _IMAGE = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")
@@ -59,6 +60,7 @@ class _Cipher:
         self._cipher = AESGCM(hashlib.blake2b(salt, digest_size=32, key=key, person=b"omview-vault-1").digest())
         self._whose = whose
         self._count = 0
+        self._frame = bytearray(0)  # grows to the largest one
 
     def _next(self, last: bool) -> tuple[bytes, bytes]:
         self._count += 1
@@ -66,7 +68,13 @@ class _Cipher:
 
     def write(self, file: IO[bytes], data: bytes, last: bool) -> None:
         nonce, bound = self._next(last)
-        file.write(_FRAME.pack(len(data), last) + self._cipher.encrypt(nonce, data, bound))
+        size = _FRAME.size + len(data) + _TAG
+        if size > len(self._frame):
+            self._frame = bytearray(size)
+        frame = memoryview(self._frame)[:size]
+        _FRAME.pack_into(frame, 0, len(data), last)
+        self._cipher.encrypt_into(nonce, data, bound, frame[_FRAME.size :])
+        file.write(frame)
 
     def read(self, file: IO[bytes]) -> tuple[bytes, bool]:
         from cryptography.exceptions import InvalidTag
@@ -121,7 +129,7 @@ def chunks_of(images: Path, sizes: Sizes) -> Iterator[bytes]:
     for name, size in sizes:
         with open(images / name, "rb") as file:
             while size:
-                chunk = file.read(min(size, CHUNK))
+                chunk = file.read(min(size, _PIECE))
                 if not chunk:
                     raise OSError(5, "an image became shorter while it was parked")
                 size -= len(chunk)

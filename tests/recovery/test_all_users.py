@@ -14,7 +14,7 @@ import pytest
 
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import pack
-from omcore.recovery import keeper, protected
+from omcore.recovery import keeper, protected, saving
 from omcore.recovery.owners import about_of
 from omcore.types import replace
 from tests.io.enginekit import Engine, until
@@ -85,6 +85,7 @@ async def counts_on(job: Job, work: Path) -> None:
 
 
 async def power_failures() -> None:
+    vars(saving).pop("new_images")  # the directory that a user's pod hands over must do
     async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, cedar):
         work = private_directory()
         job = await start(ash, ANA, "sim", "--", "sh", "-c", COUNTER, str(work))

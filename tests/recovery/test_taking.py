@@ -12,10 +12,12 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import CheckpointFailed, OmError, Refused, UsageError
+from omcore.pod.pod import Pod
 from omcore.protocol import messages, requests
 from omcore.recovery import archive
+from omcore.recovery.keeper import Keeper
 from omcore.recovery.open_files import OpenFiles
-from omcore.types import CheckpointPolicy, CheckpointView, JobId, replace
+from omcore.types import CheckpointPolicy, CheckpointView, JobId, NodeId, replace
 from omview.cli.checkpoints import number_at
 from tests.io.enginekit import Engine, meet, spec, until
 from tests.io.test_doubts import Reader
@@ -51,6 +53,53 @@ async def test_three_nodes_keep_the_newest_encrypted_until_the_job_ends(
     await power_off(ash)
     with pytest.raises(UsageError, match="has ended"):
         await birch.client.restore(requests.Restore(job.id, sure=True))
+
+
+async def test_a_keeper_passes_it_on_and_the_jobs_node_steps_in(
+    ash: Engine, birch: Engine, cedar: Engine, work: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await meet(ash, birch, cedar)
+    sent, willing, send = [], True, Keeper._send
+
+    async def noted(keeper: Keeper, asker: NodeId, order: messages.SendCheckpoint) -> messages.Manifest:
+        own = keeper is ash.node.jobs.recovery.keeper
+        if not (own or willing):
+            raise Refused("Not to that node.")
+        sent.append(own)
+        return await send(keeper, asker, order)
+
+    monkeypatch.setattr(Keeper, "_send", noted)
+    job = await Job.start(ash, work)
+    await job.checkpoint()
+    assert sent == [True, False]
+    willing = False
+    await job.checkpoint()
+    assert sent[2:] == [True, True]
+    assert [one.goes_on for one in await ash.client.checkpoints()] == [("ash", "birch", "cedar")] * 2
+
+
+@pytest.mark.parametrize("older_pod", [False, True])
+async def test_images_lie_in_the_pods_own_directory_where_it_has_one(
+    ash: Engine, root: Path, work: Path, monkeypatch: pytest.MonkeyPatch, older_pod: bool
+) -> None:
+    seen, save = [], OpenFiles.save
+
+    def looking(files: OpenFiles) -> None:
+        seen.append(bool(found(root, "*/images/check*/pages-1.img")))
+        save(files)
+
+    monkeypatch.setattr(OpenFiles, "save", looking)
+    if older_pod:
+        monkeypatch.setattr(Pod, "quick_images", lambda pod: pod._handed_over("unknown to it", 1))
+    job = await Job.start(ash, work, "import zlib; data = os.urandom(21 << 20)", restart="ask")
+    state = await job.do("zlib.crc32(data)")
+    await job.checkpoint()
+    assert seen == [older_pod]
+    assert not found(root, "*/images/check*")
+    await ash.reboot()
+    await job.lost()
+    await job.restore()
+    assert await job.do("zlib.crc32(data)") == state
 
 
 async def test_a_connection_stays_whole_and_a_restarted_copy_finds_it_closed(ash: Engine, work: Path) -> None:
