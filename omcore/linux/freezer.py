@@ -55,20 +55,28 @@ def freeze(shim: int, root: int, job: JobId) -> Path:
         raise CheckpointFailed("this system has no cgroups of version 2", "Move it without --lazy.")
     try:
         place.mkdir(exist_ok=True)
-        left = {root}
-        while left:  # a child that was just forked is in its parent's cgroup, old or new
-            for pid in left:
-                with contextlib.suppress(ProcessLookupError):
-                    (place / "cgroup.procs").write_text(str(pid))
-            left = set(tree(root)) - set(map(int, (place / "cgroup.procs").read_text().split()))
+        _move_in(place, root)
         hold(place)
     except (OSError, CheckpointFailed) as error:
-        thaw(shim, job)
+        _thaw(place)
         if isinstance(error, OSError):
             text = f"the job cannot be frozen in a cgroup: {error.strerror}"
             raise CheckpointFailed(text, "Move it without --lazy.") from error
         raise
     return place
+
+
+def _move_in(place: Path, root: int, owned: Path | None = None) -> None:
+    """Move a tree into a cgroup, as the owner of `owned`.  Each process is tried once: the dead are in none."""
+    if root <= 0:  # to a cgroup, 0 is whoever writes it
+        raise CheckpointFailed("the job has just ended")
+    left, tried = {root}, set[int]()
+    while left:  # a child that was just forked is in its parent's cgroup, old or new
+        for pid in left:
+            with contextlib.suppress(ProcessLookupError), _as_owner(owned) if owned else contextlib.nullcontext():
+                (place / "cgroup.procs").write_text(str(pid))
+        tried |= left
+        left = set(tree(root)) - tried - set(map(int, (place / "cgroup.procs").read_text().split()))
 
 
 def hold(place: Path) -> None:
@@ -93,9 +101,11 @@ def frozen(shim: int, job: JobId) -> Path | None:
 
 def thaw(shim: int, job: JobId) -> None:
     """Let the job run again, where it was before; harmless when it was not frozen."""
-    place = frozen(shim, job)
-    if place is None:
-        return
+    if (place := frozen(shim, job)) is not None:
+        _thaw(place)
+
+
+def _thaw(place: Path) -> None:
     with contextlib.suppress(OSError):
         (place / "cgroup.freeze").write_text("0")
         for pid in (place / "cgroup.procs").read_text().split():
@@ -183,12 +193,7 @@ def gather(place: Path, root: int, uid: int) -> list[int]:
         _outer(place).mkdir(exist_ok=True)
     if uid:
         _give(place, uid)
-    left = {root}
-    while left:  # a child that was just forked is in its parent's cgroup, old or new
-        for pid in left:
-            with contextlib.suppress(ProcessLookupError), _as_owner(outside):
-                (place / "cgroup.procs").write_text(str(pid))
-        left = set(tree(root)) - set(map(int, (place / "cgroup.procs").read_text().split()))
+    _move_in(place, root, outside)
     hold(place)
     return tree(root)
 

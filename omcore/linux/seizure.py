@@ -112,6 +112,7 @@ class Seizure:
 
     def take(self, freeze: str) -> None:
         """Seize every thread while frozen, thaw, and wait until all have stopped; raises SeizeError."""
+        self.pids = [pid for pid in self.pids if pid == self.root or not _has_ended(pid)]
         for pid in self.pids:
             for name in os.listdir(f"/proc/{pid}/task"):
                 ptrace(_SEIZE, int(name))
@@ -225,6 +226,12 @@ def open_as(uid: int, path: str, flags: int) -> int:
         return os.open(path, flags | os.O_CLOEXEC)
     finally:
         _libc.setfsuid(os.geteuid())
+
+
+def _has_ended(pid: int) -> bool:
+    """Whether only the exit status is left of a process; that cannot be traced, and need not be killed."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b") ")[2].startswith(b"Z") and len(os.listdir(f"/proc/{pid}/task")) == 1
 
 
 def _owners(pid: int) -> set[str]:

@@ -231,6 +231,14 @@ async def test_a_tree_goes_with_its_root(root: Path, ash: Engine, birch: Engine,
     await shell.ends_with("5")
 
 
+async def test_a_child_that_nobody_has_waited_for_goes_along(root: Path, ash: Engine, shell: Shell) -> None:
+    code = "import os; os.fork() or os._exit(7); os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)\n"
+    (root / "parent.py").write_text(code + "print('ready', os.getpid()); input(); exit(os.wait()[1] >> 8)")
+    await adopted(ash, await shell.run(f"{sys.executable} parent.py"), "home")
+    shell.type("\n")
+    await shell.ends_with("7")
+
+
 async def test_a_shell_in_a_shell_keeps_its_jobs(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
     await pair(ash, birch)
     pid = await shell.run(INNER, r"me=(\d+)")

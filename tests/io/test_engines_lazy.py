@@ -10,7 +10,7 @@ import pytest
 
 from omcore.checkpoint.criu import find_criu
 from omcore.client import Stream
-from omcore.errors import MigrationError, NotMovable, Refused
+from omcore.errors import CheckpointFailed, MigrationError, NotMovable, Refused
 from omcore.handoff.records import CopyState
 from omcore.linux import freezer
 from omcore.paths import SHARED_MEMORY
@@ -66,6 +66,27 @@ async def test_it_runs_and_hears_before_its_memory_is_there(ash: Engine, birch: 
     stream.send(requests.Input(8, b"1\n", eof=True))
     assert await told(stream, 8) == b"wrong 0\n"
     assert await ended(stream) == 0
+    assert leftovers(job) == []
+
+
+async def test_a_child_that_nobody_has_waited_for_goes_along(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    program = "import os\nos.fork() or os._exit(7)\nos.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)\n"
+    stream = ash.client.run(spec(PYTHON, "-uc", program + "input('up\\n')\nprint(os.wait()[1] >> 8)"))
+    job = await attached(stream)
+    assert await told(stream, 3) == b"up\n"
+    assert (await ash.client.migrate(job, "birch", lazy=True)).ok
+    stream.send(requests.Input(0, b"\n", eof=True))
+    assert await told(stream, 2) == b"7\n"
+    assert await ended(stream) == 0
+    assert leftovers(job) == []
+
+
+def test_the_engine_does_not_freeze_itself_in_place_of_a_job_that_has_ended() -> None:
+    job, before = JobId(os.urandom(16).hex()), Path("/proc/self/cgroup").read_text()
+    with pytest.raises(CheckpointFailed, match="has just ended"):
+        freezer.freeze(os.getpid(), 0, job)
+    assert Path("/proc/self/cgroup").read_text() == before
     assert leftovers(job) == []
 
 

@@ -151,7 +151,11 @@ class Source:
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None)
         cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
-        report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
+        try:
+            report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
+        except OmError:
+            freezer.remove(cgroup)  # empty only if the job has ended, perhaps before anybody knew of the cgroup
+            raise
         await asyncio.to_thread(freezer.hold, cgroup)
         if holds_what_others_wait_for(images):
             text = "it holds file locks or has bytes in a named pipe, which stay until its memory has come"
