@@ -130,13 +130,30 @@ def idle(rounds: int) -> list[Number]:
 
 
 def speed(rounds: int) -> list[Number]:
-    """What a job loses while it is copied ahead.  Over gigabit: else the stream's two ends take its core."""
+    """What a job loses while it is copied ahead over gigabit: with a core of its own, and sharing all of them."""
+    cores = os.sched_getaffinity(0)
+    shared, freezes = _losses(rounds, None)
+    os.sched_setaffinity(0, cores - {max(cores)} or cores)  # for both hosts, and both ends of the stream
+    try:
+        alone, _ = _losses(rounds, max(cores))
+    finally:
+        os.sched_setaffinity(0, cores)
+    why = f"promised; n={rounds}, worst {max(alone):.1f}; {statistics.median(shared):.1f} % where it shares "
+    why += f"{len(cores)} cores with both hosts, frozen {statistics.median(freezes):.3f} s"
+    return [Number("speed lost on its core while copied ahead", statistics.median(alone), BUSY_LOSS, "%", why)]
+
+
+def _losses(rounds: int, core: int | None) -> tuple[list[float], list[float]]:
+    """Lost speed in percent, and the freeze, of each move."""
     losses, freezes = [], []
     with hosts(LAB, 2) as made:
         for host in ("node1", "node2"):
             made.on(host, "tc", "qdisc", "add", "dev", "eth0", "root", *GIGABIT)
         start_job(made, "writer", BUSY_MIB, str(BUSY_RATE), program="page_writer.py")
         for count in range(rounds):
+            if core is not None:
+                (job,) = json.loads(made.on("node1", OMVIEW, "jobs", "--json"))
+                made.on(job["node"], "taskset", "-pc", str(core), str(job["pid"]))
             time.sleep(1.0)
             began = time.time()
             frozen_s, total_s = _hop(made, count)
@@ -145,8 +162,7 @@ def speed(rounds: int) -> list[Number]:
             during = _steps_per_s(work, work[-1][0] - (total_s - frozen_s), work[-1][0])
             losses.append(100 * (1 - during / _steps_per_s(work, began, began + 2.0)))
             freezes.append(frozen_s)
-    why = f"promised; n={rounds}, worst {max(losses):.1f}, frozen {statistics.median(freezes):.3f} s"
-    return [Number("speed lost while copied ahead over gigabit", statistics.median(losses), BUSY_LOSS, "%", why)]
+    return losses, freezes
 
 
 def _steps_per_s(work: list[tuple[float, int]], start: float, end: float) -> float:
