@@ -20,8 +20,8 @@ WITH_DATA = _FILE | _ZERO, _FILE | _ZERO, _PRESENT | _SWAPPED
 """The masks in a scan's argument that select private pages with data: inverted, required, and any of."""
 OPEN_FLAGS = os.O_CLOEXEC | 1  # UFFD_USER_MODE_ONLY, which anybody may ask for
 PAGE = os.sysconf("SC_PAGE_SIZE")
-_API, _REGISTER, _PROTECT = 0xC018AA3F, 0xC020AA00, 0xC018AA06
-_VERSION, _ASYNCHRONOUS, _MODE_PROTECT = 0xAA, 1 << 15 | 1 << 13, 2
+_API, _REGISTER, _PROTECT, _COPY = 0xC018AA3F, 0xC020AA00, 0xC018AA06, 0xC028AA03
+_VERSION, _ASYNCHRONOUS, _MODE_MISSING, _MODE_PROTECT, _WAKE_NOBODY = 0xAA, 1 << 15 | 1 << 13, 1, 2, 1
 _QUERY, _REGION = struct.Struct("12Q"), struct.Struct("3Q")
 _REGIONS = 512  # the kernel's own buffer; with more, some versions misreport where the walk ended
 
@@ -57,6 +57,19 @@ def watch(faults: int, start: int, end: int) -> None:
 def unprotect(faults: int, start: int, end: int) -> None:
     """Make watched pages count as written; raises OSError."""
     fcntl.ioctl(faults, _PROTECT, struct.pack("3Q", start, end - start, 0))
+
+
+def expect(faults: int, mappings: list[tuple[int, int]]) -> None:
+    """Allow `place` in these mappings, by a fresh userfaultfd; raises OSError."""
+    fcntl.ioctl(faults, _API, struct.pack("3Q", _VERSION, 0, 0))
+    for start, end in mappings:
+        fcntl.ioctl(faults, _REGISTER, struct.pack("4Q", start, end - start, _MODE_MISSING, 0))
+
+
+def place(faults: int, address: int, ours: int, length: int) -> bool:
+    """Make missing pages with the content at `ours`; False if some are there already, or were not expected."""
+    order = ctypes.create_string_buffer(struct.pack("5Q", address, ours, length, _WAKE_NOBODY, 0))
+    return not _libc.ioctl(faults, ctypes.c_ulong(_COPY), order)
 
 
 def is_watched(pagemap: int, address: int) -> bool:

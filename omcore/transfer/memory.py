@@ -6,12 +6,14 @@ memory only when it is touched.  The time for this is limited, because the job w
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import os
 import threading
 import time
 
 from omcore.linux import free_pages
+from omcore.linux.file_maps import HUGE, FileMap
 
 TAKE_S = 4.0
 """How long a move waits for memory, its job running."""
@@ -70,6 +72,7 @@ class Room:
     def __init__(self, directory: int, size: int) -> None:
         self._size = size
         self._enough = threading.Event()
+        self._unused = threading.Lock()  # pages are exchanged only while nobody writes to them
         self._taking = threading.Thread(target=self._take, daemon=True)
         self.used, self._fd = True, -1
         if size < SMALL:
@@ -83,12 +86,26 @@ class Room:
 
     def _take(self) -> None:
         try:
-            for start in range(0, self._size, _STEP):
+            for start in range(self._take_huge_pages(), self._size, _STEP):
                 if self._enough.is_set():
                     return
                 os.posix_fallocate(self._fd, start, min(_STEP, self._size - start))
         except OSError:
             return  # too little memory: whether the images themselves fit will show
+
+    def _take_huge_pages(self) -> int:
+        """They are quicker to take, write, map and free.  Returns how many bytes that gave; raises OSError."""
+        if free_pages.for_huge_pages() < 3 * self._size:
+            return 0  # the kernel would compact memory first
+        start = 0
+        with contextlib.closing(FileMap(self._fd, self._size)) as mapped:
+            while start + HUGE <= self._size and not self._enough.is_set():
+                os.posix_fallocate(self._fd, start + HUGE - 1, 1)
+                with self._unused:
+                    if self.used or not mapped.collapse(start):
+                        break
+                start += HUGE
+        return start
 
     def wait(self, seconds: float) -> None:
         """Wait until the memory is allocated."""
@@ -99,7 +116,8 @@ class Room:
         """Turn the file into this image; return its descriptor.  Raises FileExistsError."""
         # Never through a link that lies there: the kernel does not follow the new name.
         os.link(f"/proc/self/fd/{self._fd}", name, dst_dir_fd=directory, follow_symlinks=True)
-        self.used = True
+        with self._unused:
+            self.used = True
         return os.dup(self._fd)
 
     def cut(self, size: int) -> None:

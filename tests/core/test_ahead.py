@@ -39,10 +39,6 @@ def test_each_address_has_one_place_of_its_own_in_all_rounds(asked: list[set[int
     assert sorted(known.values()) == list(range(top))
 
 
-def test_only_nearly_full_blocks_are_dense() -> None:
-    assert spans.dense_blocks([(50, 200, 0), (251, 60, 500)], 100) == {100: (100, 50), 200: (251, 500)}
-
-
 def test_rounds_end_when_the_rest_fits_or_stops_shrinking() -> None:
     assert rounds.foresee(1000 * MIB, 0, 10 * MIB, 100 * MIB) == (1111 * MIB, MIB // 10)
     assert rounds.foresee(1000 * MIB, 100 * MIB, 0, 100 * MIB) == (1100 * MIB, 100 * MIB)

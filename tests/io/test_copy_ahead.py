@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import signal
 import sys
 import time
@@ -98,6 +99,34 @@ async def there_and_back(job: Job, back: Pace = SLOW) -> None:
 
 async def test_every_page_arrives_whatever_the_job_does_meanwhile(job: Job) -> None:
     await there_and_back(job, Pace(MIB, "zstd"))
+
+
+KINDS = """
+import ctypes, mmap, os, sys, zlib
+plain, huge, locked = areas = [mmap.mmap(-1, size << 20, mmap.MAP_PRIVATE) for size in (48, 48, 2)]
+huge.madvise(mmap.MADV_HUGEPAGE)
+assert not ctypes.CDLL(None).mlock(ctypes.byref(ctypes.c_char.from_buffer(locked)), len(locked))
+sums = [area.write(os.urandom(len(area))) and zlib.crc32(area) for area in areas]
+os.write(1, b"exec\\n")
+for line in sys.stdin:
+    assert sums == [zlib.crc32(area) for area in areas]
+    os.write(1, line.encode())
+"""
+
+
+async def test_small_huge_and_locked_pages_arrive_in_mappings_as_they_were(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await Job(ash, spec(sys.executable, "-c", KINDS)).start()
+
+    def mappings(engine: Engine) -> set[tuple[str, str]]:
+        smaps = Path(f"/proc/{engine.node.jobs.held[job.id].root_pid()}/smaps").read_text()
+        return set(re.findall(r"^Size: +(49152|2048) kB$.*?^VmFlags:(.*?)$", smaps, re.MULTILINE | re.DOTALL))
+
+    before = mappings(ash)
+    assert any(" hg " in flags for _, flags in before)
+    assert mostly_ahead(await ash.client.migrate(job.id, "birch"))
+    await job.do("check")
+    assert mappings(birch) == before
 
 
 async def of_an_ordinary_user() -> None:

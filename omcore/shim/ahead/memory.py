@@ -30,6 +30,18 @@ class Mappings:
                     self.private.append((start, end))
 
 
+def of_small_pages(pid: int) -> spans.Spans:
+    """The mappings of a process that can be copied ahead, and in which a fault makes no huge page; raises OSError."""
+    huge, start = set(), b""
+    with open(f"/proc/{pid}/smaps", "rb") as file:
+        for row in file:
+            if not row[:1].isupper():
+                start = row.partition(b"-")[0]
+            elif row.startswith(b"THPeligible:") and row.endswith(b"1\n"):
+                huge.add(int(start, 16))
+    return [span for span in Mappings(pid).private if span[0] not in huge]
+
+
 def _sizes(pid: int, name: str) -> dict[str, int]:
     with open(f"/proc/{pid}/{name}", encoding="utf-8", errors="replace") as file:
         rows = [row.split() for row in file if row.endswith(" kB\n") and not row.startswith("Name:")]

@@ -44,18 +44,6 @@ def common(spans: Spans, others: Spans) -> Spans:
     return without(spans, without(spans, others))
 
 
-def dense_blocks(places: list[tuple[int, int, int]], block: int) -> dict[int, tuple[int, int]]:
-    """The aligned blocks that places fill to 15 parts in 16, each with the address and offset of one byte in it."""
-    filled: dict[int, int] = {}
-    some = {}
-    for address, length, offset in places:
-        for start in range(address - address % block, address + length, block):
-            low = max(start, address)
-            filled[start] = filled.get(start, 0) + min(start + block, address + length) - low
-            some[start] = low, offset + low - address
-    return {start: some[start] for start, count in filled.items() if 16 * count >= 15 * block}
-
-
 class Layout:
     """Where the pages of one process lie in the store.  A page keeps its place, so rounds take no further memory."""
 

@@ -13,11 +13,23 @@ from omcore.shim.ahead.spans import Spans
 from omcore.shim.carried.agent import Agent
 
 
+def userfaultfd_of(pid: int) -> int:
+    """Return a new userfaultfd for the memory of a held process, which keeps none; raises OSError or SeizeError."""
+    agent = Agent(pid, pid)
+    try:
+        faults = processes.borrow(pid, agent.open("userfaultfd", written_pages.OPEN_FLAGS))
+    finally:
+        agent.leave()
+    if faults < 0:
+        raise ptrace.SeizeError(f"process {pid} does not hand over its descriptor")
+    return faults
+
+
 class Watch:
     """One address space.  The descriptors belong to it, not to the PID, so an exec() leaves them empty."""
 
     def __init__(self, pid: int) -> None:
-        """Begin with a held process; raises OSError or SeizeError.  The process keeps no descriptor."""
+        """Begin with a held process; raises OSError or SeizeError."""
         self.pid = pid
         self.layout = spans.Layout()
         self._stored: Spans = []  # read after they were last protected
@@ -25,15 +37,7 @@ class Watch:
         self.memory = self._pagemap = self._faults = -1
         try:
             self.memory, self._pagemap = self._open("mem"), self._open("pagemap")
-            agent = Agent(pid, pid)
-            try:
-                number = agent.call("userfaultfd", written_pages.OPEN_FLAGS)
-                self._faults = processes.borrow(pid, number)
-                agent.call("close", number)
-            finally:
-                agent.leave()
-            if self._faults < 0:
-                raise ptrace.SeizeError(f"process {pid} does not hand over its descriptor")
+            self._faults = userfaultfd_of(pid)
             written_pages.enable(self._faults)
         except (OSError, ptrace.SeizeError):
             self.close()
