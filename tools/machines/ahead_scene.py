@@ -14,6 +14,8 @@ CHURN = Path(__file__).parents[2] / "tests/io/churn.py"
 def ahead(first: Machine, second: Machine) -> None:
     """an ordinary user's job that maps, moves and drops memory is copied ahead there and back; every page is right"""
     ana = Cluster(first, second)
+    # Debian gives huge pages always, Ubuntu on request, and memory is put back differently into each.
+    second.run("echo madvise >/sys/kernel/mm/transparent_hugepage/enabled", "root")
     first.push(CHURN)
     second.push(CHURN)
     ana.say("run --detach --name churn -- sh -c 'while sleep 8; do echo check; done | python3 churn.py 128'")

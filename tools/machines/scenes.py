@@ -140,7 +140,7 @@ def boots(first: Machine, second: Machine) -> None:
     second.run(f"{there} serve --stop; {there} service install")
     restarts(second)
     until("a job runs there", lambda: ana.tries("run --on m2 -- true")[0] == 0)
-    second.run(f"{there} service remove")
+    second.run(f"{there} service remove && {there} serve --daemon")
 
 
 def clocks(first: Machine, second: Machine) -> None:
