@@ -157,7 +157,7 @@ def _compressor(zstd: bool) -> Callable[[bytes], bytes]:
 
 def _zlib(chunk: bytes) -> bytes:
     # zlib is slowest on what it cannot shrink, so a sample decides.
-    sample = chunk[:8192]
+    sample = chunk[:2048]
     return zlib.compress(chunk, 1 if len(zlib.compress(sample, 1)) < 0.7 * len(sample) else 0)
 
 
