@@ -20,12 +20,14 @@ def ahead(first: Machine, second: Machine) -> None:
     second.push(CHURN)
     ana.say("run --detach --name churn -- sh -c 'while sleep 8; do echo check; done | python3 churn.py 128'")
     until("churn has its memory", lambda: "exec" in ana.say("logs churn"))
-    for to in (second, first):
-        moved = json.loads(ana.say(f"migrate --json churn {to.name}"))
-        print(f"    {moved}", flush=True)
-        assert moved["ahead_bytes"] > 100 << 20, moved
-        _checks_twice(ana)
-    ana.say("kill churn")
+    try:
+        for to in (second, first):
+            moved = json.loads(ana.say(f"migrate --json churn {to.name}"))
+            print(f"    {moved}", flush=True)
+            assert moved["ahead_bytes"] > 100 << 20, moved
+            _checks_twice(ana)
+    finally:  # or it slows all later scenes
+        ana.say("kill churn")
 
 
 def _checks_twice(ana: Cluster) -> None:
