@@ -36,6 +36,7 @@ class Departure:
         self._splitter = frames.Splitter()
         self.inner = inner
         self._userns = userns
+        self.patience = 1  # so many times as long may each step take on this machine
 
     @classmethod
     async def begin(cls, pod: Pod, pid: int) -> Departure:
@@ -65,13 +66,12 @@ class Departure:
         argv = dump_argv(criu, self.inner, streams.key, self._userns)
         call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
         files = msgspec.structs.asdict(scratch or Scratch())
-        return await self._ask(
-            timeout + _REPLACE_S, op="save", scratch=files, **call, **msgspec.structs.asdict(streams)
-        )
+        call |= {"patience": self.patience, **msgspec.structs.asdict(streams)}
+        return await self._ask(timeout + _REPLACE_S * self.patience, op="save", scratch=files, **call)
 
     async def replace(self, program: bytes, words: list[str]) -> None:
         """Put this program in its place as its deputy; raises CheckpointFailed, or PodError if nobody answers."""
-        await self._ask(_REPLACE_S, op="replace", program=program, words=words)
+        await self._ask(_REPLACE_S * self.patience, op="replace", program=program, words=words)
 
     async def _ask(self, within_s: float, **call: Any) -> dict[str, int]:
         answer: dict[str, Any] = {}

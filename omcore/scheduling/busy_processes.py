@@ -106,7 +106,8 @@ class BusyProcesses:
 
     def _unfolds(self, job: Candidate, now: float) -> bool:
         """Test if a job has children, and is too new to know whether they are busy."""
-        return now - self._seen[job.id] < NEW_S and len(tree(self._jobs.held[job.id].root_pid())) > 1
+        new = now - self._seen[job.id] < NEW_S * self._context.patience()
+        return new and len(tree(self._jobs.held[job.id].root_pid())) > 1
 
     def _units(self, job: Candidate) -> tuple[Unit, ...]:
         if self._context.settings.together or job.load < 1.0 or not self._jobs.settings.of(job.id).spreads:

@@ -265,21 +265,21 @@ class Departure:
             file.write(_SCRIPT)
         said, theirs_said = os.pipe2(os.O_CLOEXEC)
         theirs_told, told = os.pipe2(os.O_CLOEXEC)
-        above, began = Held(), 0.0
+        above, began, patience = Held(), 0.0, call.get("patience", 1)
         try:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
             criu = exec.start_criu([*call["argv"], "--action-script", script], images, None, more=more)
             if self._read(criu, said, call["timeout"]):
                 began = time.monotonic()
                 if parent > 1:
-                    above.take([parent], _PARENT_S)
+                    above.take([parent], _PARENT_S * patience)
                 self.stopping = True
                 os.write(told, b"\n")
             _, status = os.waitpid(criu, 0)
             if status:
                 raise Refused("criu could not save it", podimages.log_of(images, "dump.log"))
             self.pids = [task.pid for task in self._found()]
-            self.held.take(self.pids, _STOPS_S)
+            self.held.take(self.pids, _STOPS_S * patience)
             for pid in reversed(self.pids):
                 if pid not in self.asleep and pid in self.held.threads:
                     waking.continue_held(pid)  # while the parent is held, or that would hear of it later
