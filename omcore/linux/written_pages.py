@@ -2,6 +2,8 @@
 
 Both came with Linux 6.7 and take no privilege.  The kernel lifts a page's protection at the first write, also at its
 own in read(), and wakes nobody.  Closing the userfaultfd ends all protection.
+
+A userfaultfd also makes missing pages, with their content: `expect` and `place`.
 """
 
 from __future__ import annotations

@@ -141,8 +141,8 @@ class Saver:
         ties, seen = records.ties(job), records.files(job)
         tcp = "keep" if ties.own_net else fate
         saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None)
+        own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
         # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
-        own = images._replace(fd=os.dup(images.fd))
         freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, own, owner))
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
