@@ -27,6 +27,8 @@ RestartSec=2
 
 # The files of openMosix, in /run/omview/hpc.  "+": mounting takes a right that the engine has not.  "-": it may fail.
 ExecStartPost=-+{mount}
+# That command waits for the engine and has a limit of its own.  systemd's would kill the engine of a slow machine.
+TimeoutStartSec=infinity
 
 # Where the machine goes down its jobs leave first; it says itself how much time it needs (shutdown_s).
 ExecStop={drain}

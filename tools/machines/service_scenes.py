@@ -109,14 +109,18 @@ def reboot(first: Machine, second: Machine) -> None:
     names = ("one", "two", "three")
     for name in names:
         ana.begin(name)
-    restarts(first)
-    until("the service answers", lambda: ana.tries("nodes")[0] == 0)
-    until("all three run on m2", lambda: {ana.runs_on(name) for name in names} == {"m2"}, 60)
-    root.say("undrain m1")
-    until("all three are back", lambda: {ana.runs_on(name) for name in names} == {"m1"})
-    for name in names:
-        goes_on(name, partial(ana.counted, name))
-        ana.say(f"kill {name}")
+    try:
+        restarts(first)
+        until("the service answers", lambda: ana.tries("nodes")[0] == 0)
+        until("all three run on m2", lambda: {ana.runs_on(name) for name in names} == {"m2"}, 60)
+        root.say("undrain m1")
+        until("all three are back", lambda: {ana.runs_on(name) for name in names} == {"m1"})
+        for name in names:
+            goes_on(name, partial(ana.counted, name))
+        assert first.run("systemctl show -p NRestarts --value omview").strip() == "0"
+    finally:
+        for name in names:
+            ana.tries(f"kill {name}")
 
 
 def blackout(first: Machine, second: Machine) -> None:

@@ -19,7 +19,7 @@ import click
 from omcore import paths, remedies
 from omcore.client import connect
 from omcore.errors import EngineUnreachable, OmError, UsageError
-from omcore.launch import START_S, places_of
+from omcore.launch import START_MOST_S, START_S, places_of
 from omcore.linux import namespaces
 from omcore.linux.proc import stat
 from omview.cli.classic.hpc_fuse import HpcFileSystem
@@ -76,10 +76,10 @@ def unmount(directory: str) -> None:
 async def _engine(socket: Path, starting: str) -> int:
     """Return a descriptor that gets readable when the engine ends.  A connection would end with `omview join`, too.
 
-    `starting` is the PID of an engine that systemd has just started, or "".  systemd waits for us, for 90 s at most.
+    `starting` is the PID of an engine that systemd has just started, or "".
     """
     try:
-        async with asyncio.timeout(START_S):
+        async with asyncio.timeout(START_MOST_S if starting else START_S):
             while True:
                 try:
                     async with await connect(socket) as client:
