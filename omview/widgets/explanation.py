@@ -18,8 +18,8 @@ from omview.widgets.sheet import Ink, Sheet
 
 BAR = 12
 CHART_ROWS = 6
-LATE = 1.5
-"""A move is as forecast up to so many times what was said."""
+OFF = 1.5
+"""A move is as forecast within this factor of what was said."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -147,8 +147,12 @@ def _fitting(sheet: Sheet, x: int, last: int, count: int, rows: int) -> int:
 def _came(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
     """Draw what the move was expected to take and what it took."""
     rows = measured(move)
-    late = any(was is not None and said is not None and was > LATE * said for _, said, was in rows)
-    word: Ink = [("slower than forecast", "busy")] if late else [("as forecast", "accent")]
+    pairs = [(said, was) for _, said, was in rows if said is not None and was is not None]
+    word: Ink = [("as forecast", "accent")]
+    if any(was > OFF * said for said, was in pairs):
+        word = [("slower than forecast", "busy")]
+    elif any(OFF * was < said for said, was in pairs):
+        word = [("faster than forecast", "accent")]
     if move.step is not Step.DONE:
         word = [("it goes on where it was", "busy")]
     sheet.title(x, y, width, "What came of it", word if move.forecast_total_s is not None else None)
