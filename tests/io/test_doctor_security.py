@@ -19,6 +19,7 @@ from tests.io.enginekit import Engine, ash, birch, root
 
 __all__ = ["ash", "birch", "root"]  # fixtures
 
+OF_PYTEST = doctor.listening(os.getpid()) or frozenset()  # a plugin listens, where no worker runs the tests
 VIEW = SecurityView(NodeId("a" * 64), "user", (), "work", "members", True, 0, ())
 ASH, BIRCH = Keyholder("ash", "AAAA", True), Keyholder("birch", "BBBB", True, me=True)
 KEYS = KeysView("NNNN", "CCCC", 0, (ASH, BIRCH), 3, 0, 0, True, 30.0)
@@ -30,7 +31,10 @@ def worst(lines: tuple[DoctorLine, ...] | list[DoctorLine]) -> set[tuple[str, st
 
 @pytest.mark.slow
 @pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs")
-async def test_a_real_engine_alone_and_with_another(ash: Engine, birch: Engine) -> None:
+async def test_a_real_engine_alone_and_with_another(
+    ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(doctor, "listening", lambda pid, real=doctor.listening: real(pid) - OF_PYTEST)
     lines = await asyncio.to_thread(security_lines, ash.places)
     assert not [line for line in lines if line.level == "bad"]
     assert DoctorLine("ok", "roster", "1 members, 0 removed") in lines
