@@ -54,7 +54,6 @@ class Leaver:
         self._question = question
         self._stood = stood
         self._line = line
-        line.patience = round(jobs.context.patience())
         self._one = asyncio.Lock()  # it is replaced or let go, never both
         self.whole = whole
         self.pid = stood.standing.pid

@@ -106,7 +106,7 @@ class PartRunner:
             for other in self._leavers.values():
                 if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
                     raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
-            line = await Departure.begin(pod, pid)
+            line = await Departure.begin(pod, pid, self._jobs.context.patience())
             try:
                 self.doors.open(order.job, pod)  # or nobody would hear its deputy
                 self._hold(sender, order, Leaver(self._jobs, order.part, order.job, question, stood, line))

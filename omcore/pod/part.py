@@ -30,16 +30,18 @@ class Streams(msgspec.Struct, frozen=True):
 class Departure:
     """The line to the process in the pod that does it.  When it is closed before `replace` the part goes on there."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, userns: bool) -> None:
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, userns: bool, patience: int
+    ) -> None:
         self._reader = reader
         self._writer = writer
         self._splitter = frames.Splitter()
         self.inner = inner
         self._userns = userns
-        self.patience = 1  # so many times as long may each step take on this machine
+        self._patience = patience  # so many times as long may each step take on this machine
 
     @classmethod
-    async def begin(cls, pod: Pod, pid: int) -> Departure:
+    async def begin(cls, pod: Pod, pid: int, patience: float = 1.0) -> Departure:
         """Have the pod's shim make that process, for the part whose root has this PID here.  Raises PodError."""
         if pod.fetching:
             raise PodError("its job's memory is still arriving here", "Try again in a moment.")
@@ -54,7 +56,7 @@ class Departure:
                 sock.close()
                 raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error
         reader, writer = await asyncio.open_unix_connection(sock=sock)
-        return cls(reader, writer, inner, pod.userns)
+        return cls(reader, writer, inner, pod.userns, round(patience))
 
     async def save(
         self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
@@ -66,12 +68,12 @@ class Departure:
         argv = dump_argv(criu, self.inner, streams.key, self._userns)
         call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
         files = msgspec.structs.asdict(scratch or Scratch())
-        call |= {"patience": self.patience, **msgspec.structs.asdict(streams)}
-        return await self._ask(timeout + _REPLACE_S * self.patience, op="save", scratch=files, **call)
+        call |= {"patience": self._patience, **msgspec.structs.asdict(streams)}
+        return await self._ask(timeout + _REPLACE_S * self._patience, op="save", scratch=files, **call)
 
     async def replace(self, program: bytes, words: list[str]) -> None:
         """Put this program in its place as its deputy; raises CheckpointFailed, or PodError if nobody answers."""
-        await self._ask(_REPLACE_S * self.patience, op="replace", program=program, words=words)
+        await self._ask(_REPLACE_S * self._patience, op="replace", program=program, words=words)
 
     async def _ask(self, within_s: float, **call: Any) -> dict[str, int]:
         answer: dict[str, Any] = {}

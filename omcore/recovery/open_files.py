@@ -18,7 +18,7 @@ from omcore.checkpoint.findings import read_sockets
 from omcore.checkpoint.preflight import fate_of_connections
 from omcore.errors import CheckpointFailed
 from omcore.files.volumes import identity
-from omcore.linux.proc import tree, visible_pids
+from omcore.linux import proc
 from omcore.protocol.codec import pack
 from omcore.recovery.archive import path_of
 from omcore.shim.scratch_files import PLACES, RUN, place_of
@@ -143,7 +143,7 @@ class OpenFiles:
         self._saved = self.found.saved
 
     def save(self) -> None:
-        pids = tree(self._pid)
+        pids = proc.tree(self._pid)
         uses: dict[str, Use] = {}
         for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
             if self._counts(path):
@@ -201,7 +201,7 @@ def writers(paths: Iterable[str], beside: int = 0) -> dict[str, int]:
     """Return those of the files that a process of this node has open for writing, outside the pod of `beside`."""
     wanted, found = set(paths), {}
     pod = os.readlink(f"/proc/{beside}/ns/pid") if beside and wanted else ""
-    for pid in visible_pids() if wanted else ():
+    for pid in proc.visible_pids() if wanted else ():
         with contextlib.suppress(OSError):  # it has ended, or is another user's
             if os.readlink(f"/proc/{pid}/ns/pid") != pod:
                 found.update({path: pid for path, use in _descriptors(pid, wanted) if use != "reads"})
@@ -209,17 +209,13 @@ def writers(paths: Iterable[str], beside: int = 0) -> dict[str, int]:
 
 
 def _descriptors(pid: int, only: set[str] | None = None) -> Iterator[tuple[str, Use]]:
-    if not os.path.exists(f"/proc/{pid}/exe") and _is_zombie(pid):
+    if (found := proc.stat(pid)) and found.state == "Z":
         return
     for name in os.listdir(f"/proc/{pid}/fd"):
         with contextlib.suppress(FileNotFoundError):
             path = os.readlink(f"/proc/{pid}/fd/{name}")
             if path.startswith("/") and (only is None or path in only) and (at := position(pid, int(name), path)):
                 yield path, "reads" if at.reads else "appends" if at.appends else "writes"
-
-
-def _is_zombie(pid: int) -> bool:
-    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].startswith(b"Z")
 
 
 def _maps(pid: int) -> Iterator[tuple[str, Use]]:

@@ -15,6 +15,7 @@ from omcore.linux.file_maps import FileMap
 from omcore.shim.ahead import line, memory, threads
 from omcore.shim.ahead.watch import userfaultfd_of
 from omcore.shim.carried import stops
+from omcore.shim.carried.holding import while_held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -102,12 +103,9 @@ def _expect_pages(pid: int) -> int:
     try:
         # CRIU's SIGSTOP may still be on its way, and a tracer could swallow it.
         if (small := memory.of_small_pages(pid)) and stops.stands(pid):
-            ptrace.hold(pid)
             try:
-                stops.arrive(pid)
-                faults = userfaultfd_of(pid)
+                faults = while_held(pid, userfaultfd_of)
             finally:
-                ptrace.let_go(pid)
                 stops.stands(pid)
             written_pages.expect(faults, small)
     except (ptrace.SeizeError, OSError):

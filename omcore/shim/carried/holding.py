@@ -15,6 +15,8 @@ from omcore.shim.carried.agent import Agent
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from omcore.shim.carried.interrupted_calls import Waits
 
 _WALL = 0x40000000
@@ -23,14 +25,23 @@ _STOPS_S = 2.0
 
 def have_it_call(thread: int, name: str, *arguments: int) -> int:
     """Have one thread of a stopped process make a call; it is stopped afterwards.  Raises SeizeError."""
-    ptrace.hold(thread)
-    try:
-        stops.arrive(thread)
+
+    def call(thread: int) -> int:
         agent = Agent(thread, thread)
         try:
             return agent.call(name, *arguments)
         finally:
             agent.leave()
+
+    return while_held(thread, call)
+
+
+def while_held(thread: int, work: Callable[[int], int]) -> int:
+    """Hold one thread of a stopped process for this work on it; raises SeizeError."""
+    ptrace.hold(thread)
+    try:
+        stops.arrive(thread)
+        return work(thread)
     finally:
         ptrace.let_go(thread)
 
