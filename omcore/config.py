@@ -12,7 +12,7 @@ import re
 import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -113,8 +113,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Guests at the same time."""
     guests: Users = ()
     """Whose jobs are taken from other nodes."""
-    shutdown_s: Leave = 60.0
-    """How long jobs have to leave when the machine shuts down."""
+    shutdown_s: Leave | Literal["auto"] = "auto"
+    """How long jobs have to leave when the machine shuts down. `auto` is a minute, and more on a slow machine."""
     net: Annotated[str, Meta(pattern="^(host|home|none)$")] = "host"
     """The network of jobs that are started here without `--net`."""
     net_allow: Annotated[tuple[str, ...], Meta(max_length=1024)] = ()
@@ -184,7 +184,7 @@ ALLOWED = {
     "guest_memory": "a whole number of bytes from 0 up; 0: no limit",
     "max_guests": "a whole number from 0 to 4096",
     "guests": 'a list of user names, e.g. ["ana", "ben"]; none named: jobs of all are taken',
-    "shutdown_s": "seconds from 0 (jobs end with the machine) to 3600",
+    "shutdown_s": '"auto", or seconds from 0 (jobs end with the machine) to 3600',
     "net": '"host", "home" or "none"',
     "net_allow": 'a list of addresses or networks, with ports or without, e.g. ["10.1.0.0/16", "10.2.0.5:22", "*:443"]',
     "job_addresses": 'a list of IPv4 addresses, ranges and networks, e.g. ["192.168.1.200-192.168.1.220"]',

@@ -23,9 +23,11 @@ from omcore.config import Config, load_config
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.linux import systemd
 from omcore.linux.inside_job import inside_job
+from omcore.patience import patience
 from omcore.setup.linger import ALL_ENDS, linger
 from omcore.types import replace
 
+SHUTDOWN_S = 60.0  # on a standard machine
 START_S, START_MOST_S = 60.0, 600.0
 """How long a new engine that lives may do nothing before it answers, and how long it may take in all: a start that is
 not compiled yet, from a slow disk, on a slow machine."""
@@ -143,12 +145,19 @@ async def _serve(places: paths.Paths, config: Config, kind: str) -> None:
     try:
         await lives.run()
         if lives.all_ends:
-            await lives.node.drain.leave(await asyncio.to_thread(systemd.leaving_s, config.shutdown_s))
+            await lives.node.drain.leave(await asyncio.to_thread(systemd.leaving_s, shutdown_s(places, config)))
             await lives.node.drain.end_all()
         elif await asyncio.to_thread(all_ends, kind):
             await lives.node.drain.end_all(lives.told)
     finally:
         await lives.close()
+
+
+def shutdown_s(places: paths.Paths, config: Config) -> float:
+    """Return how long jobs have to leave this machine when it shuts down."""
+    from omcore.sensors.speed import known_speed
+
+    return SHUTDOWN_S * patience(known_speed(places.state)) if config.shutdown_s == "auto" else config.shutdown_s
 
 
 def all_ends(kind: str) -> bool:

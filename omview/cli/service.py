@@ -54,16 +54,16 @@ def drain(system: bool | None) -> None:
     """
     from omcore.config import load_config
     from omcore.errors import EngineUnreachable
-    from omcore.launch import places_of
+    from omcore.launch import places_of, shutdown_s
     from omcore.setup.systemd import Service, need_time
     from omview.cli.drain import drain_here
 
     which = _which(system)
-    limit_s = load_config(places_of(which).config).shutdown_s
-    found = Service(which)
-    if not limit_s or not found.goes_down():
+    places, found = places_of(which), Service(which)
+    config = load_config(places.config)
+    if not config.shutdown_s or not found.goes_down():
         return
-    limit_s = found.leaving_s(limit_s)
+    limit_s = found.leaving_s(shutdown_s(places, config))
     need_time(limit_s)
     with contextlib.suppress(EngineUnreachable):  # it ended by itself
         drain_here(limit_s)

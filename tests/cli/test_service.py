@@ -151,6 +151,7 @@ def test_jobs_leave_only_where_the_machine_goes_down(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, client: FakeClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
     client.drained = [DrainView(1, "ash", "shutdown")]
+    monkeypatch.setattr("omcore.sensors.speed.known_speed", lambda state: 2.0)
     monkeypatch.setenv("STATE", "running")  # a restart of the service
     assert run_cli(["service", "drain", "--user"]) == 0
     assert client.told == []
@@ -168,6 +169,22 @@ def test_jobs_leave_only_where_the_machine_goes_down(
     config.write_text("shutdown_s = 0")
     assert run_cli(["service", "drain", "--user"]) == 0
     assert len(client.told) == 1
+
+
+@pytest.mark.parametrize(
+    ("setting", "given_s"), [("", 300.0), ('shutdown_s = "auto"', 300.0), ("shutdown_s = 60", 60.0)]
+)
+def test_a_slow_machine_gives_its_jobs_longer_to_leave_unless_the_time_is_set(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, client: FakeClient, setting: str, given_s: float
+) -> None:
+    client.drained = [DrainView(1, "ash", "shutdown")]
+    monkeypatch.setattr("omcore.sensors.speed.known_speed", lambda state: 0.2)
+    monkeypatch.setenv("STATE", "stopping")
+    config = systemd.parent / "config/omview/config.toml"
+    config.parent.mkdir(parents=True)
+    config.write_text(setting)
+    assert run_cli(["service", "drain", "--user"]) == 0
+    assert client.told == [("drain", "1", "shutdown", given_s)]
 
 
 @pytest.mark.parametrize(
