@@ -13,7 +13,7 @@ from omcore.linux import syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
 from omcore.shim.ahead import line, memory, spans
-from omcore.shim.ahead.watch import Watch
+from omcore.shim.ahead.watch import Protected, Watch
 from omcore.shim.carried.clocks import Clock
 from omcore.shim.carried.holding import Still
 from omcore.shim.carried.interrupted_calls import Waits
@@ -79,23 +79,23 @@ class Rounds:
             still.take()
             self.waits.confirm()
             faults.point("source.ahead.held")
-            asked = self._protect(list(wanted), set(still.threads.values()))
+            protected = self._protect(list(wanted), set(still.threads.values()))
         finally:
             still.leave(self.waits)
         runs: list[line.Run] = []
-        for pid, needed in asked.items():
-            layout = self.watches[pid].layout
+        for pid, one in protected.items():
+            needed, layout = self.watches[pid].begin_round(one), self.watches[pid].layout
             self._top = layout.extend(needed, self._top)
             runs += ((pid, *place) for place in layout.places(needed))
-        return {"runs": line.pack_runs(runs), "pids": list(asked)}
+        return {"runs": line.pack_runs(runs), "pids": list(protected)}
 
-    def _protect(self, wanted: list[int], held: set[int]) -> dict[int, spans.Spans]:
-        """Protect the memory of the held job; returns what the store needs of each process."""
+    def _protect(self, wanted: list[int], held: set[int]) -> dict[int, Protected]:
+        """Protect the memory of the held job."""
         if memory.filtered(processes.tasks()):
             raise SeizeError("it filters its system calls")
         for pid in [pid for pid, watch in self.watches.items() if pid not in held or not watch.alive()]:
             self.watches.pop(pid).close()
-        asked = {}
+        protected = {}
         for pid in sorted(held & {*self.watches, *wanted}):
             mappings = memory.Mappings(pid)
             if memory.written_unseen(pid, mappings):
@@ -105,8 +105,8 @@ class Rounds:
                 raise SeizeError("two of its processes have one address space")
             if pid not in self.watches:
                 self.watches[pid] = Watch(pid)
-            asked[pid] = self.watches[pid].begin_round(mappings)
-        return asked
+            protected[pid] = self.watches[pid].protect(mappings)
+        return protected
 
     def _left(self, unread: bytes | None) -> dict[str, Any]:
         runs = line.unpack_runs(unread or b"")

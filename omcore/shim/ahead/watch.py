@@ -12,6 +12,9 @@ from omcore.shim.ahead.memory import Mappings
 from omcore.shim.ahead.spans import Spans
 from omcore.shim.carried.agent import Agent
 
+Protected = tuple[list[tuple[int, int, int]], Spans, Spans]
+"""What a round found in the held process: its runs of pages, newly watched mappings, and `Watch._thread_areas`."""
+
 
 def userfaultfd_of(pid: int) -> int:
     """Return a new userfaultfd for the memory of a held process, which keeps none; raises OSError or SeizeError."""
@@ -57,17 +60,21 @@ class Watch:
         """Whether the address space still exists."""
         return bool(os.pread(self._pagemap, 8, 0))
 
-    def begin_round(self, mappings: Mappings) -> Spans:
-        """Protect the pages of the held process, and return those that the store needs; raises OSError."""
+    def protect(self, mappings: Mappings) -> Protected:
+        """Protect the pages of the held process; raises OSError.  `begin_round` must follow, or `close`."""
         fresh = [span for span in mappings.private if not written_pages.is_watched(self._pagemap, span[0])]
         for start, end in fresh:
             written_pages.watch(self._faults, start, end)
-        runs = written_pages.scan(self._pagemap, 0, mappings.end, protect=True)
+        return written_pages.scan(self._pagemap, 0, mappings.end, protect=True), fresh, self._thread_areas()
+
+    def begin_round(self, protected: Protected) -> Spans:
+        """Return the pages that the store needs.  That takes long where they are scattered, so the job runs again."""
+        runs, fresh, areas = protected
         clean = [(start, end) for start, end, kind in runs if not kind & WRITTEN]
         # Some kernels let mremap() carry a page's protection to its new address, in a mapping that is not watched.
         self._stored = spans.without(spans.common(clean, self._stored), fresh)
         self._asked = spans.without(spans.joined([run[:2] for run in runs]), self._stored)
-        if areas := self._thread_areas():
+        if areas:
             self._stored, self._asked = spans.without(self._stored, areas), spans.without(self._asked, areas)
         return self._asked
 
