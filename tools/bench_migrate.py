@@ -130,22 +130,27 @@ def idle(rounds: int) -> list[Number]:
 
 
 def speed(rounds: int) -> list[Number]:
-    """What a job loses while it is copied ahead over gigabit: with a core of its own, and sharing all of them."""
+    """What a job loses while it is copied ahead over gigabit: with a core of its own, and sharing all of them.
+
+    It is judged by the time in which it computes, so holds and page faults count, and a slower core does not.  The
+    cores of a virtual machine change their speed by more than the goal.
+    """
     cores = os.sched_getaffinity(0)
-    shared, freezes = _losses(rounds, None)
+    shared, _, freezes = _losses(rounds, None)
     os.sched_setaffinity(0, cores - {max(cores)} or cores)  # for both hosts, and both ends of the stream
     try:
-        alone, _ = _losses(rounds, max(cores))
+        alone, steps, _ = _losses(rounds, max(cores))
     finally:
         os.sched_setaffinity(0, cores)
-    why = f"promised; n={rounds}, worst {max(alone):.1f}; {statistics.median(shared):.1f} % where it shares "
-    why += f"{len(cores)} cores with both hosts, frozen {statistics.median(freezes):.3f} s"
-    return [Number("speed lost on its core while copied ahead", statistics.median(alone), BUSY_LOSS, "%", why)]
+    why = f"promised; n={rounds}, worst {max(alone):.1f}; by steps {min(steps):.0f} to {max(steps):.0f} %; "
+    why += f"{statistics.median(shared):.1f} % where it shares {len(cores)} cores with both hosts, "
+    why += f"frozen {statistics.median(freezes):.3f} s"
+    return [Number("time lost on its core while copied ahead", statistics.median(alone), BUSY_LOSS, "%", why)]
 
 
-def _losses(rounds: int, core: int | None) -> tuple[list[float], list[float]]:
-    """Lost speed in percent, and the freeze, of each move."""
-    losses, freezes = [], []
+def _losses(rounds: int, core: int | None) -> tuple[list[float], list[float], list[float]]:
+    """Of each move: lost computing time and lost steps in percent, and the freeze."""
+    computing, steps, freezes = [], [], []
     with hosts(LAB, 2) as made:
         for host in ("node1", "node2"):
             made.on(host, "tc", "qdisc", "add", "dev", "eth0", "root", *GIGABIT)
@@ -158,16 +163,17 @@ def _losses(rounds: int, core: int | None) -> tuple[list[float], list[float]]:
             began = time.time()
             frozen_s, total_s = _hop(made, count)
             log = made.on("node1", OMVIEW, "logs", "writer").rpartition("GAP")[0].splitlines()[:-1]
-            work = [(float(row[1]), int(row[2])) for row in map(str.split, log) if row[0] == "WORK"]
-            during = _steps_per_s(work, work[-1][0] - (total_s - frozen_s), work[-1][0])
-            losses.append(100 * (1 - during / _steps_per_s(work, began, began + 2.0)))
+            work = [list(map(float, row[1:])) for row in map(str.split, log) if row[0] == "WORK"]
+            before = [row for row in work if began <= row[0] <= began + 2.0]
+            during = [row for row in work if row[0] >= work[-1][0] - (total_s - frozen_s)]
+            for losses, column in ((steps, 1), (computing, 2)):
+                losses.append(100 * (1 - _per_s(during, column) / _per_s(before, column)))
             freezes.append(frozen_s)
-    return losses, freezes
+    return computing, steps, freezes
 
 
-def _steps_per_s(work: list[tuple[float, int]], start: float, end: float) -> float:
-    first, *_, last = (row for row in work if start <= row[0] <= end)
-    return (last[1] - first[1]) / (last[0] - first[0])
+def _per_s(work: list[list[float]], column: int) -> float:
+    return (work[-1][column] - work[0][column]) / (work[-1][0] - work[0][0])
 
 
 def lazy(rounds: int) -> list[Number]:

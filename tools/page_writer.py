@@ -2,7 +2,8 @@
 
 usage: page_writer.py MIB MIB_A_SECOND
 
-It prints "WORK time steps" twenty times a second, and its freezes as `ticker.py` does.  With a rate of 0 it sleeps.
+It prints "WORK time steps computed_s" twenty times a second, and its freezes as `ticker.py` does.  `computed_s` is
+its CPU time without the writes to memory.  With a rate of 0 it sleeps.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ def main(megabytes: int, rate: int) -> None:
     for start in range(0, len(memory), MIB):
         memory[start : start + MIB] = os.urandom(MIB)
     host, last, told, steps, due = os.uname().nodename, time.time(), 0.0, 0, 0.0
+    computed_s = 0.0
     gaps = [0.0, 0.0]  # the freeze may fall between reading the clock and the name
     print("READY", flush=True)
     while True:
@@ -33,12 +35,14 @@ def main(megabytes: int, rate: int) -> None:
         if not rate:
             time.sleep(0.001)
             continue
+        computed_s -= time.thread_time()
         sum(range(5000))
+        computed_s += time.thread_time()
         pages, due = divmod(due + min(gaps[1], 0.1) * rate * MIB, PAGE)
         for _ in range(int(pages)):
             memory[random.randrange(len(memory))] ^= 1
         if now - told >= 0.05:
-            print(f"WORK {now:.4f} {steps}", flush=True)
+            print(f"WORK {now:.4f} {steps} {computed_s:.6f}", flush=True)
             told = now
 
 
