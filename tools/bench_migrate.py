@@ -150,7 +150,9 @@ def speed(rounds: int) -> list[Number]:
 
 def _losses(rounds: int, core: int | None) -> tuple[list[float], list[float], list[float]]:
     """Of each move: lost computing time and lost steps in percent, and the freeze."""
-    computing, steps, freezes = [], [], []
+    computing: list[float] = []
+    steps: list[float] = []
+    freezes = []
     with hosts(LAB, 2) as made:
         for host in ("node1", "node2"):
             made.on(host, "tc", "qdisc", "add", "dev", "eth0", "root", *GIGABIT)
