@@ -56,7 +56,7 @@ class Database:
             if mark > stored.FORMAT:
                 raise stored.Unreadable(stored.NEWER)
             self._db.execute("pragma journal_mode = truncate")
-            self._db.execute("pragma synchronous = off")
+            self._db.execute("pragma synchronous = full")  # with less, a power failure may damage the file
             self._db.executescript(self._tables)
             if not mark:
                 self._db.execute(f"pragma user_version = {stored.FORMAT}")

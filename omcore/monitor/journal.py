@@ -90,7 +90,8 @@ class Journal:
         """Keep checked lines of one other node."""
         if lines:
             self._show(lines)
-            await asyncio.to_thread(self.file.add, lines, time.time())
+            async with for_all(self._writing):  # a slow disk takes one thread, not one for each node
+                await asyncio.to_thread(self.file.add, lines, time.time())
 
     def _show(self, lines: Sequence[LogLine]) -> None:
         now = time.time()
