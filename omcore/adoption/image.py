@@ -18,7 +18,7 @@ from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
 from omcore.shim import outsider, processes
-from omcore.shim.carried import clocks, interrupted_calls, settings, stops, timers, waking
+from omcore.shim.carried import clocks, interrupted_calls, labels, settings, stops, timers, waking
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
@@ -83,6 +83,7 @@ def _carried(images: int, root: int, found: list[processes.Task]) -> dict[str, o
     waits = interrupted_calls.Waits(pids, clock)
     waits.use_remainders()
     stops.drop_continue(images)
+    labels.drop(images, labels.own())
     return {
         "waits": waits.save(interrupted_calls.wait_on(images, waits)),
         "owed": [[pid] for pid in waking.owed(found)],

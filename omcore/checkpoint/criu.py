@@ -175,7 +175,7 @@ def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
 SEE_LOG = "What CRIU said: omview logs --criu JOB"
 _HARMLESS = ("RLIMIT_NOFILE", "net.c:1253", "Unable to create tun", "Dumping FAILED", "Restoring FAILED")
 _FOLLOWS = re.compile(r"^Dump \w+ \(pid: \d+\) failed with|^Unable to (?:open fd|detach)")
-_ERROR = re.compile(r"^(?:\(\d+\.\d+\))?\s*(?:\d+: )?Error \(([^)]*)\): (.*)$")
+_ERROR = re.compile(r"^(?:\(\d+\.\d+\))?\s*(?:pie: )?(?:\d+: )?Error \(([^)]*)\): (.*)$")
 
 
 def last_errors(log: str) -> list[str]:
@@ -255,6 +255,13 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         lambda match: (
             f"PID {match[1] or match[2]} is taken in the new pod",
             "Try again; the pod was not empty.",
+        ),
+    ),
+    (
+        r"can't write lsm profile|mismatched lsm types",
+        _words(
+            "the job has an AppArmor profile or SELinux context that it cannot get there",
+            "Install the program's profile there, or choose another node.",
         ),
     ),
     (

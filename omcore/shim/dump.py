@@ -18,6 +18,7 @@ from omcore.shim.carried import (
     inner_terminals,
     inotify,
     interrupted_calls,
+    labels,
     listings,
     loopback,
     rings,
@@ -202,6 +203,7 @@ class Dumping(JobCopy):
         podimages.free_terminal(work.images)
         timed = interrupted_calls.wait_on(work.images, self.waits)
         stops.drop_continue(work.images)
+        labels.drop(work.images, labels.own())
         if self.hardening.userns:
             anonymous_memory.join(work.images)
         if work.call["scratch"]:

@@ -27,6 +27,7 @@ from omcore.shim.carried import (
     inner_terminals,
     inotify,
     interrupted_calls,
+    labels,
     listings,
     settings,
     stops,
@@ -317,6 +318,7 @@ class Departure:
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
         timed = interrupted_calls.wait_on(images, self.waits)
         stops.drop_continue(images)
+        labels.drop(images, labels.own())
         if self.hardening.userns:
             anonymous_memory.join(images)
         tty = call["tty"]

@@ -49,6 +49,14 @@ def test_known_errors_are_told_in_plain_words(line: str, words: str) -> None:
     assert "Error" not in sentence
 
 
+def test_an_error_inside_the_restored_process_counts_before_those_that_follow() -> None:
+    log = (
+        "pie: 1378377: Error (criu/pie/restorer.c:196): can't write lsm profile -2\n"
+        "Error (compel/src/lib/infect.c:1744): Task 1378377 is in unexpected state: b7f\n"
+    )
+    assert "AppArmor" in explain(NOISE + log)[0]
+
+
 def test_an_unknown_error_is_shown_as_it_is() -> None:
     log = NOISE + "(00.5) Error (criu/new.c:1): something: new went wrong\n(00.6) Warn (criu/x.c:1): hm\n"
     assert explain(log)[0] == "CRIU: something: new went wrong"

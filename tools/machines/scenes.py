@@ -266,8 +266,8 @@ def rings(first: Machine, second: Machine) -> None:
         ana.say("kill node")
 
 
-def apparmor(first: Machine, _: Machine) -> None:
-    """AppArmor loads the profile that doctor recommends on Ubuntu, and jobs run under it"""
+def apparmor(first: Machine, second: Machine) -> None:
+    """jobs run under the AppArmor profile that doctor recommends on Ubuntu, and move to a machine without it"""
     first.run("mkdir -p ubuntu/sys/kernel; echo 1 >ubuntu/sys/kernel/apparmor_restrict_unprivileged_userns")
     ask = "from omcore.remedies import *; print(user_namespaces(Path('ubuntu'))[1])"
     own, _then, roots = first.run(f'{FOLDER}/bin/python -c "{ask}"').partition("; then as root: ")
@@ -276,6 +276,15 @@ def apparmor(first: Machine, _: Machine) -> None:
     first.run(f"{OMVIEW} serve --restart")
     assert "omview-1000" in (said := first.run(f"{OMVIEW} run -- cat /proc/self/attr/current")), said
     assert "a program was saved and restored" in (said := first.run(f"{OMVIEW} doctor")), said
+    ana = Cluster(first, second)
+    ana.begin("labelled")
+    try:
+        for to, label in ((second, "unconfined"), (first, "omview-1000")):
+            ana.hop("labelled", to)
+            said = to.run(f"cat /proc/{ana.job('labelled')['pid']}/attr/current")
+            assert said.startswith(label), said
+    finally:
+        ana.say("kill labelled")
 
 
 def power(first: Machine, second: Machine) -> None:
@@ -319,6 +328,7 @@ def checkpoint(first: Machine, second: Machine) -> None:
     second.run("~/.local/bin/omview serve --daemon")
     until("it counts beyond the cut", lambda: len(ana.counted("kept")) > before)
     ana.say("kill kept")
+    assert not (said := second.run("find .local/state/omview -name '*.damaged'")), said
 
 
 def restarts(machine: Machine) -> None:
