@@ -9,7 +9,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -97,8 +97,9 @@ class Job:
     def find(self, word: str) -> int:
         """The process below the job's root with this word in its command line; 0: there is none yet."""
         for pid in tree(self.engine.node.jobs.held[self.id].root_pid()):
-            if word in Path(f"/proc/{pid}/cmdline").read_text().split("\0"):
-                return pid
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has ended since it was listed
+                if word in Path(f"/proc/{pid}/cmdline").read_text().split("\0"):
+                    return pid
         return 0
 
     async def works(self, word: str) -> int:
