@@ -7,8 +7,6 @@ Blocking.
 from __future__ import annotations
 
 import os
-import struct
-from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
@@ -22,7 +20,6 @@ from omcore.shim.carried import clocks, interrupted_calls, labels, settings, sto
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
-_THREAD, _CREDENTIALS = 5, 10  # of core_entry, and of thread_core_entry in it, in images/core.proto
 _BOUNDING, _NO_NEW_PRIVS = 12, 18  # of creds_entry in images/creds.proto
 _PAPER = processes.PAPERS.index("NoNewPrivs")
 _STOPPED = "--leave-stopped"
@@ -52,7 +49,7 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
         papers = processes.papers(found)
         if shut_in:
             for path in images.glob("core-*.img"):
-                path.write_bytes(without_rights(path.read_bytes()))
+                podimages.rewrite_credentials(directory, path.name, _without_rights)
             for paper in papers.values():
                 paper[_PAPER:] = ["1"] if paper else []
         state = {
@@ -136,52 +133,7 @@ def _task(pid: int) -> processes.Task | None:
         return None
 
 
-def without_rights(core: bytes) -> bytes:
-    """Rewrite a thread's core image so that it cannot gain privileges, as in all pods of ordinary users."""
-    (length,) = struct.unpack_from("<I", core, _HEADER)
-    entry = core[_HEADER + 4 : _HEADER + 4 + length]
-    made = _changed(entry, _THREAD, lambda thread: _changed(thread, _CREDENTIALS, _tied))
-    return core[:_HEADER] + struct.pack("<I", len(made)) + made + core[_HEADER + 4 + length :]
-
-
-def _tied(credentials: bytes) -> bytes:
-    """A creds_entry with nothing in its bounding set, and no_new_privs."""
-    made = bytearray()
-    for number, _, raw in _fields(credentials):
-        if number != _NO_NEW_PRIVS:
-            made += podimages.number(_BOUNDING << 3) + b"\0" if number == _BOUNDING else raw
-    return bytes(made) + podimages.number(_NO_NEW_PRIVS << 3) + b"\1"
-
-
-def _changed(message: bytes, wanted: int, change: Callable[[bytes], bytes]) -> bytes:
-    """A message with one of its fields, which is a message itself, changed."""
-    made = bytearray()
-    for number, _, raw in _fields(message):
-        if number == wanted:
-            content = change(_content(raw))
-            raw = podimages.number(number << 3 | 2) + podimages.number(len(content)) + content
-        made += raw
-    return bytes(made)
-
-
-def _content(raw: bytes) -> bytes:
-    """The payload of a length-delimited protobuf field."""
-    _, at = podimages.varint(raw, 0)
-    _, at = podimages.varint(raw, at)
-    return raw[at:]
-
-
-def _fields(entry: bytes) -> list[tuple[int, int, bytes]]:
-    """Number, value (0 unless it is one) and bytes of each field of a message."""
-    found = []
-    at = 0
-    while at < len(entry):
-        start = at
-        tag, at = podimages.varint(entry, at)
-        value, at = podimages.varint(entry, at)
-        if tag & 7 == 2:
-            value, at = 0, at + value
-        elif tag & 7:
-            raise ValueError("an unexpected field in an image")
-        found.append((tag >> 3, value, entry[start:at]))
-    return found
+def _without_rights(credentials: podimages.Fields) -> podimages.Fields:
+    """An empty bounding set and no_new_privs: the thread cannot gain privileges, as in all pods of ordinary users."""
+    kept = [(field, 0 if field == _BOUNDING else value) for field, value in credentials if field != _NO_NEW_PRIVS]
+    return [*kept, (_NO_NEW_PRIVS, 1)]

@@ -17,6 +17,8 @@ _TTY = "tty-info.img"
 MAX_RELAY = 32 << 20
 _HEADER = 8  # two magic numbers
 _SID, _UID, _GID = 6, 14, 15  # fields of tty_info_entry in CRIU's images/tty.proto
+_THREAD, _CREDENTIALS = 5, 10  # of core_entry, and of thread_core_entry in it, in images/core.proto
+Fields = list[tuple[int, int | bytes]]
 
 
 def write_relay(images: int, state: dict[str, Any]) -> None:
@@ -110,9 +112,9 @@ def number(value: int) -> bytes:
     return bytes(out)
 
 
-def fields(data: int | bytes) -> list[tuple[int, int | bytes]]:
+def fields(data: int | bytes) -> Fields:
     """Decode a protobuf message into varint and bytes fields; raises ValueError for other wire types."""
-    found: list[tuple[int, int | bytes]] = []
+    found: Fields = []
     if isinstance(data, int):
         raise ValueError("images: a number where a message should be")
     at = 0
@@ -140,7 +142,7 @@ def message(found: Iterable[tuple[int, int | bytes]]) -> bytes:
     return bytes(out)
 
 
-def messages(images: int, name: str) -> list[list[tuple[int, int | bytes]]]:
+def messages(images: int, name: str) -> list[Fields]:
     """The fields of all messages of an image file; raises OSError, ValueError."""
     data = read(images, name)
     found, at = [], _HEADER
@@ -158,6 +160,19 @@ def rewrite(images: int, name: str, change: Callable[[int, int | bytes], int | b
         data = message([(field, change(field, value)) for field, value in entry])
         out += struct.pack("<I", len(data)) + data
     write(images, name, bytes(out))
+
+
+def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Fields]) -> None:
+    """Change the creds_entry in a thread's core image."""
+
+    def in_core(field: int, value: int | bytes) -> int | bytes:
+        if field != _THREAD:
+            return value
+        return message(
+            (one, message(change(fields(data))) if one == _CREDENTIALS else data) for one, data in fields(value)
+        )
+
+    rewrite(images, core, in_core)
 
 
 def sum_of_images(images: int) -> int:

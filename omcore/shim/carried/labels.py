@@ -11,7 +11,7 @@ import os
 
 from omcore.shim import images as podimages
 
-_THREAD, _CREDENTIALS, _LABEL = 5, 10, 15  # in CRIU's core_entry, thread_core_entry and creds_entry
+_LABEL = 15  # of creds_entry in CRIU's images/creds.proto
 
 
 def own() -> bytes:
@@ -28,17 +28,6 @@ def drop(images: int, label: bytes) -> None:
     if not label:
         return
     saved = podimages.message([(_LABEL, label)])
-
-    def in_thread(field: int, value: int | bytes) -> int | bytes:
-        if field != _CREDENTIALS:
-            return value
-        return podimages.message(one for one in podimages.fields(value) if one != (_LABEL, label))
-
-    def in_core(field: int, value: int | bytes) -> int | bytes:
-        if field != _THREAD:
-            return value
-        return podimages.message((one, in_thread(one, data)) for one, data in podimages.fields(value))
-
     for name in os.listdir(images):
         if name.startswith("core-") and saved in podimages.read(images, name):
-            podimages.rewrite(images, name, in_core)
+            podimages.rewrite_credentials(images, name, lambda found: [one for one in found if one != (_LABEL, label)])
