@@ -14,6 +14,7 @@ from omcore.shim.ahead import memory
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
     anonymous_memory,
+    both_ends,
     clocks,
     inner_terminals,
     inotify,
@@ -108,8 +109,9 @@ class Dumping(JobCopy):
 
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
+        connected = call["tcp"] == "keep"
         self.stood = not call["lazy"] and (
-            terminals or ringed or self.waits.endangered(pids) or stops.parent_listens(found)
+            terminals or ringed or connected or self.waits.endangered(pids) or stops.parent_listens(found)
         )
         if self.stood:
             stops.stand_still()
@@ -119,6 +121,9 @@ class Dumping(JobCopy):
         try:
             if ringed:
                 self._take_out_rings()
+            if connected:
+                self.silenced = tcp.connections(processes.tasks())
+                self.deaf.begin(self.silenced)
             self.criu = CriuRun(call, skipping.start(start) if skipping else start(), images)
         except (OSError, Refused):
             os.close(images)
@@ -128,7 +133,6 @@ class Dumping(JobCopy):
             raise
         self.criu.started, self.criu.timers, self.criu.settings = began, clocked, own
         self.criu.saved, self.criu.skipping = {"tasks": len(found)}, skipping
-        self.silenced = tcp.connections(found) if call["tcp"] == "keep" else None
         self.phase = "dumping"
         faults.point("source.dump.start")
 
@@ -199,7 +203,8 @@ class Dumping(JobCopy):
         relay.drain()
         relay.input.pull_back(relay.pty)
         found = self._tasks()
-        kept = tcp.connections(found) if self.silenced is not None else ()
+        kept = tcp.connections(found) if self.silenced is not None else []
+        self.deaf.check(kept)
         podimages.free_terminal(work.images)
         timed = interrupted_calls.wait_on(work.images, self.waits)
         stops.drop_continue(work.images)
@@ -236,6 +241,7 @@ class Dumping(JobCopy):
                 "listings": listings.look(task.pid for task in found),
                 "waits": self.waits.save(timed),
                 "connections": [[one.pid, one.fd, one.state] for one in kept],
+                "busy_ports": both_ends.busy_ports(kept),
                 "peers": round_trips.peers(kept) if self.hardening.tap >= 0 else [],
             },
         )

@@ -13,6 +13,7 @@ from omcore.shim.ahead.fill import Store
 from omcore.shim.ahead.rounds import Rounds
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
+    both_ends,
     clocks,
     inner_terminals,
     interrupted_calls,
@@ -97,6 +98,7 @@ class JobCopy:
         self.system_v: tuple[list[system_v.Segment], list[system_v.Place]] = ([], [])  # to be given back
         self.rings = rings.Rings()
         self.borrowed = loopback.Borrowed()
+        self.deaf = both_ends.Deaf()
         self.scratch = Scratch(hardening.apart)
 
     def _answer(self, call: dict[str, Any], ok: bool, **more: Any) -> None:
@@ -192,7 +194,9 @@ class JobCopy:
         inner_terminals.refill(unread)
         self.borrowed.give_back()
         if self.silenced is not None:
-            tcp.mend(processes.tasks(), self.silenced)
+            tasks = processes.tasks()
+            self.deaf.end(tasks)
+            tcp.mend(tasks, self.silenced)
             self.silenced = None
 
     def _argv(self, call: dict[str, Any]) -> list[str]:

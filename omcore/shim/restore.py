@@ -10,6 +10,7 @@ from omcore.linux import ptrace
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import (
+    both_ends,
     clocks,
     inner_terminals,
     interrupted_calls,
@@ -35,6 +36,7 @@ class Restoring(JobCopy):
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
     told: list[str]  # of its files, when they were put in their places
+    resets = -1  # the descriptor that holds TCP resets back while CRIU restores
 
     def _restore(self, call: dict[str, Any]) -> None:
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
@@ -48,6 +50,7 @@ class Restoring(JobCopy):
                 clocks.go_on(images)
             if self.hardening.tap >= 0:
                 round_trips.teach(saved.get("peers", []))
+            busy = podimages.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
         except (ValueError, KeyError, TypeError) as error:
             os.close(images)
@@ -57,6 +60,8 @@ class Restoring(JobCopy):
             raise
         if self.hardening.own_net:
             network.narrow(True)
+        self._let_resets_pass()
+        self.resets = both_ends.hold_back_resets(busy)
         if call["fetch"]:  # the daemon first; the restore begins when it is ready
             pid = self.pages.fetch(lambda more: exec.start_criu(call["fetch"], images, None, more=more), images)
         else:
@@ -117,6 +122,7 @@ class Restoring(JobCopy):
 
     def _restored(self, work: CriuRun, failed: bool, took: float) -> None:
         relay, saved = self.relay, work.saved
+        self._let_resets_pass()
         if self.hardening.own_net:
             network.narrow(False)
         found = [] if failed else self._tasks()
@@ -165,6 +171,11 @@ class Restoring(JobCopy):
         if not work.call["fetch"]:  # what came of its memory since cannot come again
             mark(self.lock, HELD)
         self._answer(work.call, ok=True, criu_s=micro(took), told=self.told)
+
+    def _let_resets_pass(self) -> None:
+        resets, self.resets = self.resets, -1
+        if resets >= 0:
+            os.close(resets)
 
     def _reconnect(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
         """Give the job what CRIU has left out; raises OSError, ValueError or TypeError."""

@@ -9,7 +9,7 @@ import fcntl
 import os
 import struct
 
-from omcore.linux import syscalls
+from omcore.linux import netlink, syscalls
 from omcore.shim.network import LINK
 
 TUN = "/dev/net/tun"
@@ -38,9 +38,8 @@ _NO_PATH_FILTER = {f"ipv4/conf/{link}/rp_filter": "0" for link in ("all", LINK)}
 _IPV6 = {f"ipv6/conf/{LINK}/{name}": "0" for name in ("accept_ra", "disable_ipv6")}
 
 _TUNSETIFF, _TAP_WITHOUT_HEADER, _SIOCGIFINDEX = 0x400454CA, 0x1002, 0x8933
-_INET, _INET6, _NETLINK, _RAW_CLOEXEC = 2, 10, 16, 3 | os.O_CLOEXEC
+_INET, _INET6 = 2, 10
 _SETLINK, _NEWADDR, _NEWROUTE, _DELROUTE, _NEWRULE, _DELRULE = 19, 20, 24, 25, 32, 33
-_REQUEST_ACK, _CREATE = 5, 0x400
 _UP_NOARP, _NODAD = 0x81, 2
 _IFLA_ADDRESS, _IFLA_MTU, _IFA_LOCAL = 1, 4, 2
 _RTA_OIF, _RTA_PREFSRC, _RTA_METRICS, _RTAX_LOCK, _RTAX_RTO_MIN = 4, 7, 8, 1, 13
@@ -72,7 +71,7 @@ def make(home_ports: list[int], small_windows: bool) -> int:
     if os.path.isdir("/proc/sys/net/ipv6"):
         _set(_IPV6)
         addresses[_INET6] = JOB6
-    kernel = syscalls.open_socket(_NETLINK, _RAW_CLOEXEC)
+    kernel = syscalls.open_socket(netlink.FAMILY, netlink.RAW_CLOEXEC)
     try:
         (index,) = struct.unpack_from("i", fcntl.ioctl(kernel, _SIOCGIFINDEX, struct.pack("40s", LINK.encode())), 16)
         # Without ARP a restored job speaks at once, and an idle one never does.
@@ -90,7 +89,7 @@ def make(home_ports: list[int], small_windows: bool) -> int:
 def turn_inward(family: int, on: bool) -> None:
     """Make all addresses the pod's own, or end that.  Connections that close meanwhile keep no port taken."""
     _set({"ipv4/tcp_max_tw_buckets": "0" if on else _TIME_WAITS})
-    kernel = syscalls.open_socket(_NETLINK, _RAW_CLOEXEC)
+    kernel = syscalls.open_socket(netlink.FAMILY, netlink.RAW_CLOEXEC)
     try:
         head = struct.pack("B3xBxBB4x", family, _LOCAL, _SCOPE_HOST, _RTN_LOCAL)
         _ask(kernel, _NEWROUTE if on else _DELROUTE, head, {_RTA_OIF: _LOOPBACK_INDEX})
@@ -127,7 +126,7 @@ def _lead_home(kernel: int, index: int, ports: list[int]) -> None:
 
 
 def _route_all(kernel: int, family: int, table: int, way: dict[int, bytes | int]) -> None:
-    metrics = _attributes({_RTAX_LOCK: 1 << _RTAX_RTO_MIN, _RTAX_RTO_MIN: _RTO_MIN_MS})
+    metrics = netlink.attributes({_RTAX_LOCK: 1 << _RTAX_RTO_MIN, _RTAX_RTO_MIN: _RTO_MIN_MS})
     _ask(kernel, _NEWROUTE, _head(family, table), {**way, _RTA_METRICS: metrics})
 
 
@@ -136,21 +135,10 @@ def _head(family: int, table: int, prefix: int = 0) -> bytes:
     return struct.pack("BB2xB2xB4x", family, prefix, table, 1)
 
 
-def _attributes(values: dict[int, bytes | int]) -> bytes:
-    packed = b""
-    for kind, value in values.items():
-        data = struct.pack("I", value) if isinstance(value, int) else value
-        packed += struct.pack("HH", 4 + len(data), kind) + data + bytes(-len(data) % 4)
-    return packed
-
-
 def _ask(kernel: int, request: int, head: bytes, values: dict[int, bytes | int]) -> None:
-    body = head + _attributes(values)
-    flags = _REQUEST_ACK | (_CREATE if request in (_NEWADDR, _NEWROUTE, _NEWRULE) else 0)
-    os.write(kernel, struct.pack("IHH8x", 16 + len(body), request, flags) + body)
-    (error,) = struct.unpack_from("i", os.read(kernel, 4096), 16)
-    if error:
-        raise OSError(-error, os.strerror(-error), f"netlink request {request} for {LINK}")
+    flags = netlink.ACK | (netlink.CREATE if request in (_NEWADDR, _NEWROUTE, _NEWRULE) else 0)
+    message = netlink.message(request, flags, head + netlink.attributes(values))
+    netlink.ask(kernel, message, f"netlink request {request} for {LINK}")
 
 
 def _set(settings: dict[str, str]) -> None:

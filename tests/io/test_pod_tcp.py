@@ -153,6 +153,69 @@ async def test_full_buffers_of_a_kept_connection_lose_nothing(undo: bool) -> Non
         assert words[2] == words[4]
 
 
+TRICKLE = """
+import os, socket, sys, threading
+MAX_PACING_RATE, DATA = 47, os.urandom(3 << 20)
+family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
+listener = socket.create_server((sys.argv[1], 0), family=family)
+listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1000)
+ends = socket.create_connection(listener.getsockname()[:2]), listener.accept()[0]
+child = os.fork()
+end = ends[child == 0]
+ends[child != 0].close()
+end.setsockopt(socket.SOL_SOCKET, MAX_PACING_RATE, 200_000)
+end.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, int(sys.argv[2]))
+def hurry():
+    sys.stdin.read()
+    end.setsockopt(socket.SOL_SOCKET, MAX_PACING_RATE, -1)
+threading.Thread(target=hurry).start()
+threading.Thread(target=end.sendall, args=(DATA,)).start()
+incoming = end.makefile("rb")
+first = incoming.read(40_000)
+os.write(1, b"up\\n")
+os.write(1, b"whole\\n" if first + incoming.read(len(DATA) - len(first)) == DATA else b"damaged\\n")
+if child:
+    os.wait()
+"""
+"""Two processes whose kernel goes on sending both ways while they stand."""
+
+
+@pytest.mark.parametrize(
+    ("address", "own_net", "undo"),
+    [("127.0.0.1", True, False), ("::1", True, False), ("127.0.0.1", True, True), ("127.0.0.1", False, False)],
+)
+async def test_bytes_that_flow_inside_the_job_while_it_stands_all_arrive(
+    address: str, own_net: bool, undo: bool
+) -> None:
+    async with home(own_net) as here:
+        job = await here.start([PYTHON, "-c", TRICKLE, address, "64"])
+        if not own_net and job.pod.userns:
+            pytest.skip("only root saves connections of the node's network")
+        await job.sink.until(lambda: job.sink.out() == b"up\nup\n")
+        images, other = here.images(), await here.pod(job.sink)
+        await job.pod.dump(images, 20, "keep")
+        if undo:
+            await job.pod.undo()
+        else:
+            await job.pod.retire()  # on one network its ports would be taken
+            await other.restore(images, 20)
+            await job.go_on(other)
+        job.eof()
+        assert await job.sink.status() == 0
+        assert job.sink.out() == b"up\nup\nwhole\nwhole\n"
+
+
+async def test_a_job_whose_ends_cannot_be_kept_in_step_stays_and_loses_nothing() -> None:
+    async with home(own_net=True) as here:
+        job = await here.start([PYTHON, "-c", TRICKLE, "127.0.0.1", "255"])
+        await job.sink.until(lambda: job.sink.out() == b"up\nup\n")
+        with pytest.raises(CheckpointFailed, match="data flowed"):
+            await job.pod.dump(here.images(), 20, "keep")
+        job.eof()
+        assert await job.sink.status() == 0
+        assert job.sink.out() == b"up\nup\nwhole\nwhole\n"
+
+
 ON_LOOPBACK = """
 import fcntl, os, select, socket, sys
 def state(sock):

@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from omcore.shim.processes import Task
 
 _ESTABLISHED, _LISTEN = 1, 10
-_MINTTL, _MINHOPCOUNT = 21, 73
+_MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
+NEVER_MET = 255
+"""As the least time to live: no usual packet has that much."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
 _SETTLES_S = 1.0
 _FULL = "a TCP connection inside it has too much unread data"
@@ -70,10 +72,9 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
     """Each connection of a dumped job as its two ends.  Raises ValueError if one cannot be carried, or OSError."""
     ends = {}
     for one in tcp.connections(tasks):
-        if one.state != _ESTABLISHED:
+        if one.state != _ESTABLISHED or one.ends is None:
             raise InFlux("a TCP connection of it is just opening or closing")
-        sock = borrowed.take(one.pid, one.fd)
-        ends[_plain(sock.getsockname()), _plain(sock.getpeername())] = one, sock
+        ends[one.ends] = one, borrowed.take(one.pid, one.fd)
     if not all(is_loopback(near[0]) and (far, near) in ends and near != far for near, far in ends):
         raise ValueError("a TCP connection of it leads out of the job")
     _settle([sock for _, sock in ends.values()])
@@ -82,10 +83,6 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
         rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]
         borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
     return [[row, rows[far, near]] for (near, far), row in rows.items() if near < far]
-
-
-def _plain(address: tuple[Any, ...]) -> tuple[str, int]:
-    return address[0].removeprefix("::ffff:"), address[1]
 
 
 def _peek(sock: _socket.socket) -> bytes:
@@ -160,7 +157,7 @@ def _join(near: _socket.socket, far: _socket.socket) -> None:
 
     The first SYN must vanish without an answer.  So it goes to a listener that hears nothing.
     """
-    here, there = _plain(near.getsockname()), _plain(far.getsockname())
+    here, there = tcp.plain(near.getsockname()), tcp.plain(far.getsockname())
     deaf = _socket.socket(_socket.AF_INET6 if ":" in there[0] else _socket.AF_INET)
     try:
         _deafen(deaf, Borrowed())
@@ -180,9 +177,13 @@ def _join(near: _socket.socket, far: _socket.socket) -> None:
 def _deafen(listener: _socket.socket, borrowed: Borrowed) -> None:
     """Have a listener share its port, and drop all packets for their low time to live."""
     borrowed.change(listener, _REUSEPORT, 1)
-    borrowed.change(listener, (_socket.IPPROTO_IP, _MINTTL), 255)
-    if listener.family == _socket.AF_INET6:
-        borrowed.change(listener, (_socket.IPPROTO_IPV6, _MINHOPCOUNT), 255)
+    for option in least_hops(listener):
+        borrowed.change(listener, option, NEVER_MET)
+
+
+def least_hops(sock: _socket.socket) -> tuple[tuple[int, int], ...]:
+    """The options by which this socket drops packets with a lower time to live."""
+    return (_MINTTL, _MINHOPCOUNT) if sock.family == _socket.AF_INET6 else (_MINTTL,)
 
 
 def _send(sock: _socket.socket, data: bytes) -> None:

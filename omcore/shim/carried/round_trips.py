@@ -11,7 +11,7 @@ import _socket  # `socket` would load much more into every pod
 import os
 
 from omcore.linux import syscalls
-from omcore.shim import processes, tap
+from omcore.shim import tap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,17 +24,7 @@ _MOST = 64  # the job is frozen meanwhile
 
 def peers(connections: Iterable[Connection]) -> list[str]:
     """Return the addresses at the other ends of these connections."""
-    found: set[str] = set()
-    for one in connections:
-        if len(found) < _MOST and (borrowed := processes.borrow(one.pid, one.fd)) >= 0:
-            sock = _socket.socket(fileno=borrowed)
-            try:
-                found.add(sock.getpeername()[0].removeprefix("::ffff:"))
-            except OSError:
-                continue  # it is still connecting
-            finally:
-                sock.close()
-    return sorted(found)
+    return sorted({one.ends[1][0] for one in connections if one.ends})[:_MOST]
 
 
 def teach(addresses: list[str]) -> None:

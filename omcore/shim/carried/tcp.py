@@ -7,6 +7,7 @@ descriptors borrowed from the stopped job; nothing here waits.
 
 from __future__ import annotations
 
+import _socket  # `socket` would load much more into every pod
 import os
 
 from omcore.linux import syscalls
@@ -15,21 +16,28 @@ from omcore.shim import processes
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
+    from typing import Any
 
     from omcore.shim.processes import Task
+
+    Address = tuple[str, int]
 
 _SOL_SOCKET, _SO_REUSEADDR = 1, 2
 _IPPROTO_TCP, _TCP_INFO, _TCP_REPAIR = 6, 11, 19
 _CONNECTED = (1, 2, 4, 5, 8, 9, 11)  # TCP_ESTABLISHED and the states of a connection that one side has closed
+ANY_STATE = tuple(range(1, 12))
 
 
 class Connection:
-    """One connected socket: who has it, its state, and whether its address may be used again."""
+    """One connected socket: who has it, its state, and whether its address may be used again.
 
-    __slots__ = ("fd", "pid", "reuse", "state")
+    `ends`: its own address and its peer's; None while it has no peer.
+    """
 
-    def __init__(self, pid: int, fd: int, state: int, reuse: int) -> None:
-        self.pid, self.fd, self.state, self.reuse = pid, fd, state, reuse
+    __slots__ = ("ends", "fd", "pid", "reuse", "state")
+
+    def __init__(self, pid: int, fd: int, state: int, reuse: int, ends: tuple[Address, Address] | None) -> None:
+        self.pid, self.fd, self.state, self.reuse, self.ends = pid, fd, state, reuse, ends
 
 
 def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
@@ -43,12 +51,27 @@ def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> 
             state = syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF
             if state in states:
                 reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
-                found.append(Connection(pid, fd, state, reuse))
+                found.append(Connection(pid, fd, state, reuse, _ends(borrowed)))
         except OSError:
             continue  # a socket of another kind
         finally:
             os.close(borrowed)
     return found
+
+
+def plain(address: tuple[Any, ...]) -> Address:
+    """Host and port, written alike for sockets of both families."""
+    return address[0].removeprefix("::ffff:"), address[1]
+
+
+def _ends(fd: int) -> tuple[Address, Address] | None:
+    sock = _socket.socket(fileno=fd)
+    try:
+        return plain(sock.getsockname()), plain(sock.getpeername())
+    except OSError:
+        return None
+    finally:
+        sock.detach()
 
 
 def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
