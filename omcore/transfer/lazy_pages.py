@@ -11,8 +11,10 @@ import os
 import signal
 import socket
 import threading
+import time
 
 from omcore.transfer.frames import CHUNK, CLOSE, PAGES, Link, TransferError
+from omcore.transfer.rate import Rate
 
 SOCKET = "pages.sock"
 CLOSED_S = 3.0
@@ -36,15 +38,15 @@ def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
     return door
 
 
-def carry_pages(link: Link, pod: socket.socket | None, directory: str) -> None:
-    """Start the child process that carries pages, if a pod wants them."""
+def carry_pages(link: Link, pod: socket.socket | None, directory: str, bytes_per_s: float = 0) -> None:
+    """Start the child process that carries pages, if a pod wants them; it sends `bytes_per_s` at most, 0: no limit."""
     if pod is None or os.fork():
         return
     status = 1
     try:
         _detach({link.fileno(), pod.fileno()})
         link.patience(SILENT_S)
-        out = threading.Thread(target=_from_pod, args=(link, pod), daemon=True)
+        out = threading.Thread(target=_from_pod, args=(link, pod, Rate(bytes_per_s, time.monotonic())), daemon=True)
         out.start()
         _to_pod(link, pod)
         out.join(CLOSED_S)
@@ -76,9 +78,11 @@ def _detach(keep: set[int]) -> None:
         file.write("0")
 
 
-def _from_pod(link: Link, pod: socket.socket) -> None:
+def _from_pod(link: Link, pod: socket.socket, rate: Rate) -> None:
     try:
         while data := pod.recv(CHUNK):
+            if wait := rate.take(len(data), time.monotonic()):
+                time.sleep(wait)
             link.send(PAGES, data)
         link.send(CLOSE)
     except (TransferError, OSError):

@@ -94,7 +94,7 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         say("sealed")
         link.receive(DONE)
         say("delivered")
-        carry_pages(link, pages, task["pages"])
+        carry_pages(link, pages, task["pages"], task["rate"])
 
 
 def _next_line(link: Link, lines: Lines) -> dict[str, Any]:
