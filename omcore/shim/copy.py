@@ -170,7 +170,7 @@ class Copy(Dumping, Restoring):
         elif self.phase == "restored":
             os._exit(3)  # nobody let it go on: that is no end of the job, only of this pod
         elif self.phase == "running":
-            self.pages.lost = True
+            self.pages.lost = not self.killed  # that signal strikes the guardian too
             self._kill_all()
 
     def reap(self) -> None:

@@ -81,6 +81,7 @@ class JobCopy:
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
+        self.killed = False  # by its user
         self.relay: Relay | None = None
         self.criu: CriuRun | None = None
         self.began: dict[str, int] = {}  # what each output stream had made when this copy began to run
@@ -138,6 +139,7 @@ class JobCopy:
     def _signal(self, number: int) -> None:
         try:
             if number == KILL:
+                self.killed = True
                 self._kill_all()
             else:
                 os.killpg(os.getpgid(self.root), number)

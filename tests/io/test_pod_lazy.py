@@ -158,6 +158,19 @@ async def test_a_cable_that_is_cut_kills_the_job_and_shows_it_no_zeros() -> None
         os.kill(lazily.source.root_pid, 0)  # its first self holds still
 
 
+async def test_a_job_that_its_user_kills_in_the_tail_is_not_lost() -> None:
+    cable = Cable()
+    async with home() as here:
+        job = await here.start([PYTHON, "-c", BIG, "64"])
+        await job.sink.more("out", 3)
+        await move(here, job, cable)
+        job.kill(9)
+        assert await job.sink.status() == -9
+        cable.cut()
+        assert job.sink.ended is not None
+        assert not job.sink.ended.lost
+
+
 async def test_a_source_that_dies_in_the_tail_is_missed_at_once() -> None:
     cable = Cable()
     async with home() as here:
