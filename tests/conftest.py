@@ -45,7 +45,10 @@ pytest_runtest_teardown = pytest_runtest_setup
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """A failure tells what the hosts saw: their jobs and the ends of their engines' logs."""
+    """A failure tells what the hosts saw: their jobs and the ends of their engines' logs.
+
+    Its jobs are ended then: a second try would fail at their names, and hide the first failure behind its own.
+    """
     report = yield
     labs = [value for value in getattr(item, "funcargs", {}).values() if isinstance(value, Cluster)]
     if labs and report.failed and report.when == "call":
@@ -54,4 +57,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
             with suppress(AssertionError, OSError, subprocess.TimeoutExpired):  # the host may be off
                 report.sections.append((f"{node} jobs", labs[0].omview(node, "jobs", "--all").stdout))
                 report.sections.append((f"{node} log", labs[0].on(node, "sh", "-c", log).stdout))
+        with suppress(AssertionError, OSError, subprocess.TimeoutExpired):
+            labs[0].end_jobs()
     return report

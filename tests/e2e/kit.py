@@ -83,10 +83,10 @@ class Cluster:
         (self.shared / f"stop-{name}").touch()
 
     def jobs(self, node: str = "node1") -> dict[str, dict[str, Any]]:
-        """All jobs by name, as a host sees them."""
+        """All jobs by name, as a host sees them; of namesakes the one that has not ended."""
         answer = self.omview(node, "jobs", "--all", "--json")
         assert answer.returncode == 0, answer.stderr
-        return {job["name"]: job for job in json.loads(answer.stdout)}
+        return {job["name"]: job for job in sorted(json.loads(answer.stdout), key=_lives)}
 
     def migrate(self, job: str, to: str, node: str = "node1") -> dict[str, Any]:
         """Move a job; it must succeed."""
@@ -122,6 +122,18 @@ class Cluster:
         again = self.on(node, "env", *env, "omview", "serve", "--daemon")
         assert again.returncode == 0, again.stderr
 
+    def end_jobs(self) -> None:
+        """Kill all jobs, so that their names and places are free again."""
+        for job in self.living():
+            self.omview("node1", "kill", "-s", "KILL", job)
+        deadline = time.monotonic() + 10
+        while self.living() and time.monotonic() < deadline:
+            time.sleep(0.05)  # the CPU is for what is awaited
+
+    def living(self) -> list[str]:
+        """The ids of the jobs that have not ended."""
+        return [job["id"] for job in self.jobs().values() if _lives(job)]
+
     def leftovers(self) -> list[str]:
         """Image files on any host: there must be none once moves have ended."""
         found = []
@@ -129,6 +141,10 @@ class Cluster:
             listed = self.on(node, "find", "/dev/shm", "-name", "*.img")
             found += [f"{node}:{line}" for line in listed.stdout.split()]
         return found
+
+
+def _lives(job: dict[str, Any]) -> bool:
+    return job["state"] not in ("ended", "lost")
 
 
 def finish(process: subprocess.Popen[bytes]) -> tuple[int, bytes, bytes]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import time
 
 import pytest
 
@@ -35,15 +36,16 @@ def test_an_engine_that_dies_in_the_tail_loses_nothing(cluster: Cluster, victim:
     assert job.stdout is not None
     assert job.stdout.readline() == b"up\n"
     moving = subprocess.Popen(
-        cluster.words("node3", "omview", "migrate", f"big-{victim}", "node2"),
+        cluster.words("node3", "omview", "migrate", "--limit", "60M", f"big-{victim}", "node2"),
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         stdin=subprocess.DEVNULL,
         cwd=cluster.shared,
     )
-    fetches = "grep -lx omview-pod /proc/[0-9]*/comm | wc -l"  # its guardian is a second one
-    while cluster.on("node2", "sh", "-c", fetches).stdout.strip() != "2":
+    while cluster.jobs()[f"big-{victim}"]["node"] != "node2":  # before the commit a death takes the move back
         assert moving.poll() is None
+    fetches = "grep -lx omview-pod /proc/[0-9]*/comm | wc -l"  # its guardian is a second one
+    assert int(cluster.on("node2", "sh", "-c", fetches).stdout) >= 2, "the tail is over"
     cluster.restart(victim)
     assert ask(job) == b"wrong 0\n"
     cluster.until(f"big-{victim}", state="running", node="node3")
@@ -59,3 +61,15 @@ def test_an_engine_that_dies_in_the_tail_loses_nothing(cluster: Cluster, victim:
     assert (status, out) == (0, b"")
     assert cluster.leftovers() == []
     assert frozen(cluster, "node1", name) == ""
+
+
+def test_the_limit_holds_for_the_memory_that_follows(cluster: Cluster) -> None:
+    job = cluster.start("node1", "--name", "held", "--lazy", "--", "python3", "-c", BIG, "100", stdin=subprocess.PIPE)
+    assert job.stdout is not None
+    assert job.stdout.readline() == b"up\n"
+    began = time.monotonic()
+    moved = cluster.omview("node1", "migrate", "--limit", "30M", "held", "node2")
+    assert moved.returncode == 0, moved.stderr
+    assert time.monotonic() - began > 3
+    assert ask(job) == b"wrong 0\n"
+    assert finish(job)[:2] == (0, b"")
