@@ -211,6 +211,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"Connected TCP socket|tcp-established|In-flight connection",
         _words("the job has an open TCP connection", IN_A_MOMENT),
     ),
+    (  # CRIU cannot read a queue whose first segment is acknowledged in part
+        r"recv failed \(\d+, want \d+\)",
+        _words("a TCP connection of the job is in the middle of a segment", IN_A_MOMENT),
+    ),
     (
         r"proper root mount|nested|Can't dump nested|different namespaces|pid namespaces",
         _words("the job made namespaces of its own (a container or sandbox)", "Keep such jobs here."),
