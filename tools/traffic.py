@@ -169,6 +169,20 @@ def put(host: str, port: str, stop: str, pause_s: str = "0") -> None:
         assert int(sock.recv(100)) == number + 1
 
 
+def hand_in(host: str, port: str, stop: str) -> None:
+    """Upload two blocks on each of many connections, close that direction, and wait for the receipt."""
+
+    def once(_: int) -> None:
+        with socket.create_connection((host, int(port)), SECONDS) as sock:
+            sock.sendall(b"put 0\n" + block(0) + block(1))
+            sock.shutdown(socket.SHUT_WR)
+            assert int(sock.recv(100)) == 2
+
+    with ThreadPoolExecutor(4) as pool:
+        for _ in _rounds(stop):
+            list(pool.map(once, range(4)))
+
+
 def who(host: str, port: str) -> None:
     """Print the address from which the server sees us come, or why there is no connection."""
     try:

@@ -20,6 +20,7 @@ from omcore.shim.carried import (
     inotify,
     interrupted_calls,
     labels,
+    late_sends,
     listings,
     loopback,
     rings,
@@ -205,6 +206,8 @@ class Dumping(JobCopy):
         found = self._tasks()
         kept = tcp.connections(found) if self.silenced is not None else []
         self.deaf.check(kept)
+        if self.hardening.tap >= 0:
+            late_sends.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
         podimages.free_terminal(work.images)
         timed = interrupted_calls.wait_on(work.images, self.waits)
         stops.drop_continue(work.images)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -63,6 +64,18 @@ def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
     ]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(scene.tour, hosts))
+    for job in jobs:
+        assert scene.figures(job)["rounds"] > 4
+
+
+def test_uploads_go_on_that_the_kernel_kept_sending_during_the_dump(scene: Scene) -> None:
+    server = scene.beside("node3", *TRAFFIC, "serve", "7000")
+    assert server.stdout is not None
+    threading.Thread(target=server.stdout.read, daemon=True).start()  # it prints a line for each upload
+    roles = {f"put{number}": ("put", "0.02") for number in range(3)} | {"closes": ("hand_in",)}
+    jobs = [scene.job(name, *TRAFFIC, role, SERVER, "7000", scene.stop, *more) for name, (role, *more) in roles.items()]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(scene.tour, roles))
     for job in jobs:
         assert scene.figures(job)["rounds"] > 4
 

@@ -8,7 +8,6 @@ at once, and the kernel would answer with a reset.  So those resets are dropped.
 from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
-import os
 import struct
 import sys
 
@@ -36,23 +35,23 @@ class Deaf:
 
     def begin(self, connections: list[tcp.Connection]) -> None:
         """Have both ends drop every packet.  Raises OSError."""
-        inner = _inner(connections)
-        for inode, _, sock in _borrowed(inner):
-            self._options[inode] = {option: sock.getsockopt(*option) for option in loopback.least_hops(sock)}
-            for option in self._options[inode]:
+        inner = tcp.inner(connections)
+        for one, sock in _borrowed(inner):
+            self._options[one.inode] = {option: sock.getsockopt(*option) for option in loopback.least_hops(sock)}
+            for option in self._options[one.inode]:
                 sock.setsockopt(*option, loopback.NEVER_MET)
-        self._received = {inode: _received(sock) for inode, _, sock in _borrowed(inner)}
+        self._received = {one.inode: _received(sock) for one, sock in _borrowed(inner)}
 
     def check(self, connections: list[tcp.Connection]) -> None:
         """Raise InFlux if anything has arrived since: a program may give its packets the longest time to live."""
-        if any(self._received.get(inode) != _received(sock) for inode, _, sock in _borrowed(_inner(connections))):
+        if any(self._received.get(one.inode) != _received(sock) for one, sock in _borrowed(tcp.inner(connections))):
             raise loopback.InFlux("data flowed in a TCP connection inside it")
 
     def end(self, tasks: list[Task]) -> None:
         """Let them hear again.  The kernel repeats what was dropped."""
         options, self._options = self._options, {}
-        for inode, _, sock in _borrowed(tcp.connections(tasks, tcp.ANY_STATE) if options else []):
-            for option, value in options.get(inode, {}).items():
+        for one, sock in _borrowed(tcp.connections(tasks, tcp.ANY_STATE) if options else []):
+            for option, value in options.get(one.inode, {}).items():
                 sock.setsockopt(*option, value)
 
 
@@ -60,7 +59,7 @@ def busy_ports(connections: list[tcp.Connection]) -> list[list[int]]:
     """For each inner end that will send as soon as it is restored: its peer's port and its own."""
     return [
         [one.ends[1][1], one.ends[0][1]]
-        for _, one, sock in _borrowed(_inner(connections))
+        for one, sock in _borrowed(tcp.inner(connections))
         if one.ends and (one.state != _ESTABLISHED or unacknowledged(sock.fileno()))
     ]
 
@@ -74,18 +73,13 @@ def hold_back_resets(ports: list[list[int]]) -> int:
         return -1
 
 
-def _inner(connections: list[tcp.Connection]) -> list[tcp.Connection]:
-    known = {one.ends for one in connections}
-    return [one for one in connections if one.ends and one.ends[::-1] in known]
-
-
-def _borrowed(connections: list[tcp.Connection]) -> Iterator[tuple[int, tcp.Connection, _socket.socket]]:
+def _borrowed(connections: list[tcp.Connection]) -> Iterator[tuple[tcp.Connection, _socket.socket]]:
     """Each socket until the next is asked for: a job may have more than one process can hold."""
     for one in connections:
         if (fd := processes.borrow(one.pid, one.fd)) >= 0:
             sock = _socket.socket(fileno=fd)
             try:
-                yield os.fstat(fd).st_ino, one, sock
+                yield one, sock
             finally:
                 sock.close()
 

@@ -34,10 +34,13 @@ class Connection:
     `ends`: its own address and its peer's; None while it has no peer.
     """
 
-    __slots__ = ("ends", "fd", "pid", "reuse", "state")
+    __slots__ = ("ends", "fd", "inode", "pid", "reuse", "state")
 
-    def __init__(self, pid: int, fd: int, state: int, reuse: int, ends: tuple[Address, Address] | None) -> None:
-        self.pid, self.fd, self.state, self.reuse, self.ends = pid, fd, state, reuse, ends
+    def __init__(self, pid: int, fd: int, state: int, borrowed: int) -> None:
+        self.pid, self.fd, self.state = pid, fd, state
+        self.reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
+        self.inode = os.fstat(borrowed).st_ino
+        self.ends = _ends(borrowed)
 
 
 def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
@@ -50,13 +53,18 @@ def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> 
         try:
             state = syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF
             if state in states:
-                reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
-                found.append(Connection(pid, fd, state, reuse, _ends(borrowed)))
+                found.append(Connection(pid, fd, state, borrowed))
         except OSError:
             continue  # a socket of another kind
         finally:
             os.close(borrowed)
     return found
+
+
+def inner(found: list[Connection]) -> list[Connection]:
+    """Those whose other end is among them too."""
+    known = {one.ends for one in found}
+    return [one for one in found if one.ends and one.ends[::-1] in known]
 
 
 def plain(address: tuple[Any, ...]) -> Address:
