@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import platform
 import socket
 import time
@@ -29,7 +28,7 @@ from omcore.gossip.gossip import Gossip
 from omcore.jobs.rename_node import rename_node
 from omcore.language.node_names import usable_name
 from omcore.linux.firewall import firewall_here
-from omcore.membership.copied_state import lock_state, refuse_copy
+from omcore.membership.copied_state import lock_state, refuse_copy, unlock_state
 from omcore.membership.duplicate_key import Twin, Twins
 from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
@@ -225,7 +224,7 @@ class Node(Parts):
         await self.transport.close()
         self.jobs.records.tidy()
         self.host.close()
-        os.close(self._lock_fd)
+        unlock_state(self._lock_fd)
         log.info("stopped")
 
     # -- short words for those who look at an engine from outside

@@ -38,6 +38,12 @@ def lock_state(directory: Path) -> int:
     return lock
 
 
+def unlock_state(lock: int) -> None:
+    """Free the lock.  To close it would not do: a child that is just being started shares it until its exec."""
+    fcntl.flock(lock, fcntl.LOCK_UN)
+    os.close(lock)
+
+
 async def refuse_copy(state: State) -> None:
     """Raise ConfigError if this node answers already, where it was before.
 
