@@ -6,7 +6,7 @@ import os
 import struct
 
 FAMILY, RAW_CLOEXEC = 16, 3 | os.O_CLOEXEC
-REQUEST, ACK, CREATE, APPEND = 1, 4, 0x400, 0x800
+REQUEST, ACK, DUMP, CREATE, APPEND = 1, 4, 0x300, 0x400, 0x800
 
 
 def attributes(values: dict[int, bytes | int]) -> bytes:

@@ -8,6 +8,8 @@ import struct
 import termios
 from collections.abc import Container
 
+from omcore.linux import netlink
+
 _SOCK_DIAG_BY_FAMILY = 20
 _NETLINK_SOCK_DIAG = 4
 _SHOW_ICONS, _SHOW_PEER = 8, 4
@@ -80,11 +82,10 @@ def peer_inode(inode: int) -> int | None:
 def _diag(inode: int, show: int) -> dict[int, bytes]:
     """What the kernel tells of a unix socket of our own network namespace, by the kind of each attribute."""
     request = struct.pack("=BBHIIIII", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, inode, show, 0xFFFFFFFF, 0xFFFFFFFF)
-    header = struct.pack("=IHHII", 16 + len(request), _SOCK_DIAG_BY_FAMILY, 1, 1, 0)
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as diag:
             diag.settimeout(1.0)
-            diag.send(header + request)
+            diag.send(netlink.message(_SOCK_DIAG_BY_FAMILY, 0, request))
             reply = diag.recv(1 << 16)
     except OSError:
         return {}

@@ -14,6 +14,7 @@ from collections.abc import Collection, Container, Iterator
 
 import msgspec
 
+from omcore.linux import netlink
 from omcore.linux.proc import read_bytes
 from omcore.sensors.gpus import GpuSensor
 
@@ -21,7 +22,7 @@ STEP_BPS = 10_000  # rates are rounded to this: finer ones would change rows all
 LIST_S = 20.0  # between two looks at the descriptors of a process
 MOST_DESCRIPTORS = 4096
 
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _DUMP, _INET_DIAG_INFO = 4, 20, 0x301, 2
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _INET_DIAG_INFO = 4, 20, 2
 _CONNECTED = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8  # established, and the half-closed states
 _INODE_AT, _ATTRIBUTES_AT = 84, 88  # in a reply: nlmsghdr, inet_diag_msg
 _BYTES_AT = 120  # of bytes_acked and bytes_received in tcp_info
@@ -158,7 +159,7 @@ def tcp_bytes() -> Iterator[tuple[int, int]]:
         diag.settimeout(1.0)
         for family in (socket.AF_INET, socket.AF_INET6):
             request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 1 << _INET_DIAG_INFO - 1, _CONNECTED)
-            diag.send(struct.pack("=IHHII", 16 + len(request), _SOCK_DIAG_BY_FAMILY, _DUMP, 1, 0) + request)
+            diag.send(netlink.message(_SOCK_DIAG_BY_FAMILY, netlink.DUMP, request))
             for reply in _replies(diag):
                 at = _ATTRIBUTES_AT
                 while at + 4 <= len(reply):

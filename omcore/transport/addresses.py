@@ -8,11 +8,11 @@ import socket
 import struct
 from typing import NamedTuple
 
+from omcore.linux import netlink
 from omcore.trust.tokens import join_address, split_address
 
 DEFAULT_PORT = 4632  # unassigned at IANA (4622-4645 are); the next 13 are tried when it is taken
 _RTM_NEWADDR, _RTM_GETADDR, _NLMSG_ERROR, _NLMSG_DONE = 20, 22, 2, 3
-_NLM_F_REQUEST_DUMP = 0x301
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _SIOCGIFFLAGS = 0x8913
 _IFF_UP = 1
@@ -64,12 +64,11 @@ class InterfaceEntry(NamedTuple):
 def interface_entries() -> tuple[InterfaceEntry, ...]:
     """All addresses of this network namespace, asked of the kernel by netlink (no ctypes, no psutil)."""
     found: list[InterfaceEntry] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as netlink:
-        netlink.settimeout(2.0)
-        request = struct.pack("=IHHII8x", 24, _RTM_GETADDR, _NLM_F_REQUEST_DUMP, 1, 0)
-        netlink.send(request)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as kernel:
+        kernel.settimeout(2.0)
+        kernel.send(netlink.message(_RTM_GETADDR, netlink.DUMP, bytes(8)))
         while True:
-            data = netlink.recv(1 << 17)
+            data = kernel.recv(1 << 17)
             while len(data) >= 16:
                 length, kind = struct.unpack_from("=IH", data)
                 if kind in (_NLMSG_DONE, _NLMSG_ERROR) or length < 16:
