@@ -6,8 +6,11 @@ MAKEFLAGS += --no-print-directory
 PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.installed
+# Three at a time, also on two cores: many tests wait.
+PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
+FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py)
 
-.PHONY: help venv apt criu demo test check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -27,9 +30,15 @@ criu: venv ## Get CRIU 4.2 or newer for this user, beside the system's packages
 demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and the app on the first
 	@bash tools/demo.sh
 
-test: venv criu ## Run all the tests, three at a time: many of them wait
+test-fast: venv ## The tests that need neither CRIU nor root: three minutes at most
+	@$(PYTEST) -m "not (long or slow or criu or lab)" $(FAST_TESTS)
+
+test: check apt criu ## What every change must pass: make check, the fast tests, real moves; twelve minutes at most
+	@$(PYTEST) -m "not long"
+
+test-all: check apt criu ## Every test, also those marked `long`
 	@bash tools/apt.sh chromium
-	@$(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
+	@$(PYTEST)
 
 check: venv ## Format, lint, types, import contracts, generated pages
 	@$(BIN)/ruff format --check .

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import faulthandler
 import signal
 import subprocess
 from collections.abc import Generator
@@ -31,23 +30,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup() -> Generator[None, None, None]:
-    """End the worker when a fixture hangs: the test is then named, and the rest of the suite goes on."""
-    faulthandler.dump_traceback_later(600, exit=True, file=2)
-    try:
-        return (yield)
-    finally:
-        faulthandler.cancel_dump_traceback_later()
-
-
-pytest_runtest_teardown = pytest_runtest_setup
-
-
-@pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """A failure tells what the hosts saw: their jobs and the ends of their engines' logs.
 
-    Its jobs are ended then: a second try would fail at their names, and hide the first failure behind its own.
+    Its jobs are ended then: they would disturb the next tests in the same lab.
     """
     report = yield
     labs = [value for value in getattr(item, "funcargs", {}).values() if isinstance(value, Cluster)]

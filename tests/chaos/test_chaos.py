@@ -14,7 +14,6 @@ from tests.chaos.plan import draw
 from tools.chaos import chaos
 
 pytestmark = [
-    pytest.mark.flaky(reruns=0),
     pytest.mark.slow,
     pytest.mark.criu,
     pytest.mark.skipif(find_criu() is None, reason="no CRIU"),

@@ -15,7 +15,7 @@ from omcore.errors import CheckpointFailed
 from omcore.pod.pod import Pod
 from tests.io.podkit import CRIU, PYTHON, home
 
-pytestmark = [pytest.mark.flaky(reruns=0), pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 COUNTERS = """
 import mmap, os, sys
