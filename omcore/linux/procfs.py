@@ -1,0 +1,303 @@
+"""The one parser of /proc: stat, status, fdinfo, maps, smaps and mountinfo.
+
+It needs the standard library only, so the shim can use it.  `parse_*` take the bytes of a file.  The readers of one
+file take a PID, a thread ID or "self", and raise OSError if the process has ended or may not be read.  The functions
+that list things leave out what has ended.  Names are decoded like file names, so no byte is lost.
+"""
+
+from __future__ import annotations
+
+import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+DELETED = " (deleted)"
+"""What the kernel appends to the path of a file that has lost that name."""
+_FLAGS, _KEY = b"\nVmFlags:", b"\nProtectionKey:"
+_CHUNK = 1 << 16
+
+
+def read(of: int | str, name: str) -> bytes:
+    """The whole of /proc/OF/NAME; one read() would return only a page of most files."""
+    fd = os.open(f"/proc/{of}/{name}", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        pieces = []
+        while piece := os.read(fd, _CHUNK):
+            pieces.append(piece)
+        return b"".join(pieces)
+    finally:
+        os.close(fd)
+
+
+# -- stat
+
+
+class Stat:
+    """One line of /proc/PID/stat; times are in clock ticks.  Raises ValueError for anything else."""
+
+    __slots__ = ("_fields", "name", "pgid", "pid", "ppid", "sid", "state")
+
+    def __init__(self, data: bytes) -> None:
+        head, bracket, tail = data.rpartition(b")")  # the name may hold blanks, brackets and newlines
+        self._fields = fields = tail.split()
+        if not bracket or len(fields) < 22:
+            raise ValueError("not a stat line")
+        number, _, name = head.partition(b"(")
+        self.pid, self.name, self.state = int(number), os.fsdecode(name), fields[0].decode()
+        self.ppid, self.pgid, self.sid = int(fields[1]), int(fields[2]), int(fields[3])
+
+    def field(self, number: int) -> int:
+        """A field by its number in proc_pid_stat(5)."""
+        return int(self._fields[number - 3])
+
+    @property
+    def ended(self) -> bool:
+        """Whether only the exit status is left; other threads of a process may outlive its first one."""
+        return self.state in "ZX"
+
+    @property
+    def tty(self) -> int:
+        """The device number of the controlling terminal; 0 without one."""
+        return self.field(7)
+
+    @property
+    def front(self) -> int:
+        """The process group in the foreground of that terminal; -1 without one."""
+        return self.field(8)
+
+    @property
+    def flags(self) -> int:
+        """The kernel's PF_* flags."""
+        return self.field(9)
+
+    @property
+    def busy(self) -> int:
+        """User and system time together."""
+        return self.field(14) + self.field(15)
+
+    @property
+    def threads(self) -> int:
+        """How many threads the process has."""
+        return self.field(20)
+
+    @property
+    def start(self) -> int:
+        """When it was forked, by the boot clock of the reader."""
+        return self.field(22)
+
+
+def stat(of: int | str) -> Stat:
+    """Read /proc/OF/stat."""
+    if not (data := read(of, "stat")):
+        raise ProcessLookupError(3, f"process {of} has just ended")
+    return Stat(data)
+
+
+def stats(pids: Iterable[int]) -> list[Stat]:
+    """The stat of each of these processes that still exists, zombies included."""
+    found = []
+    for pid in pids:
+        try:
+            found.append(stat(pid))
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return found
+
+
+def state(thread: int) -> str:
+    """The state letter of a thread; X if it is gone."""
+    try:
+        return stat(f"{thread}/task/{thread}").state  # /proc/PID/stat would add up the times of all threads
+    except (FileNotFoundError, ProcessLookupError):
+        return "X"
+
+
+# -- status and fdinfo
+
+
+def parse_rows(data: bytes) -> list[tuple[str, str]]:
+    """The lines "name: value" of a file, in their order; a name may come more than once."""
+    rows = (line.partition(":") for line in os.fsdecode(data).split("\n"))
+    return [(name, value.strip()) for name, colon, value in rows if colon]
+
+
+def parse_table(data: bytes) -> dict[str, str]:
+    """The same by name; of several lines with one name the last counts."""
+    return dict(parse_rows(data))
+
+
+def status(of: int | str) -> dict[str, str]:
+    """Read /proc/OF/status."""
+    return parse_table(read(of, "status"))
+
+
+def fdinfo(of: int | str, fd: int | str) -> dict[str, str]:
+    """Read what the kernel says of a descriptor."""
+    return parse_table(read(of, f"fdinfo/{fd}"))
+
+
+def fdinfo_rows(of: int | str, fd: int | str) -> list[tuple[str, str]]:
+    """The same with all lines, such as each lock and each entry of an epoll set."""
+    return parse_rows(read(of, f"fdinfo/{fd}"))
+
+
+# -- maps and smaps
+
+
+class Mapping:
+    """One line of /proc/PID/maps, with its block of smaps if that was read."""
+
+    __slots__ = ("_details", "device", "end", "flags", "inode", "offset", "path", "permissions", "start")
+
+    def __init__(self, line: bytes, details: bytes = b"", flags: str = "") -> None:
+        span, permissions, offset, device, inode, *path = line.split(None, 5)
+        start, _, end = span.partition(b"-")
+        self.start, self.end, self.offset, self.inode = int(start, 16), int(end, 16), int(offset, 16), int(inode)
+        self.permissions, self.device = permissions.decode(), device.decode()
+        self.path = os.fsdecode(path[0].replace(b"\\012", b"\n")) if path else ""
+        self.flags = flags  # the words of VmFlags, with a blank between them
+        self._details = details
+
+    @property
+    def size(self) -> int:
+        """Its length in bytes."""
+        return self.end - self.start
+
+    @property
+    def shared(self) -> bool:
+        """Whether it was mapped with MAP_SHARED."""
+        return self.permissions[3] == "s"
+
+    @property
+    def protection(self) -> int:
+        """Its PROT_* bits."""
+        return sum(bit for letter, bit in (("r", 1), ("w", 2), ("x", 4)) if letter in self.permissions)
+
+    @property
+    def deleted(self) -> bool:
+        """Whether its file has lost the name, or never had one."""
+        return self.path.endswith(DELETED)
+
+    @property
+    def key(self) -> int:
+        """Its protection key; from smaps only."""
+        at = self._details.rfind(_KEY)
+        return int(self._details[at + len(_KEY) :].split(None, 1)[0]) if at >= 0 else 0
+
+    def amount(self, name: str) -> int:
+        """A size such as Rss or Swap, in bytes; from smaps only."""
+        at = self._details.find(label := f"\n{name}:".encode())
+        return int(self._details[at + len(label) :].split(None, 1)[0]) << 10 if at >= 0 else 0
+
+
+def parse_maps(data: bytes) -> list[Mapping]:
+    """Parse /proc/PID/maps."""
+    return [Mapping(line) for line in data.split(b"\n") if line]
+
+
+def parse_smaps(data: bytes) -> list[Mapping]:
+    """Parse /proc/PID/smaps.  It is cut at the last line of each block, which is ten times as fast as line by line."""
+    found = []
+    block, *rest = data.split(_FLAGS)
+    for piece in rest:
+        flags, _, following = piece.partition(b"\n")
+        end = block.index(b"\n")
+        found.append(Mapping(block[:end], block[end:], flags.strip().decode()))
+        block = following
+    return found
+
+
+def maps(of: int | str) -> list[Mapping]:
+    """Read the mappings of a process."""
+    return parse_maps(read(of, "maps"))
+
+
+def smaps(of: int | str) -> list[Mapping]:
+    """Read them with their flags, keys and sizes; for that the kernel walks over all of its page tables."""
+    return parse_smaps(read(of, "smaps"))
+
+
+# -- mountinfo
+
+
+class Mount:
+    """One line of /proc/PID/mountinfo."""
+
+    __slots__ = ("device", "id", "kind", "options", "parent", "point", "root", "source", "super_options")
+
+    def __init__(self, line: bytes) -> None:
+        left, _, right = line.partition(b" - ")
+        number, parent, device, root, point, options, *_ = left.split(b" ")
+        kind, source, super_options = right.split(b" ", 2)
+        self.id, self.parent, self.device = int(number), int(parent), device.decode()
+        self.root, self.point, self.kind, self.source = map(_unescape, (root, point, kind, source))
+        self.options = os.fsdecode(options).split(",")
+        self.super_options = [_unescape(option) for option in super_options.split(b",")]
+
+
+def _unescape(word: bytes) -> str:
+    """The kernel writes a blank, a tab, a newline and a backslash as a backslash with three octal digits."""
+    first, *rest = word.split(b"\\")
+    for piece in rest:
+        octal = len(piece) >= 3 and not piece[:3].strip(b"01234567") and piece[:1] < b"4"
+        first += bytes([int(piece[:3], 8)]) + piece[3:] if octal else b"\\" + piece
+    return os.fsdecode(first)
+
+
+def parse_mounts(data: bytes) -> list[Mount]:
+    """Parse /proc/PID/mountinfo; a line that is cut off or damaged is left out."""
+    found = []
+    for line in data.split(b"\n"):
+        try:
+            found.append(Mount(line))
+        except ValueError:
+            continue
+    return found
+
+
+def mounts(of: int | str = "self") -> list[Mount]:
+    """Read the mounts that a process sees; a later one covers an earlier one at the same point."""
+    return parse_mounts(read(of, "mountinfo"))
+
+
+# -- lists
+
+
+def pids() -> list[int]:
+    """All processes that /proc shows."""
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
+def threads(pid: int) -> list[int]:
+    """The thread IDs of a process; empty if it is gone."""
+    try:
+        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+    except (FileNotFoundError, ProcessLookupError):
+        return []
+
+
+def children(pid: int) -> list[int]:
+    """The children of all threads of a process, zombies included."""
+    found: list[int] = []
+    for thread in threads(pid):
+        try:
+            found += map(int, read(pid, f"task/{thread}/children").split())
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return found
+
+
+def descriptors(pids: Iterable[int]) -> Iterator[tuple[int, int, str]]:
+    """PID, number and link of all that these processes have open; what closes or may not be read is left out."""
+    for pid in pids:
+        try:
+            names = os.listdir(f"/proc/{pid}/fd")
+        except OSError:
+            continue
+        for name in names:
+            try:
+                yield pid, int(name), os.readlink(f"/proc/{pid}/fd/{name}")
+            except OSError:
+                continue
