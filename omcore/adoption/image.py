@@ -12,6 +12,7 @@ from random import Random
 
 from omcore.checkpoint.criu import COMMON, Criu
 from omcore.checkpoint.surroundings import End, Standing
+from omcore.linux import procfs
 from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
@@ -45,7 +46,7 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
         outsider.join_pod(directory, standing.pid, standing.session, standing.group)
         if (fifos := images / _FIFO_DATA).exists():  # what is in them is still there for the restored program
             fifos.write_bytes(fifos.read_bytes()[:_HEADER])
-        found = [task for pid in standing.pids if (task := _task(pid)) is not None]
+        found = procfs.stats(standing.pids)
         papers = processes.papers(found)
         if shut_in:
             for path in images.glob("core-*.img"):
@@ -116,21 +117,8 @@ def _terminal(standing: Standing) -> list[object] | None:
 
 def front_group(standing: Standing) -> int:
     """The process group of the tree that has its terminal's foreground; 0: none has."""
-    groups = {_group(pid) for pid in standing.pids}
+    groups = {task.pgid for task in procfs.stats(standing.pids)}
     return standing.tty_group if standing.tty_fds and standing.tty_group in groups else 0
-
-
-def _group(pid: int) -> int:
-    task = _task(pid)
-    return task.pgid if task else 0
-
-
-def _task(pid: int) -> processes.Task | None:
-    try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            return processes.Task(pid, file.read())
-    except (FileNotFoundError, ProcessLookupError):
-        return None
 
 
 def _without_rights(credentials: podimages.Fields) -> podimages.Fields:

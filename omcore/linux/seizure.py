@@ -11,6 +11,7 @@ import os
 import struct
 import time
 
+from omcore.linux import procfs
 from omcore.linux.ptrace import (
     ALL_SIGNALS,
     Machine,
@@ -21,9 +22,9 @@ from omcore.linux.ptrace import (
     registers,
     set_registers,
 )
+from omcore.linux.thread_hold import ThreadHold
 
-_CONT_SYSCALL, _DETACH = 24, 17
-_SETOPTIONS, _SEIZE, _INTERRUPT = 0x4200, 0x4206, 0x4207
+_CONT_SYSCALL, _SETOPTIONS = 24, 0x4200
 _SYSGOOD, _TRACEEXEC = 0x01, 0x10
 _WALL, _WNOHANG = 0x40000000, 1
 _SIGTRAP, _SIGSTOP, _SIGKILL = 5, 19, 9
@@ -53,37 +54,31 @@ class Maps:
     def __init__(self, pid: int, uid: int) -> None:
         self.pid = pid
         self._memory = open_as(uid, f"/proc/{pid}/mem", os.O_RDWR)
-        self._ranges: list[tuple[int, int, str, str]] = []
-        with open(f"/proc/{pid}/maps", encoding="utf-8", errors="replace") as file:
-            for line in file:
-                words = line.split(None, 5)
-                start, _, end = words[0].partition("-")
-                name = words[5].strip() if len(words) > 5 else ""
-                self._ranges.append((int(start, 16), int(end, 16), words[1], name))
+        self._mappings = procfs.maps(pid)
 
     def call(self, machine: Machine) -> int:
         """Address of an instruction that calls the kernel; raises SeizeError when there is none."""
-        code = [r for r in self._ranges if "x" in r[2] and r[3] != "[vsyscall]"]
-        code.sort(key=lambda r: (r[3] != "[vdso]", "libc" not in r[3]))
-        for start, end, _, _ in code:
+        code = [one for one in self._mappings if "x" in one.permissions and one.path != "[vsyscall]"]
+        code.sort(key=lambda one: (one.path != "[vdso]", "libc" not in one.path))
+        for one in code:
             try:
-                data = os.pread(self._memory, min(end - start, _MOST_CODE), start)
+                data = os.pread(self._memory, min(one.size, _MOST_CODE), one.start)
             except OSError:
                 continue
             at = machine.find_call(data)
             if at >= 0:
-                return start + at
+                return one.start + at
         raise SeizeError("no instruction that calls the kernel was found in it")
 
     def room(self, below: int, size: int) -> int:
         """An aligned address with `size` writable bytes: on the stack below `below`, or else anywhere."""
-        for start, end, permissions, _ in self._ranges:
-            at = (below - _RED_ZONE - size) & ~15
-            if start <= at and below <= end and "w" in permissions:
-                return at
-        for start, end, permissions, name in self._ranges:
-            if "w" in permissions and "p" in permissions and end - start >= size and not name.startswith("[v"):
-                return start
+        writable = [one for one in self._mappings if "w" in one.permissions]
+        at = (below - _RED_ZONE - size) & ~15
+        if any(one.start <= at and below <= one.end for one in writable):
+            return at
+        for one in writable:
+            if not one.shared and one.size >= size and not one.path.startswith("[v"):
+                return one.start
         raise SeizeError("it has no writable memory")
 
     def read(self, at: int, size: int) -> bytes:
@@ -103,37 +98,26 @@ class Maps:
 class Seizure:
     """Holds all threads of a frozen tree, in order to replace its root and kill the rest."""
 
-    def __init__(self, root: int, pids: list[int], uid: int) -> None:
+    def __init__(self, root: int, pids: list[int], uid: int, hold: ThreadHold | None = None) -> None:
         self.root = root
         self.uid = uid
         self.pids = pids
-        self.held: set[int] = set()
+        self.hold = hold or ThreadHold()
         self.late: list[int] = []  # signals that cannot be blocked and came meanwhile: sent again at the end
 
     def take(self, freeze: str) -> None:
-        """Seize every thread while frozen, thaw, and wait until all have stopped; raises SeizeError."""
+        """Seize every thread while frozen, thaw, and wait until all have stopped; raises SeizeError or OSError."""
+
+        def thaw() -> None:
+            with open(freeze, "w", encoding="ascii") as file:
+                file.write("0")
+
         self.pids = [pid for pid in self.pids if pid == self.root or not _has_ended(pid)]
-        for pid in self.pids:
-            for name in os.listdir(f"/proc/{pid}/task"):
-                ptrace(_SEIZE, int(name))
-                self.held.add(int(name))
-                ptrace(_INTERRUPT, int(name))
-        with open(freeze, "w", encoding="ascii") as file:
-            file.write("0")
-        until = time.monotonic() + _WAIT_S
-        for tid in sorted(self.held):
-            while True:
-                pid, status = os.waitpid(tid, _WALL | _WNOHANG)
-                if pid == tid and os.WIFSTOPPED(status):
-                    break
-                if pid == tid:
-                    self.held.discard(tid)
-                    raise SeizeError(f"thread {tid} has ended")
-                if time.monotonic() > until:
-                    raise SeizeError(f"thread {tid} does not stop")
-                time.sleep(0.0002)
+        self.hold.take_frozen(self.pids, thaw, _WAIT_S)
         for pid in self.pids:  # what we hold keeps its PID; before, one may have been killed and its PID used again
-            if _owners(pid) != {str(self.uid)}:
+            if pid not in self.hold.threads.values():
+                raise SeizeError(f"process {pid} has ended")
+            if set(procfs.status(pid)["Uid"].split()) != {str(self.uid)}:
                 raise SeizeError(f"process {pid} is another one now")
 
     def replace(self, path: bytes, argv: list[bytes], env: list[bytes], machine: Machine) -> None:
@@ -156,7 +140,7 @@ class Seizure:
                     no_restart(root)
                 self._run(machine)
             except SeizeError:
-                if root in self.held:
+                if root in self.hold.threads:
                     maps.write(at, kept)
                     set_registers(root, before)
                     mask(root, blocked)
@@ -176,7 +160,7 @@ class Seizure:
                     raise SeizeError("its execve() does not return")
                 time.sleep(0.0002)
             elif not os.WIFSTOPPED(status):
-                self.held.discard(pid)  # the other threads end with the old program
+                self.hold.threads.pop(pid, None)  # the other threads end with the old program
                 if pid == root:
                     raise SeizeError("it was killed")
             elif pid == root:
@@ -197,24 +181,19 @@ class Seizure:
             if pid != self.root:
                 _kill(pid, _SIGKILL, self.uid)
         until = time.monotonic() + _WAIT_S
-        while self.held - {self.root} and time.monotonic() < until:
+        while self.hold.threads.keys() - {self.root} and time.monotonic() < until:
             try:
                 pid, status = os.waitpid(-1, _WALL | _WNOHANG)
             except ChildProcessError:
                 return
             if pid and not os.WIFSTOPPED(status):
-                self.held.discard(pid)
+                self.hold.threads.pop(pid, None)
             elif not pid:
                 time.sleep(0.0002)
 
     def leave(self) -> None:
         """Release all held threads."""
-        for tid in sorted(self.held, reverse=True):
-            try:
-                ptrace(_DETACH, tid)
-            except SeizeError:
-                continue  # it ended
-        self.held.clear()
+        self.hold.release()
         for number in self.late:
             _kill(self.root, number, self.uid)
 
@@ -230,14 +209,8 @@ def open_as(uid: int, path: str, flags: int) -> int:
 
 def _has_ended(pid: int) -> bool:
     """Whether only the exit status is left of a process; that cannot be traced, and need not be killed."""
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        return file.read().rpartition(b") ")[2].startswith(b"Z") and len(os.listdir(f"/proc/{pid}/task")) == 1
-
-
-def _owners(pid: int) -> set[str]:
-    """Real, effective, saved and file system uid."""
-    with open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
-        return next((set(line.split()[1:]) for line in file if line.startswith("Uid:")), set())
+    found = procfs.stat(pid)
+    return found.ended and found.threads == 1
 
 
 def _kill(pid: int, number: int, uid: int) -> None:

@@ -15,9 +15,10 @@ import os
 import select
 import time
 
-from omcore.linux import ptrace, syscalls
+from omcore.linux import procfs, ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.linux.seizure import Seizure
+from omcore.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
@@ -56,7 +57,7 @@ _NAME = "omview-part"
 
 
 class Refused(Exception):
-    """It cannot leave; the text goes to the engine, with the end of CRIU's log."""
+    """The part cannot leave its job.  Carries the reason and the end of CRIU's log."""
 
     def __init__(self, text: str, log: str = "") -> None:
         super().__init__(text)
@@ -92,12 +93,8 @@ def tasks_without_senders() -> list[processes.Task]:
 
 def deputy_state(pid: int) -> str:
     """Return the state letter of the deputy with this PID; "X" only where there certainly is none."""
-    try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            task = processes.Task(pid, file.read())
-    except (FileNotFoundError, ProcessLookupError):
-        return "X"
-    return task.state if task.name == os.path.basename(DEPUTY) and task.state != "Z" else "X"
+    deputies = [task for task in procfs.stats([pid]) if task.name == os.path.basename(DEPUTY) and not task.ended]
+    return deputies[0].state if deputies else "X"
 
 
 def _keep_only(*wanted: int) -> None:
@@ -119,57 +116,13 @@ def _lay_down(path: bytes, program: bytes) -> None:
     os.replace(new, path)
 
 
-class Held:
-    """Threads that stand still because we hold them."""
-
-    def __init__(self) -> None:
-        self.threads: dict[int, int] = {}  # their processes
-
-    def take(self, pids: list[int], within_s: float) -> None:
-        """Hold all threads of these processes; raises SeizeError where one is held by another for too long."""
-        until = time.monotonic() + within_s
-        fresh = True
-        while fresh:  # one that runs may make others
-            fresh = False
-            for pid in pids:
-                for tid in processes.threads(pid):
-                    if tid not in self.threads and processes.state(tid) not in "ZX":
-                        fresh = self._take(tid, pid, until) or fresh
-
-    def _take(self, tid: int, pid: int, until: float) -> bool:
-        while True:
-            try:
-                ptrace.hold(tid)
-                break
-            except SeizeError:
-                if processes.state(tid) in "ZX":
-                    return False
-                if time.monotonic() > until:
-                    raise
-                time.sleep(_PAUSE_S)  # another part is leaving the same parent
-        self.threads[tid] = pid
-        while ptrace.stop_of(tid, wait=False) is None:
-            if time.monotonic() > until:
-                raise SeizeError(f"thread {tid} does not stop")
-            time.sleep(_PAUSE_S)
-        return True
-
-    def forget_stops(self, asleep: list[int], waits: interrupted_calls.Waits) -> None:
-        """Take away what they would notice of children, or themselves, having been stopped."""
-        for tid, pid in self.threads.items():
-            try:
-                stops.forget_held(tid, pid, asleep, waits)
-            except (SeizeError, OSError):
-                continue  # it has ended
-
-    def leave(self) -> None:
-        """Let go of them."""
-        for tid in reversed(self.threads):
-            try:
-                ptrace.release(tid)
-            except SeizeError:
-                continue  # it has ended
-        self.threads = {}
+def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits) -> None:
+    """Remove what held threads would notice of their children, or of themselves, having been stopped."""
+    for tid, pid in hold.threads.items():
+        try:
+            stops.forget_held(tid, pid, asleep, waits)
+        except (SeizeError, OSError):
+            continue  # it has ended
 
 
 class Departure:
@@ -184,7 +137,7 @@ class Departure:
         self.clock = clocks.Clock(own_time, root)
         self.host = host
         self.hardening = hardening
-        self.held = Held()
+        self.held = ThreadHold()
         self.pids: list[int] = []
         self.asleep: list[int] = []
         self.owed: list[int] = []
@@ -245,7 +198,7 @@ class Departure:
             os.close(images)
 
     def _found(self) -> list[processes.Task]:
-        """It and all below it, it first."""
+        """Return the part's root task, followed by its descendants."""
         every = processes.tasks()
         found = [task for task in every if task.pid == self.root]
         for task in found:  # grows
@@ -266,28 +219,28 @@ class Departure:
             file.write(_SCRIPT)
         said, theirs_said = os.pipe2(os.O_CLOEXEC)
         theirs_told, told = os.pipe2(os.O_CLOEXEC)
-        above, began, patience = Held(), 0.0, call.get("patience", 1)
+        above, began, patience = ThreadHold(), 0.0, call.get("patience", 1)
         try:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
             criu = exec.start_criu([*call["argv"], "--action-script", script], images, None, more=more)
             if self._read(criu, said, call["timeout"]):
                 began = time.monotonic()
                 if parent > 1:
-                    above.take([parent], _PARENT_S * patience)
+                    above.take(lambda: [parent], _PARENT_S * patience)
                 self.stopping = True
                 os.write(told, b"\n")
             _, status = os.waitpid(criu, 0)
             if status:
                 raise Refused("criu could not save it", podimages.log_of(images, "dump.log"))
             self.pids = [task.pid for task in self._found()]
-            self.held.take(self.pids, _STOPS_S * patience)
+            self.held.take_stopped(self.pids, _STOPS_S * patience)
             for pid in reversed(self.pids):
                 if pid not in self.asleep and pid in self.held.threads:
                     waking.continue_held(pid)  # while the parent is held, or that would hear of it later
             self.stopping = False
-            above.forget_stops([], interrupted_calls.Waits())
+            _forget_stops(above, [], interrupted_calls.Waits())
         finally:
-            above.leave()
+            above.release()
             os.unlink(script)
             for fd in (said, told):
                 os.close(fd)
@@ -361,8 +314,7 @@ class Departure:
             raise Refused("it has not been saved")
         if not os.path.exists(DEPUTY):
             _lay_down(DEPUTY.encode(), call["program"])
-        seizure = Seizure(self.root, self.pids, os.getuid())
-        seizure.held = set(self.held.threads)
+        seizure = Seizure(self.root, self.pids, os.getuid(), self.held)
         words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
         seizure.replace(DEPUTY.encode(), words, [], machine)
         self.gone = True
@@ -372,11 +324,11 @@ class Departure:
 
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
-        self.held.forget_stops(self.asleep, self.waits)
+        _forget_stops(self.held, self.asleep, self.waits)
         for pid in self.owed:
             if pid in self.held.threads:
                 os.kill(pid, _CONT)
-        self.held.leave()
+        self.held.release()
         if self.stopping:  # CRIU has left them stopped, and we did not get hold of all
             for task in reversed(self._found()):
                 if task.pid not in self.asleep and task.state not in "ZX":

@@ -5,11 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.linux import syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+from omcore.linux import procfs, syscalls
 
 SIGCHLD = 17
 SIGCONT = 18
@@ -19,31 +15,18 @@ MOUNTS_NOTE = "/run/omview/mounts"
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
-class Task:
-    """One process: numbers of the pod's PID namespace."""
-
-    __slots__ = ("name", "pgid", "pid", "ppid", "sid", "state")
-
-    def __init__(self, pid: int, stat: str) -> None:
-        name, _, rest = stat.partition("(")[2].rpartition(")")
-        fields = rest.split()
-        self.pid = pid
-        self.name = name
-        self.state = fields[0]
-        self.ppid, self.pgid, self.sid = int(fields[1]), int(fields[2]), int(fields[3])
+Task = procfs.Stat
+state, threads, children, descriptors = procfs.state, procfs.threads, procfs.children, procfs.descriptors
 
 
 def tasks() -> list[Task]:
     """Every process of the pod but PID 1, zombies included."""
-    found = []
-    for name in os.listdir("/proc"):
-        if name.isdigit() and name != "1":
-            try:
-                with open(f"/proc/{name}/stat", encoding="utf-8", errors="replace") as file:
-                    found.append(Task(int(name), file.read()))
-            except (FileNotFoundError, ProcessLookupError):
-                continue  # ended meanwhile
-    return found
+    return procfs.stats(pids())
+
+
+def pids() -> list[int]:
+    """Their PIDs."""
+    return [pid for pid in procfs.pids() if pid != 1]
 
 
 def leaves_first(found: list[Task]) -> list[Task]:
@@ -85,7 +68,7 @@ def too_mighty(found: list[Task], uid: int) -> list[str]:
         if task.state in "ZX":
             continue  # it can do nothing any more, and criu makes it again without its rights
         for thread in os.listdir(f"/proc/{task.pid}/task"):
-            fields = _status(f"{task.pid}/task/{thread}")
+            fields = procfs.status(f"{task.pid}/task/{thread}")
             if any(fields[name].split() != value for name, value in wanted.items()):
                 mighty.append(task.name)
     return mighty
@@ -102,25 +85,25 @@ def papers(found: list[Task]) -> dict[str, list[str]]:
             told[f"{task.pid}/{task.pid}"] = []
             continue
         for thread in os.listdir(f"/proc/{task.pid}/task"):
-            fields = _status(f"{task.pid}/task/{thread}")
+            fields = procfs.status(f"{task.pid}/task/{thread}")
             told[f"{task.pid}/{thread}"] = [" ".join(fields[name].split()) for name in PAPERS]
     return told
 
 
 def own_groups() -> str:
     """The pod's own supplementary groups, as `papers` has them."""
-    return " ".join(_status("self")["Groups"].split())
+    return " ".join(procfs.status("self")["Groups"].split())
 
 
 def catches(pid: int, number: int) -> bool:
     """Whether a process handles a signal itself."""
-    return bool(int(_status(str(pid))["SigCgt"], 16) >> (number - 1) & 1)
+    return bool(int(procfs.status(pid)["SigCgt"], 16) >> (number - 1) & 1)
 
 
 def notices(pid: int, number: int) -> bool:
     """Whether a process handles a signal or blocks it, as it does for signalfd(); False if it has ended."""
     try:
-        fields = _status(str(pid))
+        fields = procfs.status(pid)
     except (FileNotFoundError, ProcessLookupError):
         return False
     return bool((int(fields["SigCgt"], 16) | int(fields["SigBlk"], 16)) >> (number - 1) & 1)
@@ -128,12 +111,7 @@ def notices(pid: int, number: int) -> bool:
 
 def filters_calls(pid: int) -> bool:
     """Whether a process has a filter for its system calls (seccomp)."""
-    return _status(str(pid)).get("Seccomp", "0").strip() == "2"
-
-
-def _status(of: str) -> dict[str, str]:
-    with open(f"/proc/{of}/status", encoding="utf-8", errors="replace") as file:
-        return dict(line.split(":", 1) for line in file if ":" in line)
+    return procfs.status(pid).get("Seccomp", "0").strip() == "2"
 
 
 def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: str | None) -> str:
@@ -156,54 +134,20 @@ def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: s
 def pending(pid: int, number: int) -> bool:
     """Whether a signal waits for a process; False where that has ended."""
     try:
-        return bool(int(_status(str(pid))["ShdPnd"], 16) >> (number - 1) & 1)
+        return bool(int(procfs.status(pid)["ShdPnd"], 16) >> (number - 1) & 1)
     except (FileNotFoundError, ProcessLookupError):
         return False
-
-
-def state(thread: int) -> str:
-    """The state letter of a thread in /proc; X if it has ended."""
-    try:
-        with open(f"/proc/{thread}/stat", encoding="utf-8", errors="replace") as file:
-            return file.read().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
-        return "X"
 
 
 def sleeps(thread: int) -> int:
     """How often a thread has given up its processor by itself; raises OSError if it has ended."""
-    return int(_status(str(thread))["voluntary_ctxt_switches"])
+    return int(procfs.status(thread)["voluntary_ctxt_switches"])
 
 
 def mostly_waits(pid: int) -> bool:
     """Whether a process has computed for less than half of its life; False where it has ended."""
-    try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            fields = file.read().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    busy, began = int(fields[11]) + int(fields[12]), int(fields[19])
-    return busy < (time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS - began) / 2
-
-
-def threads(pid: int) -> list[int]:
-    """The thread IDs of a process; empty if it has ended."""
-    try:
-        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
-    except (FileNotFoundError, ProcessLookupError):
-        return []
-
-
-def children(pid: int) -> list[int]:
-    """The children of all threads of a process, zombies included."""
-    found: list[int] = []
-    for thread in threads(pid):
-        try:
-            with open(f"/proc/{pid}/task/{thread}/children", encoding="ascii") as file:
-                found += map(int, file.read().split())
-        except (FileNotFoundError, ProcessLookupError):
-            continue
-    return found
+    now = time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS
+    return any(task.busy < (now - task.start) / 2 for task in procfs.stats([pid]))
 
 
 def stopped_by_user(found: list[Task]) -> list[int]:
@@ -269,20 +213,6 @@ def system_v(root: int) -> tuple[int, int, int]:
         with open(f"/proc/sysvipc/{kind}", encoding="utf-8") as file:
             counts.append(len(file.readlines()) - 1)  # the first line names the columns
     return counts[0], counts[1], counts[2]
-
-
-def descriptors(pids: Iterable[int]) -> Iterator[tuple[int, int, str]]:
-    """PID, number and link of all that these processes have open; what closes or ends meanwhile is left out."""
-    for pid in pids:
-        try:
-            names = os.listdir(f"/proc/{pid}/fd")
-        except OSError:
-            continue
-        for name in names:
-            try:
-                yield pid, int(name), os.readlink(f"/proc/{pid}/fd/{name}")
-            except OSError:
-                continue
 
 
 def borrow(pid: int, fd: int) -> int:

@@ -1,0 +1,132 @@
+"""Holds threads by ptrace, so that they stand still whatever signal they get, and releases them with no signal lost.
+
+A traced thread stops for its tracer before each signal that it takes.  That stop looks much like the one that was
+asked for, but detaching from it would drop the signal.  So the signal is passed on and the thread is stopped again; it
+executes no instruction in between.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import sys
+import time
+
+from omcore.linux import procfs, ptrace
+from omcore.linux.ptrace import SeizeError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+STOPS_S = 2.0
+_WALL = 0x40000000
+_PAUSE_S = 0.0001
+
+
+class ThreadHold:
+    """The threads that the calling thread traces.  As a context manager it releases them at the end."""
+
+    def __init__(self) -> None:
+        self.threads: dict[int, int] = {}  # the process of each
+
+    def __enter__(self) -> ThreadHold:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def take(self, pids: Callable[[], Iterable[int]], within_s: float = STOPS_S) -> None:
+        """Hold all threads of running processes; raises SeizeError.
+
+        `pids` is asked again until no new thread appears, because one that still runs may make others.
+        """
+        taking = _thread.allocate_lock()
+        with taking:
+            try:
+                _thread.start_new_thread(self._reap_while, (taking,))
+            except RuntimeError as error:  # a limit of tasks, or a time namespace on an old kernel
+                print(f"an exec() could block the hold: {error}", file=sys.stderr, flush=True)
+            while self.take_stopped(pids(), within_s):
+                pass
+
+    def take_stopped(self, pids: Iterable[int], within_s: float = STOPS_S) -> bool:
+        """Hold all threads of processes that cannot make new ones; True if any was new.  Raises SeizeError."""
+        until, count = time.monotonic() + within_s, 0
+        for pid in pids:
+            for thread in procfs.threads(pid):
+                if thread not in self.threads and self._seize(thread, pid, until):
+                    count += self._arrive(thread, until)
+        return count > 0
+
+    def take_frozen(self, pids: Iterable[int], thaw: Callable[[], None], within_s: float = STOPS_S) -> None:
+        """Hold all threads of processes in a frozen cgroup, which cannot stop for us before `thaw`."""
+        until = time.monotonic() + within_s
+        for pid in pids:
+            for thread in procfs.threads(pid):
+                self._seize(thread, pid, until)
+        thaw()
+        for thread in list(self.threads):
+            if not self._arrive(thread, until):
+                raise SeizeError(f"thread {thread} has ended")
+
+    def release(self) -> None:
+        """Let all threads go, the last one first.  Each runs, or stays stopped if a signal has stopped it."""
+        threads, self.threads = self.threads, {}
+        for thread in reversed(threads):
+            ptrace.let_go(thread)
+
+    def _seize(self, thread: int, pid: int, until: float) -> bool:
+        """Trace a thread and ask it to stop; False if it has ended.  Waits while somebody else traces it."""
+        while True:
+            try:
+                ptrace.hold(thread)
+            except SeizeError:
+                if procfs.state(thread) in "ZX":
+                    return False
+                if time.monotonic() > until or not _may_be_free_soon(thread):
+                    raise
+                time.sleep(_PAUSE_S)
+            else:
+                self.threads[thread] = pid
+                return True
+
+    def _arrive(self, thread: int, until: float) -> bool:
+        """Wait until a traced thread stands still for us; False if it has ended."""
+        try:
+            while (status := ptrace.stop_of(thread, wait=False)) is None or ptrace.signalled(status):
+                if status is not None:
+                    ptrace.interrupt(thread)
+                    ptrace.let_on(thread, status)
+                if time.monotonic() > until:
+                    raise SeizeError(f"thread {thread} does not stop")
+                time.sleep(_PAUSE_S)
+        except (SeizeError, ChildProcessError) as error:  # the latter if an exec() gave it the ID of its process
+            if procfs.state(thread) not in "ZX":
+                raise SeizeError(str(error)) from error
+            del self.threads[thread]
+            return False
+        return True
+
+    def _reap_while(self, taking: _thread.LockType) -> None:
+        """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
+        seen: set[int] = set()
+        while not taking.acquire(timeout=0.05):
+            seen.update(list(self.threads.values()))
+            for thread in [thread for pid in seen for thread in procfs.threads(pid) if thread != pid]:
+                try:
+                    if procfs.state(thread) == "Z":
+                        os.waitpid(thread, _WALL | os.WNOHANG)
+                except ChildProcessError:
+                    continue
+
+
+def _may_be_free_soon(thread: int) -> bool:
+    """Whether seizing a thread can have failed for another tracer, rather than for lack of permission."""
+    try:
+        os.readlink(f"/proc/{thread}/exe")  # needs nearly the same permission
+    except PermissionError:
+        return False
+    except OSError:
+        return True  # it is ending
+    return True

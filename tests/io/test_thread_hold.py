@@ -1,0 +1,75 @@
+"""Holding and releasing the threads of a running program."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from omcore.linux import procfs
+from omcore.linux.ptrace import SeizeError
+from omcore.linux.thread_hold import ThreadHold
+
+COUNTS = """
+import os, select, signal, sys
+caught, wake = os.pipe2(os.O_NONBLOCK)
+signal.set_wakeup_fd(wake)  # one byte for each signal, whereas Python calls a handler once for several
+signal.signal(signal.SIGRTMIN, lambda *_: None)
+print(flush=True)
+sent = count = 0
+while not select.select([0], [], [], 0)[0]:
+    os.kill(os.getpid(), signal.SIGRTMIN)
+    sent += 1
+    if select.select([caught], [], [], 0)[0]:
+        count += len(os.read(caught, 99))
+print(sent, count)
+"""
+BREEDS = """
+import threading
+def breed():
+    while True:
+        (child := threading.Thread(target=int)).start()
+        child.join()
+for _ in range(3):
+    threading.Thread(target=breed, daemon=True).start()
+print(flush=True)
+input()
+"""
+
+
+def start(program):
+    child = subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    child.stdout.readline()
+    return child
+
+
+def test_no_signal_is_lost():
+    with start(COUNTS) as child:
+        for _ in range(1000):
+            with ThreadHold() as hold:
+                hold.take(lambda: [child.pid], 30)
+        sent, count = map(int, child.communicate(b"\n")[0].split())
+    assert count == sent > 0
+
+
+def test_threads_that_are_born_meanwhile_are_held_too():
+    with start(BREEDS) as child:
+        for _ in range(50):
+            with ThreadHold() as hold:
+                hold.take(lambda: [child.pid], 30)
+                os.kill(child.pid, signal.SIGCONT)
+                assert {procfs.state(thread) for thread in procfs.threads(child.pid)} - set("ZX") == {"t"}
+        child.communicate(b"\n")
+    assert child.returncode == 0
+
+
+def test_a_thread_with_another_tracer_is_given_up():
+    with start("print(flush=True); input()") as child:
+        with ThreadHold() as first, ThreadHold() as second:
+            first.take(lambda: [child.pid], 30)
+            with pytest.raises(SeizeError):
+                second.take(lambda: [child.pid], 0.01)
+            assert procfs.state(child.pid) == "t"
+        child.communicate(b"\n")
+    assert child.returncode == 0
