@@ -17,7 +17,8 @@ from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
 from omcore.shim import outsider, processes
-from omcore.shim.carried import clocks, interrupted_calls, labels, settings, stops, timers, waking
+from omcore.shim.carried import clocks, interrupted_calls, settings
+from omcore.shim.carried.state import CarriedState
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
@@ -53,41 +54,16 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
                 podimages.rewrite_credentials(directory, path.name, _without_rights)
             for paper in papers.values():
                 paper[_PAPER:] = ["1"] if paper else []
-        state = {
-            "version": 1,
-            "root": standing.pid,
-            "pids": processes.numbers(found),
-            "last": choose_first(visible_pids(), (LOWEST, limit()), Random()),  # the next ones here are for others
-            "asleep": processes.stopped_by_user(found),
-            "stopped": 0,
-            "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
-            "papers": papers,
-            "relay": relay_state(standing),
-            "tcp": "",
-            "lazy": False,
-            "connections": [],
-            **_carried(directory, standing.pid, found),
-        }
-        podimages.write_relay(directory, state)
-        return podimages.sum_of_images(directory)
+        clock = clocks.Clock(clocks.offset(), standing.pid)
+        waits = interrupted_calls.Waits(standing.pids, clock)
+        waits.use_remainders()
+        carried = CarriedState(standing.pid)
+        carried.collect(found, waits, settings.usual())
+        carried.fix_images(directory)
+        last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others
+        return carried.save(directory, found, clock, {"last": last, "papers": papers, "relay": relay_state(standing)})
     finally:
         os.close(directory)
-
-
-def _carried(images: int, root: int, found: list[processes.Task]) -> dict[str, object]:
-    """The entries of a relay state for what CRIU leaves behind or restores inexactly; corrects the images, too."""
-    pids = [task.pid for task in found]
-    clock = clocks.Clock(clocks.offset(), root)
-    waits = interrupted_calls.Waits(pids, clock)
-    waits.use_remainders()
-    stops.drop_continue(images)
-    labels.drop(images, labels.own())
-    return {
-        "waits": waits.save(interrupted_calls.wait_on(images, waits)),
-        "owed": [[pid] for pid in waking.owed(found)],
-        "timers": timers.look(timers.find(pids), clock),
-        "settings": {str(thread): own for thread, own in settings.of_tree(pids, settings.usual()).items()},
-    }
 
 
 def relay_state(standing: Standing) -> dict[str, object]:

@@ -15,23 +15,17 @@ from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
     anonymous_memory,
     both_ends,
-    clocks,
     inner_terminals,
-    inotify,
     interrupted_calls,
-    labels,
     late_sends,
-    listings,
     loopback,
     rings,
     round_trips,
-    settings,
     stops,
     system_v,
     tcp,
-    timers,
-    waking,
 )
+from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.scratch_files import Wanted
@@ -84,25 +78,22 @@ class Dumping(JobCopy):
             raise Refused(text, "A job that root starts can move with it.")
         segments = system_v.segments() if self.hardening.userns else []  # what was removed goes with its last user
         began = time.monotonic()  # the job stands still for this, too
-        clock = clocks.Clock(self.own_time, self.root)
-        self.waits = interrupted_calls.Waits((task.pid for task in found), clock, self.rounds.waits.lasting())
+        pids, clock = [task.pid for task in found], self._clock()
+        waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting())
         self.rounds.waits = interrupted_calls.Waits()
         skipping = Skipping(self.rounds.watches) if call.get("ahead") and not memory.filtered(found) else None
-        if self._rehouse():
-            self.waits = interrupted_calls.Waits((task.pid for task in found), clock, self.waits)
+        if self._rehouse(waits):
+            waits = interrupted_calls.Waits(pids, clock, waits)
         if call["lazy"]:
-            self.waits.use_remainders()
+            waits.use_remainders()
         if segments:
-            self.system_v = segments, system_v.places(task.pid for task in found)
-        own = settings.of_tree((task.pid for task in found), self.usual)
-        self.missing.add(own)
-        clocked = timers.find(task.pid for task in found)
+            self.system_v = segments, system_v.places(pids)
+        self.carried = CarriedState(self.root, self.hardening.userns)
+        self.carried.collect(found, waits, self.usual)
+        self.missing.add(self.carried.settings)
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY) if call["images"] else self._take_quick()
-        self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
         self._fetch_kdat()
-        pids = [task.pid for task in found]
-        if self.hardening.userns and (watched := inotify.watched(pids)):
-            inotify.write(images, inotify.names(watched, pids))
+        self.carried.prepare_images(images, found)
         more = self.pages.ends() if call["lazy"] else None
 
         def start() -> int:
@@ -112,11 +103,11 @@ class Dumping(JobCopy):
         ringed = not call["lazy"] and bool(rings.used(pids))
         connected = call["tcp"] == "keep"
         self.stood = not call["lazy"] and (
-            terminals or ringed or connected or self.waits.endangered(pids) or stops.parent_listens(found)
+            terminals or ringed or connected or waits.endangered(pids) or stops.parent_listens(found)
         )
         if self.stood:
             stops.stand_still()
-            self.waits.confirm()
+            waits.confirm()
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
@@ -132,7 +123,7 @@ class Dumping(JobCopy):
             self._take_back_stops()
             self._give_back_system_v()
             raise
-        self.criu.started, self.criu.timers, self.criu.settings = began, clocked, own
+        self.criu.started = began
         self.criu.saved, self.criu.skipping = {"tasks": len(found)}, skipping
         self.phase = "dumping"
         faults.point("source.dump.start")
@@ -143,13 +134,13 @@ class Dumping(JobCopy):
         except (ptrace.SeizeError, ValueError) as error:
             raise Refused(str(error), "Try again in a moment.") from error
 
-    def _rehouse(self) -> bool:
+    def _rehouse(self, waits: interrupted_calls.Waits) -> bool:
         """Replace the job's mappings of deleted files; True if that stopped the job for a moment.
 
         Root's CRIU can save files without a name; it only must not make links for those that have another one.
         """
         try:
-            return anonymous_memory.rehouse(self.waits, named=not self.hardening.userns)
+            return anonymous_memory.rehouse(waits, named=not self.hardening.userns)
         except (ptrace.SeizeError, OSError) as error:
             if self.hardening.userns:
                 text = f"the memory that its processes share cannot be saved: {error}"
@@ -181,7 +172,7 @@ class Dumping(JobCopy):
             self._mend()
             self.relay.input.push_back(self.relay.pty)
             self._give_back_rings()
-            waking.go_on(self._tasks(), self.asleep, self.owed, self.waits)
+            self._wake(self._tasks())
             self._give_back_system_v()
             self.phase = "running"
             hint = "Try again in a moment." if isinstance(error, loopback.InFlux) else ""
@@ -209,47 +200,32 @@ class Dumping(JobCopy):
         if self.hardening.tap >= 0:
             late_sends.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
         podimages.free_terminal(work.images)
-        timed = interrupted_calls.wait_on(work.images, self.waits)
-        stops.drop_continue(work.images)
-        labels.drop(work.images, labels.own())
-        if self.hardening.userns:
-            anonymous_memory.join(work.images)
+        self.carried.fix_images(work.images)
         if work.call["scratch"]:
             wanted = Wanted(**work.call["scratch"])
             wanted.look(task.pid for task in found)
             self.scratch.save(work.images, wanted)
         ahead = work.skipping.runs(work.images) if work.skipping else b""
-        podimages.write_relay(
-            work.images,
-            {
-                "version": 3 if ahead else 2 if self.rings.save() else 1,  # an older pod would leave these out
-                "ahead": ahead,
-                "rings": self.rings.save(),
-                "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],
-                "root": self.root,
-                "pids": processes.numbers(found),
-                "last": processes.last_number(),
-                "asleep": self.asleep,
-                "owed": [[pid] for pid in self.owed],
-                "stopped": self.stopped,
-                "orphans": processes.has_orphans(found, self.root),
-                "papers": processes.papers(found),
-                "relay": relay.save(),
-                "tcp": work.call["tcp"],
-                "lazy": work.call["lazy"],
-                "system_v": [[list(row) for row in rows] for rows in self.system_v],
-                "timers": timers.look(work.timers, clocks.Clock(self.own_time, self.root)),
-                "settings": {str(thread): own for thread, own in work.settings.items()},
-                "terminals": [list(row) for row in self.unread],
-                "listings": listings.look(task.pid for task in found),
-                "waits": self.waits.save(timed),
-                "connections": [[one.pid, one.fd, one.state] for one in kept],
-                "busy_ports": both_ends.busy_ports(kept),
-                "peers": round_trips.peers(kept) if self.hardening.tap >= 0 else [],
-            },
-        )
+        own = {
+            "version": 3 if ahead else 2 if self.rings.save() else 1,  # an older pod would leave these out
+            "ahead": ahead,
+            "rings": self.rings.save(),
+            "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],
+            "last": processes.last_number(),
+            "stopped": self.stopped,
+            "orphans": processes.has_orphans(found, self.root),
+            "relay": relay.save(),
+            "tcp": work.call["tcp"],
+            "lazy": work.call["lazy"],
+            "system_v": [[list(row) for row in rows] for rows in self.system_v],
+            "terminals": [list(row) for row in self.unread],
+            "connections": [[one.pid, one.fd, one.state] for one in kept],
+            "busy_ports": both_ends.busy_ports(kept),
+            "peers": round_trips.peers(kept) if self.hardening.tap >= 0 else [],
+        }
+        size = self.carried.save(work.images, found, self._clock(), own)
         faults.point("source.drain.after")
-        return podimages.sum_of_images(work.images)
+        return size
 
     def _bring(self, call: dict[str, Any]) -> None:
         """Save the scratch files of a job that ended away from home, so that they can be sent home."""
@@ -268,8 +244,8 @@ class Dumping(JobCopy):
         self._give_back_rings()
         # All where we had told them to stop: some are just about to
         stopped = [task for task in processes.tasks() if self.stood or task.state == "T"]
-        waking.go_on(stopped, self.asleep, self.owed, self.waits)  # also to those that do not look stopped yet
-        processes.stop(self.asleep)  # CRIU wakes these for its work
+        self._wake(stopped)  # also to those that do not look stopped yet
+        processes.stop(self.carried.asleep)  # CRIU wakes these for its work
 
     def _undo(self, call: dict[str, Any]) -> None:
         frozen = self.pages.pid > 0  # by the cgroup that holds it while its pages are served

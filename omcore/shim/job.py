@@ -22,9 +22,9 @@ from omcore.shim.carried import (
     settings,
     system_v,
     tcp,
-    timers,
     waking,
 )
+from omcore.shim.carried.state import CarriedState
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -60,8 +60,6 @@ class CriuRun:
         self.expired = False
         self.skipping: Skipping | None = None  # of a dump after memory was copied ahead
         self.saved: dict[str, Any] = {}
-        self.timers: list[tuple[int, int]] = []  # PID and descriptor, before the dump
-        self.settings: dict[int, settings.Settings] = {}
         self.born: set[int] = set()  # processes that it made, seen before it was heard that it made them
 
 
@@ -85,14 +83,11 @@ class JobCopy:
         self.relay: Relay | None = None
         self.criu: CriuRun | None = None
         self.began: dict[str, int] = {}  # what each output stream had made when this copy began to run
-        self.asleep: list[int] = []  # tasks that the user had stopped before the cut
-        self.owed: list[int] = []  # processes that had a SIGCONT pending before the cut
+        self.carried = CarriedState()  # of the last dump or restore
         self.unread: list[inner_terminals.Unread] = []  # taken out of the job's own terminals
         self.own_time = clocks.offset()
         self.usual = settings.usual()
         self.missing = settings.Missing()
-        self.timers: list[timers.Timer] = []  # of a restored copy
-        self.waits = interrupted_calls.Waits()  # before the dump
         self.stood = False  # we had stopped it before CRIU did
         self.silenced: list[tcp.Connection] | None = None  # connections in repair mode; None: there are none
         self.signals: list[tuple[int, int]] = []  # numbered signals that wait for the end of a dump
@@ -166,11 +161,17 @@ class JobCopy:
         self.hold.leave()
         self._give_back_rings()
         half = "source.undo.half_resumed" if self.phase == "frozen" else "dest.resume.half"
-        waking.go_on(self._tasks(), self.asleep, self.owed, self.waits, half, frozen)
+        self._wake(self._tasks(), half, frozen)
         self._give_back_system_v()
         self.phase = "running"
         self._answer(call, ok=True)
         self.apply_signals()
+
+    def _wake(self, stopped: list[processes.Task], half: str = "", frozen: bool = False) -> None:
+        waking.go_on(stopped, self.carried.asleep, self.carried.owed, self.carried.waits, half, frozen)
+
+    def _clock(self) -> clocks.Clock:
+        return clocks.Clock(self.own_time, self.root)
 
     def _give_back_rings(self) -> None:
         try:
@@ -183,8 +184,7 @@ class JobCopy:
         (all_of_them, known), self.system_v = self.system_v, ([], [])
         if not known:
             return
-        clock = clocks.Clock(self.own_time, self.root)
-        waits = interrupted_calls.Waits((task.pid for task in self._tasks()), clock, self.waits)
+        waits = interrupted_calls.Waits((task.pid for task in self._tasks()), self._clock(), self.carried.waits)
         try:
             system_v.give_back(all_of_them, known, waits)
         except (SeizeError, OSError) as error:

@@ -23,18 +23,14 @@ from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import (
-    anonymous_memory,
     clocks,
     inner_terminals,
-    inotify,
     interrupted_calls,
-    labels,
-    listings,
     settings,
     stops,
-    timers,
     waking,
 )
+from omcore.shim.carried.state import CarriedState
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch import Scratch
 from omcore.shim.scratch_files import DEPUTY, Wanted
@@ -133,16 +129,12 @@ class Departure:
     ) -> None:
         self.root = root
         self.usual = usual
-        self.settings: dict[int, settings.Settings] = {}
         self.clock = clocks.Clock(own_time, root)
         self.host = host
         self.hardening = hardening
         self.held = ThreadHold()
         self.pids: list[int] = []
-        self.asleep: list[int] = []
-        self.owed: list[int] = []
-        self.waits = interrupted_calls.Waits()
-        self.timers: list[tuple[int, int]] = []
+        self.carried = CarriedState(root, hardening.userns)
         self.gone = self.stopping = False
         self._line = line
         self._splitter = frames.Splitter()
@@ -208,12 +200,8 @@ class Departure:
     def _dump(self, call: dict[str, Any], images: int, parent: int) -> float:
         """Run criu; returns for how many seconds the parent was held."""
         found = self._found()
-        pids = [task.pid for task in found]
-        self.waits, self.asleep = interrupted_calls.Waits(pids, self.clock), processes.stopped_by_user(found)
-        self.owed = waking.owed(found)
-        self.timers, self.settings = timers.find(pids), settings.of_tree(pids, self.usual)
-        if self.hardening.userns and (watched := inotify.watched(pids)):
-            inotify.write(images, inotify.names(watched, pids))
+        self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock), self.usual)
+        self.carried.prepare_images(images, found)
         script = f"/run/omview-part-{os.getpid()}"
         with open(os.open(script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:
             file.write(_SCRIPT)
@@ -235,7 +223,7 @@ class Departure:
             self.pids = [task.pid for task in self._found()]
             self.held.take_stopped(self.pids, _STOPS_S * patience)
             for pid in reversed(self.pids):
-                if pid not in self.asleep and pid in self.held.threads:
+                if pid not in self.carried.asleep and pid in self.held.threads:
                     waking.continue_held(pid)  # while the parent is held, or that would hear of it later
             self.stopping = False
             _forget_stops(above, [], interrupted_calls.Waits())
@@ -269,11 +257,7 @@ class Departure:
         """Make the images those of a pod; returns their bytes."""
         found = [task for task in self._found() if task.pid in self.pids]
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
-        timed = interrupted_calls.wait_on(images, self.waits)
-        stops.drop_continue(images)
-        labels.drop(images, labels.own())
-        if self.hardening.userns:
-            anonymous_memory.join(images)
+        self.carried.fix_images(images)
         tty = call["tty"]
         pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=True) if tty else None
         wanted = Wanted(**call["scratch"])
@@ -281,27 +265,8 @@ class Departure:
             wanted = Wanted(wanted.elsewhere, 0, call["scratch"]["others"])
         wanted.look(self.pids)
         Scratch([]).save(images, wanted)
-        state = {
-            "version": 1,
-            "root": self.root,
-            "pids": processes.numbers(found),
-            "last": call["first"],
-            "asleep": self.asleep,
-            "owed": [[pid] for pid in self.owed],
-            "stopped": 0,
-            "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
-            "papers": processes.papers(found),
-            "relay": {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]},
-            "tcp": "",
-            "lazy": False,
-            "timers": timers.look(self.timers, self.clock),
-            "settings": {str(thread): own for thread, own in self.settings.items()},
-            "listings": listings.look(self.pids),
-            "waits": self.waits.save(timed),
-            "connections": [],
-        }
-        podimages.write_relay(images, state)
-        return podimages.sum_of_images(images)
+        relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
+        return self.carried.save(images, found, self.clock, {"last": call["first"], "relay": relay})
 
     # -- the end of it here
 
@@ -324,13 +289,13 @@ class Departure:
 
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
-        _forget_stops(self.held, self.asleep, self.waits)
-        for pid in self.owed:
+        _forget_stops(self.held, self.carried.asleep, self.carried.waits)
+        for pid in self.carried.owed:
             if pid in self.held.threads:
                 os.kill(pid, _CONT)
         self.held.release()
         if self.stopping:  # CRIU has left them stopped, and we did not get hold of all
             for task in reversed(self._found()):
-                if task.pid not in self.asleep and task.state not in "ZX":
+                if task.pid not in self.carried.asleep and task.state not in "ZX":
                     os.kill(task.pid, _CONT)
             self.stopping = False

@@ -13,14 +13,11 @@ from omcore.shim.carried import (
     both_ends,
     clocks,
     inner_terminals,
-    interrupted_calls,
-    listings,
     loopback,
     round_trips,
-    settings,
     tcp,
-    timers,
 )
+from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.stdio import Relay
@@ -149,7 +146,7 @@ class Restoring(JobCopy):
             self.store.fill(work.images, saved["ahead"], {task.pid for task in found})
         self._reconnect(saved, found)
         relay.close_job_ends()
-        self.root, self.asleep, self.stopped = saved["root"], saved["asleep"], saved["stopped"]
+        self.root, self.stopped = saved["root"], saved["stopped"]
         processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
         if relay.pty and saved["relay"]["pty"]:
             relay.pty.apply(saved["relay"]["pty"][1])
@@ -158,12 +155,9 @@ class Restoring(JobCopy):
             self._clear()
             self._answer(work.call, ok=False, text="its memory stopped coming", hint="Try again.", log="")
             return
-        for thread, wanted in settings.load(saved.get("settings", {})).items():
-            self.missing.note(thread, settings.give(thread, wanted))
-        waits = podimages.rows(saved.get("waits", []), interrupted_calls.SAVED)
-        self.waits = interrupted_calls.Waits.load(waits, clocks.Clock(self.own_time, self.root))
-        self.timers = podimages.rows(saved.get("timers", []), timers.SAVED)
-        self.owed = [pid for (pid,) in podimages.rows(saved.get("owed", []), 1)]
+        self.carried = CarriedState(self.root, self.hardening.userns)
+        self.carried.load(saved, self._clock())
+        self.carried.give(self.missing)
         self.unread = inner_terminals.load(saved.get("terminals", []))
         segments, places = saved.get("system_v") or ([], [])
         self.system_v = [tuple(row) for row in segments], [tuple(row) for row in places]
@@ -183,7 +177,6 @@ class Restoring(JobCopy):
             if "loopback" not in saved:
                 raise ValueError("it was started by an older omview, which cannot save the connections inside it")
             loopback.restore(found, saved["loopback"])
-        listings.go_on(podimages.rows(saved.get("listings", []), listings.SAVED))
         try:
             self.rings.restore(saved.get("rings", []))
         except ptrace.SeizeError as error:
@@ -206,7 +199,7 @@ class Restoring(JobCopy):
         self.relay, self.root, self.phase = None, 0, "empty"
 
     def _resume(self, call: dict[str, Any]) -> None:
-        timers.set_again(self.timers, clocks.Clock(self.own_time, self.root))
+        self.carried.before_resume(self._clock())
         self._go_on(call)
 
     def stand(self) -> None:

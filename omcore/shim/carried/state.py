@@ -1,0 +1,123 @@
+"""What omview carries beside CRIU's images, in the same way for a whole job, a part and an adopted process.
+
+The steps, in their order:
+
+    at the source       `collect` and `prepare_images` before CRIU runs; `fix_images` and `save` after it
+    at the destination  `load` and `give` on the restored, stopped copy; `before_resume` when it may run
+
+What only a whole job can have (connections, io_uring, System V memory, terminals of its own) stays with `dump.py`.
+"""
+
+from __future__ import annotations
+
+from omcore.shim import images as podimages
+from omcore.shim import processes
+from omcore.shim.carried import (
+    anonymous_memory,
+    inotify,
+    interrupted_calls,
+    labels,
+    listings,
+    settings,
+    stops,
+    timers,
+    waking,
+)
+from omcore.shim.carried.interrupted_calls import Waits
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.shim.carried.clocks import Clock
+
+
+class CarriedState:
+    """The state of one process tree that CRIU leaves behind or restores inexactly.
+
+    `rootless`: CRIU runs in a user namespace.  The methods raise OSError or ValueError; those of the destination also
+    KeyError or TypeError for a damaged image.
+    """
+
+    def __init__(self, root: int = 0, rootless: bool = False) -> None:
+        self.root = root
+        self.rootless = rootless
+        self.asleep: list[int] = []  # processes that the user had stopped
+        self.owed: list[int] = []  # processes that had a SIGCONT pending
+        self.waits = Waits()
+        self.settings: dict[int, settings.Settings] = {}
+        self._timer_fds: list[tuple[int, int]] = []
+        self._timers: list[timers.Timer] = []
+        self._listings: list[listings.Listing] = []
+        self._restarted: list[int] = []  # threads whose interrupted call has a deadline
+
+    # -- at the source
+
+    def collect(self, found: list[processes.Task], waits: Waits, usual: settings.Settings) -> None:
+        """Note what a stop would hide or change; the tree may still be running."""
+        pids = [task.pid for task in found]
+        self.waits = waits
+        self.settings = settings.of_tree(pids, usual)
+        self._timer_fds = timers.find(pids)
+        self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
+
+    def prepare_images(self, images: int, found: list[processes.Task]) -> None:
+        """Write what CRIU must find among the images when it starts."""
+        pids = [task.pid for task in found]
+        if self.rootless and (watched := inotify.watched(pids)):
+            inotify.write(images, inotify.names(watched, pids))
+
+    def fix_images(self, images: int) -> None:
+        """Correct the images that CRIU has written."""
+        self._restarted = list(interrupted_calls.wait_on(images, self.waits))
+        stops.drop_continue(images)
+        labels.drop(images, labels.own())
+        if self.rootless:
+            anonymous_memory.join(images)
+
+    def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
+        """Write relay.img for the stopped tree, and return the size of all images.
+
+        `own` has the caller's entries: at least "relay" and "last".  The defaults are those of a tree without a pod.
+        """
+        pids = [task.pid for task in found]
+        state = {
+            "version": 1,
+            "root": self.root,
+            "pids": processes.numbers(found),
+            "papers": processes.papers(found),
+            "stopped": 0,
+            "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
+            "tcp": "",
+            "lazy": False,
+            "connections": [],
+            "asleep": self.asleep,
+            "owed": [[pid] for pid in self.owed],
+            "waits": self.waits.save(self._restarted),
+            "settings": {str(thread): values for thread, values in self.settings.items()},
+            "timers": timers.look(self._timer_fds, clock),
+            "listings": listings.look(pids),
+        }
+        podimages.write_relay(images, state | own)
+        return podimages.sum_of_images(images)
+
+    # -- at the destination
+
+    def load(self, saved: dict[str, Any], clock: Clock) -> None:
+        """Take over what `save` wrote; an older engine writes fewer entries."""
+        self.asleep = saved["asleep"]
+        self.owed = [pid for (pid,) in podimages.rows(saved.get("owed", []), 1)]
+        self.waits = Waits.load(podimages.rows(saved.get("waits", []), interrupted_calls.SAVED), clock)
+        self.settings = settings.load(saved.get("settings", {}))
+        self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)
+        self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
+
+    def give(self, missing: settings.Missing) -> None:
+        """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
+        listings.go_on(self._listings)
+        for thread, wanted in self.settings.items():
+            missing.note(thread, settings.give(thread, wanted))
+
+    def before_resume(self, clock: Clock) -> None:
+        """Start what depends on the time, at the last moment."""
+        timers.set_again(self._timers, clock)
