@@ -102,7 +102,7 @@ class Protected:
 
     def say(self, kind: str, text: str) -> None:
         """Tell the job's terminal, and the events of the cluster."""
-        self.home.terminal.tell(requests.Notice(text))
+        self.home.terminal.tell(requests.Notice(text, routine=True))
         if self._shared and kind == "error":  # all users read events, and the reason names files
             text = "trouble with its checkpoints; its owner sees why in omview jobs, or omview checkpoints"
         self._context.cluster.event(kind, self.home.meta.name, text)

@@ -11,7 +11,7 @@ import sys
 import click
 
 from omcore.client import SocketClient, connect
-from omcore.errors import EngineUnreachable, ProtocolError, UsageError
+from omcore.errors import EngineUnreachable, ProtocolError, Refused, UsageError
 from omcore.language.ports import parse_ports
 from omcore.launch import connect_or_start
 from omcore.protocol import requests
@@ -23,6 +23,7 @@ from omview.cli.run_each import MOST_AT_ONCE, run_each
 from omview.cli.sizes import seconds, size
 from omview.terminal.attach import Attachment, end_like
 from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_size
+from omview.terminal.delivery import DIFFERS, Deliveries
 
 
 @click.command(context_settings={"ignore_unknown_options": False, "allow_interspersed_args": False})
@@ -253,9 +254,17 @@ async def _logs(word: str, follow: bool) -> None:
 async def _print(client: SocketClient, job: JobId, follow: bool) -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     stream = client.logs(job, follow)
+    deliveries = Deliveries()
+    targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
+    for target in targets.values():
+        target.catch_up()
     async for item in stream:
         if isinstance(item, requests.Output):
-            target = sys.stderr.buffer if item.stream == "err" else sys.stdout.buffer
-            target.write(item.data)
-            target.flush()
+            targets[item.stream].write(item.offset, item.data)
             stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
+        elif isinstance(item, requests.Rewound):
+            targets[item.stream].rewind(item.offset)
+    for target in targets.values():
+        target.finish()
+    if any(target.differs for target in targets.values()):
+        raise Refused(DIFFERS.capitalize(), f"See: omview logs {job}")

@@ -24,6 +24,7 @@ from omcore.text import NotText, clean, decode, lines_of
 from omcore.types import NodeState, RunSpec, replace
 from omview import format as fmt
 from omview.cli.errors import INTERRUPTED
+from omview.terminal.repeats import Repeats
 
 MOST_AT_ONCE = 200
 PER_CONNECTION = 32  # an engine takes 64 requests on one
@@ -181,7 +182,8 @@ class Each:
                         self._clear()
                         click.echo(f"omview: {clean(item.text, 400)}", err=True)
                     case requests.JobEnded():
-                        return _ending(item)
+                        lines.flush()
+                        return _ending(item) or ("a restart changed output that was printed" if lines.differs else "")
         finally:
             self._streams.discard(stream)
             lines.flush()
@@ -212,12 +214,18 @@ class _Lines:
         self._write = write
         self._had = dict.fromkeys(FDS, 0)
         self._kept = dict.fromkeys(FDS, b"")
+        self._repeats = {name: Repeats() for name in FDS}
+
+    @property
+    def differs(self) -> bool:
+        """Whether the job went on from an earlier moment, and then wrote something else."""
+        return any(one.differs for one in self._repeats.values())
 
     def take(self, item: requests.Output) -> None:
         """Add bytes at an offset; known bytes are skipped."""
         new = item.data[max(0, self._had[item.stream] - item.offset) :]
         self._had[item.stream] = max(self._had[item.stream], item.offset + len(item.data))
-        kept = self._kept[item.stream] + new
+        kept = self._kept[item.stream] + self._repeats[item.stream].take(self._had[item.stream] - len(new), new)
         end = len(kept) if len(kept) > LINE_MOST else kept.rfind(b"\n") + 1
         if end:
             self._write(item.stream, kept[:end])
@@ -226,12 +234,12 @@ class _Lines:
     def rewind(self, item: requests.Rewound) -> None:
         """Expect the output after this offset once more."""
         self._had[item.stream] = min(self._had[item.stream], item.offset)
-        self._kept[item.stream] = b""
+        self._repeats[item.stream].rewind(item.offset)
 
     def flush(self) -> None:
         """Print the rest, with a newline if it has none, because another job's line may follow."""
-        for name, rest in self._kept.items():
-            if rest:
+        for name, kept in self._kept.items():
+            if rest := kept + self._repeats[name].finish():
                 self._write(name, rest + b"\n")
                 self._kept[name] = b""
 

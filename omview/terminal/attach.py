@@ -20,6 +20,7 @@ from omcore.linux.raw_terminal import RawTerminal, foreground
 from omcore.protocol import requests
 from omcore.types import JobId, RunSpec
 from omview.terminal.caller import Caller, window_size
+from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.writer import Writer
 
 CHUNK = 64 * 1024
@@ -86,6 +87,8 @@ class Attachment:
         self._caller = Caller()
         self._raw: RawTerminal | None = None
         self._writers: dict[str, Writer] = {}
+        self._deliveries = Deliveries()
+        self._differs = False  # a restart has spoilt what the caller got
         self._received = dict.fromkeys(ORDER, 0)  # next offset we expect
         self._written = dict.fromkeys(ORDER, 0)
         self._broken: set[str] = set()
@@ -103,7 +106,6 @@ class Attachment:
         self._watched: tuple[int, ...] = ()
         self._status = 0  # when the caller leaves: 0, or minus the signal that made us leave
         self._left = asyncio.Event()
-        self._idle = asyncio.Event()
         self._room = asyncio.Event()
 
     # -- life
@@ -187,12 +189,12 @@ class Attachment:
                 case requests.Stopped():
                     self._suspend(item.signum)
                 case requests.Notice():
-                    self._say(item.text)
+                    self._say(item.text, item.routine)
                 case requests.JobEnded():
-                    await self._flush()
+                    await asyncio.gather(*(writer.finish() for writer in self._writers.values()))
                     if item.text:
                         self._say(item.text)
-                    if item.status == 0 and self._lost_output:
+                    if item.status == 0 and (self._lost_output or self._differs):
                         return 1
                     return 255 if item.status is None else item.status
                 case _:
@@ -204,6 +206,8 @@ class Attachment:
         self._job, self._tty = item.job, item.tty
         for name in self._broken:
             self._close_output(name)
+        for name in () if first and self._own else ORDER:
+            self._writer(name).catch_up()
         for number in self._early:
             self._stream_signal(number)
         self._early.clear()
@@ -231,13 +235,14 @@ class Attachment:
         if not data:
             return
         self._received[item.stream] = expected + len(data)
-        writer = self._writers.get(item.stream)
-        if writer is None:
-            fd = self._caller.screen if item.stream == "tty" else STREAM_FDS[item.stream]
-            name = item.stream
-            writer = Writer(1 if fd is None else fd, lambda size, error: self._wrote(name, size, error))
-            self._writers[item.stream] = writer
-        writer.put(data)
+        self._writer(item.stream).put(expected, data)
+
+    def _writer(self, name: str) -> Writer:
+        if name not in self._writers:
+            fd = self._caller.screen if name == "tty" else STREAM_FDS[name]
+            delivery = self._deliveries.open(name, 1 if fd is None else fd)
+            self._writers[name] = Writer(delivery, lambda size, error: self._wrote(name, size, error))
+        return self._writers[name]
 
     def _rewound(self, item: requests.Rewound) -> None:
         """Expect output after this offset once more."""
@@ -245,10 +250,11 @@ class Attachment:
         if again > 0:
             self._received[item.stream] -= again
             self._written[item.stream] -= again
+            self._writer(item.stream).rewind(item.offset)
 
     def _wrote(self, name: str, size: int, error: OSError | None) -> None:
         self._written[name] += size
-        if self._stream is not None:
+        if size and self._stream is not None:
             self._stream.send(requests.Consumed(name, self._written[name]))
         if error is not None and name not in self._broken:
             self._broken.add(name)
@@ -260,19 +266,13 @@ class Attachment:
                 self._close_output(name)
             else:  # the job has its output for others too: it is only we who leave
                 self._leave(-signal.SIGPIPE if gone else 1)
-        if self._written == self._received:
-            self._idle.set()
+        if self._writers[name].delivery.differs and not self._differs:
+            self._differs = True
+            self._say(f"{DIFFERS} See: omview logs {self._job}")
 
     def _close_output(self, name: str) -> None:
         if self._stream is not None:
             self._stream.send(requests.CloseOutput(name))
-
-    async def _flush(self) -> None:
-        while self._written != self._received:
-            self._idle.clear()
-            await self._idle.wait()
-        for writer in self._writers.values():
-            writer.put(None)
 
     # -- input
 
@@ -447,10 +447,9 @@ class Attachment:
             self._stream.send(requests.Resize(*window_size(self._caller.screen)))
         self._start_reading()
 
-    def _say(self, text: str) -> None:
+    def _say(self, text: str, routine: bool = False) -> None:
         ending = "\r\n" if self._raw is not None else "\n"
-        with contextlib.suppress(OSError):
-            os.write(2, f"omview: {text}{ending}".encode(errors="replace"))
+        self._deliveries.say(f"omview: {text}{ending}".encode(errors="replace"), routine)
 
 
 def end_like(status: int) -> int:

@@ -4,38 +4,54 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import queue
 import threading
 from collections.abc import Callable
+from functools import partial
+
+from omview.terminal.delivery import Delivery
 
 
 class Writer(threading.Thread):
-    """Writes one stream to one descriptor in a thread, so that a paused pager does not stop the signals."""
+    """Delivers one stream in a thread, so that a paused pager does not stop the signals."""
 
-    def __init__(self, fd: int, done: Callable[[int, OSError | None], None]) -> None:
+    def __init__(self, delivery: Delivery, done: Callable[[int, OSError | None], None]) -> None:
         super().__init__(daemon=True)
-        self._fd = fd
+        self.delivery = delivery
         self._done = done
         self._loop = asyncio.get_running_loop()
-        self._items: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+        self._steps: queue.SimpleQueue[tuple[Callable[[], None], int] | None] = queue.SimpleQueue()
         self._broken: OSError | None = None
+        self._ended = asyncio.Event()
         self.start()
 
-    def put(self, data: bytes | None) -> None:
-        """Queue bytes; None ends the thread."""
-        self._items.put(data)
+    def put(self, offset: int, data: bytes) -> None:
+        """Queue bytes."""
+        self._steps.put((partial(self.delivery.write, offset, data), len(data)))
+
+    def rewind(self, offset: int) -> None:
+        """Queue `Delivery.rewind`."""
+        self._steps.put((partial(self.delivery.rewind, offset), 0))
+
+    def catch_up(self) -> None:
+        """Queue `Delivery.catch_up`."""
+        self._steps.put((self.delivery.catch_up, 0))
+
+    async def finish(self) -> None:
+        """Wait until all is delivered, and end the thread."""
+        self._steps.put((self.delivery.finish, 0))
+        self._steps.put(None)
+        await self._ended.wait()
 
     def run(self) -> None:
         """Thread body."""
-        while (data := self._items.get()) is not None:
-            view = memoryview(data)
-            while view and self._broken is None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            while (item := self._steps.get()) is not None:
+                step, size = item
                 try:
-                    view = view[os.write(self._fd, view) :]
-                except BlockingIOError:
-                    threading.Event().wait(0.01)  # somebody left the descriptor non-blocking
+                    if self._broken is None:
+                        step()
                 except OSError as error:
                     self._broken = error
-            with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._done, len(data), self._broken)
+                self._loop.call_soon_threadsafe(self._done, size, self._broken)
+            self._loop.call_soon_threadsafe(self._ended.set)

@@ -23,6 +23,7 @@ from omcore.runtime.control_socket import Channel, ControlServer
 from omcore.types import ClusterView, JobId, JobState, JobView, NodeId
 from omview.terminal.attach import Escape, not_ignored
 from omview.terminal.caller import pack_termios, window_size
+from omview.terminal.delivery import Deliveries
 from omview.terminal.writer import Writer
 
 pytestmark = pytest.mark.slow
@@ -79,15 +80,14 @@ def read_all(fd: int, size: int) -> bytes:
 async def test_a_writer_keeps_the_order_and_a_slow_reader_stops_nobody_else() -> None:
     read, write = os.pipe()
     wrote = Wrote()
-    writer = Writer(write, wrote)
+    writer = Writer(Deliveries().open("out", write), wrote)
     parts = [bytes([65 + n]) * 50_000 for n in range(8)]  # more than a pipe holds
-    for part in parts:
-        writer.put(part)
+    for number, part in enumerate(parts):
+        writer.put(number * len(part), part)
     assert await asyncio.to_thread(read_all, read, 400_000) == b"".join(parts)
     await wrote.total(400_000)
     assert wrote.error is None
-    writer.put(None)
-    await asyncio.to_thread(writer.join)
+    await writer.finish()
     os.close(write)
 
 
@@ -95,13 +95,12 @@ async def test_a_writer_says_that_its_reader_is_gone_and_goes_on_counting() -> N
     read, write = os.pipe()
     os.close(read)
     wrote = Wrote()
-    writer = Writer(write, wrote)
-    writer.put(b"x")
-    writer.put(b"yy")
+    writer = Writer(Deliveries().open("out", write), wrote)
+    writer.put(0, b"x")
+    writer.put(1, b"yy")
     await wrote.total(3)
     assert isinstance(wrote.error, BrokenPipeError)
-    writer.put(None)
-    await asyncio.to_thread(writer.join)
+    await writer.finish()
     os.close(write)
 
 
@@ -109,12 +108,11 @@ async def test_a_writer_waits_for_a_descriptor_that_somebody_made_non_blocking()
     read, write = os.pipe()
     os.set_blocking(write, False)
     wrote = Wrote()
-    writer = Writer(write, wrote)
-    writer.put(bytes(200_000))
+    writer = Writer(Deliveries().open("out", write), wrote)
+    writer.put(0, bytes(200_000))
     assert await asyncio.to_thread(read_all, read, 200_000) == bytes(200_000)
     await wrote.total(200_000)
-    writer.put(None)
-    await asyncio.to_thread(writer.join)
+    await writer.finish()
     os.close(write)
 
 

@@ -180,8 +180,8 @@ class HomeStreams:
         again = sum(self.terminal.rewind(stream, offset) for stream, offset in zip(STREAMS, began, strict=True))
         self._home.write_down(replace(self._home.meta, floor=floor))
         where = self._context.cluster.name(self._home.owner)
-        text = f"it goes on on {where} from the cut; the last {again} bytes of its output come again"
-        self.terminal.tell(requests.Notice(text))
+        text = f"it goes on on {where} from the cut; it writes the last {again} bytes of its output anew"
+        self.terminal.tell(requests.Notice(text, routine=True))
         self._home.note = text
         self._context.cluster.event("back", self._home.meta.name, text)
         return False

@@ -46,7 +46,7 @@ class Output(msgspec.Struct, frozen=True):
 
 
 class Rewound(msgspec.Struct, frozen=True):
-    """A person chose that the job goes on from an earlier moment: this stream goes on at `offset`, once more."""
+    """The job goes on from an earlier moment: this stream goes on at `offset`, once more."""
 
     stream: str
     offset: int
@@ -110,6 +110,7 @@ class Notice(msgspec.Struct, frozen=True):
     """One line for the person at the terminal."""
 
     text: str
+    routine: bool = False  # better left out than mixed into the job's output
 
 
 class JobEnded(msgspec.Struct, frozen=True):

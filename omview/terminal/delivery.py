@@ -1,0 +1,87 @@
+"""Writes a job's output to the caller's descriptors so that a restart of the job leaves each byte there once.
+
+A regular file is cut back.  A pipe, or a file that others write to as well, gets nothing twice while the job repeats
+itself exactly; where it does not, the caller is told.  A terminal shows the output again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+import time
+
+from omview.terminal.output_file import OutputFile
+from omview.terminal.repeats import Repeats
+
+DIFFERS = "after its restart the job's output is not what the reader already has, so the reader gets both versions."
+
+
+class Delivery:
+    """One stream and its descriptor.  Blocking, for one thread; the methods raise OSError."""
+
+    def __init__(self, name: str, fd: int, file: OutputFile | None, repeats: Repeats | None) -> None:
+        self._name = name
+        self._fd = fd
+        self._file = file
+        self._repeats = repeats
+
+    @property
+    def differs(self) -> bool:
+        """Whether the reader has other bytes than the job's output."""
+        return self._repeats is not None and self._repeats.differs
+
+    def write(self, offset: int, data: bytes) -> None:
+        self._write(self._repeats.take(offset, data) if self._repeats else data)
+
+    def rewind(self, offset: int) -> None:
+        """Expect the stream from this earlier offset on."""
+        if self._repeats is None or (count := self._repeats.delivered - offset) <= 0:
+            return
+        if self._file and self._file.cut(self._name, self._fd, count):
+            self._repeats.begin_at(offset)
+        else:
+            self._repeats.rewind(offset)
+
+    def catch_up(self) -> None:
+        """See `Repeats.catch_up`."""
+        if self._repeats:
+            self._repeats.catch_up()
+
+    def finish(self) -> None:
+        """The stream has ended."""
+        if self._repeats:
+            self._write(self._repeats.finish())
+
+    def _write(self, data: bytes) -> None:
+        view = memoryview(data)
+        while view:
+            try:
+                view = view[self._file.write(self._name, self._fd, view) if self._file else os.write(self._fd, view) :]
+            except BlockingIOError:
+                time.sleep(0.01)  # somebody left the descriptor non-blocking
+
+
+class Deliveries:
+    """All descriptors of one caller."""
+
+    def __init__(self) -> None:
+        self._files: dict[tuple[int, int], OutputFile] = {}
+
+    def open(self, name: str, fd: int) -> Delivery:
+        """Return the delivery of a stream."""
+        try:
+            info = os.fstat(fd)
+        except OSError:  # the first write will tell
+            return Delivery(name, fd, None, None)
+        file = self._files.setdefault((info.st_dev, info.st_ino), OutputFile()) if stat.S_ISREG(info.st_mode) else None
+        return Delivery(name, fd, file, None if stat.S_ISCHR(info.st_mode) else Repeats())
+
+    def say(self, line: bytes, routine: bool = False) -> None:
+        """Write a line of our own to standard error; a `routine` one never into the job's standard output."""
+        with contextlib.suppress(OSError):
+            if routine and not os.isatty(2) and os.path.sameopenfile(1, 2):
+                with open(os.open("/dev/tty", os.O_WRONLY | os.O_NOCTTY), "wb") as terminal:
+                    terminal.write(line)
+            else:
+                self.open("omview", 2).write(0, line)

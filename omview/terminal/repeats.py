@@ -1,0 +1,111 @@
+"""Keeps output that a restarted job writes again away from a reader who has it already.  Pure.
+
+Bytes in a pipe cannot be taken back.  So each delivered piece leaves a checksum, and what comes again is dropped for as
+long as it is the same.
+"""
+
+from __future__ import annotations
+
+import zlib
+from array import array
+from bisect import bisect_right
+
+from omcore.protocol.codec import CHUNK
+
+MOST_PIECES = 1 << 21
+"""The older half is forgotten beyond this; a piece takes 16 bytes."""
+_ANY, _NONE = -1, -2  # in place of a checksum: all bytes fit, and none
+
+
+class Repeats:
+    """One stream, from `start` on."""
+
+    def __init__(self, start: int = 0) -> None:
+        self.differs = False  # the reader has bytes that the job did not write again, or nobody can tell
+        self._held: list[bytes] = []  # of the next piece to compare, until it is complete
+        self._due_ends, self._due_sums = array("q"), array("q")  # pieces that must come again, the last first
+        self._ends, self._sums = array("q", [start]), array("q")  # pieces that need not; one more end than sums
+        self._live_from: int | None = 0
+
+    @property
+    def delivered(self) -> int:
+        """The reader has everything before this offset."""
+        return self._due_ends[0] if self._due_ends else self._ends[-1]
+
+    @property
+    def _expected(self) -> int:
+        return self._ends[-1] + sum(map(len, self._held))
+
+    def catch_up(self) -> None:
+        """Note that what comes next may have been written while nobody was connected."""
+        self._live_from = None
+
+    def take(self, offset: int, data: bytes) -> bytes:
+        """Return what must be delivered now that these bytes have come."""
+        before = b""
+        if offset != self._expected:
+            before = self.finish()
+            self.begin_at(offset)
+        if self._live_from is None and len(data) < CHUNK:
+            self._live_from = offset + len(data)
+        while data and self._due_ends:
+            missing = self._due_ends[-1] - self._expected
+            self._held.append(data[:missing])
+            if len(data) < missing:
+                return b""
+            data = data[missing:]
+            if self._due_sums[-1] not in (_ANY, zlib.crc32(b"".join(self._held))):
+                before = self.finish()
+                break
+            self._due_ends.pop()
+            self._due_sums.pop()
+            self._release()
+        self._note(data)
+        return before + data if before else data
+
+    def rewind(self, offset: int) -> None:
+        """Expect the stream from this earlier offset on."""
+        while self._held and (over := self._expected - offset) > 0:
+            if rest := self._held.pop()[:-over]:
+                self._held.append(rest)
+        if offset >= self._ends[-1]:
+            return
+        at = bisect_right(self._ends, offset)
+        inside = self._ends[max(at - 1, 0)] != offset
+        # Home acknowledges bytes of a piece only when the job has written all of it.  So the rest of a piece in which a
+        # checkpoint begins is in that checkpoint, unless the piece was made up later, from the log.
+        if at == 0 or (inside and (self._live_from is None or offset < self._live_from)):
+            self.differs = True
+            self.begin_at(offset)
+            return
+        self._due_ends.extend(reversed(self._ends[at:]))
+        self._due_sums.extend(reversed(self._sums[at - 1 :]))
+        del self._ends[at:], self._sums[at - 1 :]
+        if inside:
+            self._due_sums[-1] = _ANY
+            self._ends.append(offset)
+            self._sums.append(_NONE)
+
+    def finish(self) -> bytes:
+        """Stop comparing; return the bytes that were held back."""
+        self.differs |= bool(self._due_ends)
+        del self._due_ends[:], self._due_sums[:]
+        return self._release()
+
+    def begin_at(self, offset: int) -> None:
+        """Forget all that was delivered."""
+        del self._due_ends[:], self._due_sums[:]
+        self._held, self._ends, self._sums = [], array("q", [offset]), array("q")
+
+    def _release(self) -> bytes:
+        held, self._held = self._held, []
+        for piece in held:
+            self._note(piece)
+        return b"".join(held)
+
+    def _note(self, piece: bytes) -> None:
+        if len(self._sums) >= MOST_PIECES:
+            del self._ends[: MOST_PIECES // 2], self._sums[: MOST_PIECES // 2]
+        if piece:
+            self._ends.append(self._ends[-1] + len(piece))
+            self._sums.append(zlib.crc32(piece))
