@@ -16,7 +16,7 @@ PROGRAM = """
 import ctypes, os, select, struct, subprocess, threading
 libc = ctypes.CDLL(None)
 timer = libc.timerfd_create(1, 0)
-libc.timerfd_settime(timer, 0, struct.pack("4q", 0, 10**6, 0, 10**6), None)
+libc.timerfd_settime(timer, 0, struct.pack("4q", 0, 1, 0, 1), None)  # whoever asks is told that no time is left
 select.select([timer], [], [])
 span, rest = struct.pack("qq", 2**63 - 1, 0), ctypes.create_string_buffer(16)
 calls = lambda: libc.nanosleep(span, rest), lambda: libc.nanosleep(span, None), lambda: libc.poll(None, 0, 10**6)

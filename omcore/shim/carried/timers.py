@@ -46,6 +46,8 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
             with open(f"/proc/self/fdinfo/{fd}", encoding="ascii") as file:
                 fields = dict(line.split(":", 1) for line in file if ":" in line)
             kind, flags, ticks = int(fields["clockid"]), int(fields["settime flags"], 8), int(fields["ticks"])
+            if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
+                left = every
             timers.append([pid, number, kind, flags, _now(kind, clock) + left if left else 0, every, ticks])
         except (OSError, KeyError):
             continue
