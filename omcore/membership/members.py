@@ -16,6 +16,7 @@ from omcore.protocol import messages
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.transport.listen_addresses import Listening
+from omcore.trust.pass_expiry import expired
 from omcore.trust.passes import Role
 from omcore.types import NodeId, NodeInfo
 
@@ -63,12 +64,22 @@ class Membership:
         if len(members) > 1 or invitations:
             await self._listening.open()
         self._numbered()
+        self._report_expired(now)
         context.cluster.set_members((member.id, member.number) for member in members if member.number)
         context.gossip.set_members([member.number for member in members if member.number])
         others = [member.id for member in members if member.id != context.me and member.number]
         self._peers.follow(frozenset(others), invitations)
         self._greeting.greet(others)
         context.changed()
+
+    def _report_expired(self, now: float) -> None:
+        """Say why members go whose passes ran out, while their names are still known."""
+        context = self._context
+        for key in context.cluster.infos:
+            if key != context.me and expired(context.state.roster, key, now):
+                name = context.cluster.name(key)
+                context.cluster.event("left", name, "its pass ran out; a new invitation brings it back")
+                context.audit.note("expired", node=name, key=context.audit.key(key))
 
     def addressed(self, node: NodeId) -> None:
         """A member's address is new to us: it may not know ours either, so greet it there."""

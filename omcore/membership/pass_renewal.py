@@ -64,12 +64,7 @@ class PassRenewal:
 
     def _notice(self, wall: float) -> None:
         context = self._context
-        out = frozenset(key for key in (*context.cluster.infos, *self._out) if expired(context.state.roster, key, wall))
-        for key in out - self._out - {context.me}:
-            context.cluster.event(
-                "left", context.cluster.name(key), "its pass ran out; a new invitation brings it back"
-            )
-            context.audit.note("expired", node=context.cluster.name(key), key=context.audit.key(key))
+        out = frozenset(key for key in context.cluster.infos if expired(context.state.roster, key, wall))
         if out != self._out:
             self._out = out
             context.spawn(self._news.heed())

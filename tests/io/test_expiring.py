@@ -10,6 +10,7 @@ import pytest
 from omcore.errors import OmError
 from omcore.membership import pass_renewal
 from omcore.paths import SHARED_MEMORY
+from omcore.protocol.messages import TakeEntries
 from omcore.trust import pass_expiry
 from tests.io.enginekit import Engine, ash, birch, meet, root, seen
 
@@ -57,8 +58,10 @@ async def test_a_pass_that_ran_out_is_refused_said_and_brought_back_by_an_invita
     roster.life_s = 1
     key = ash.node.state.cluster_key()
     assert key is not None
-    await ash.node.roster_news.signed(roster.renew(key, birch.node.me, time.time()).raw)
+    short = roster.renew(key, birch.node.me, time.time()).raw
     roster.life_s = 0
+    await birch.node.roster_news.take(TakeEntries(short, b""))  # it may run out before ash could send it
+    await ash.node.roster_news.changed()
     view = await ash.until(lambda view: len(view.nodes) == 1)
     assert any("its pass ran out" in event.text for event in view.events)
     assert any(line["event"] == "expired" and line["node"] == "birch" for line in ash.audit())
@@ -75,6 +78,19 @@ async def test_a_pass_that_ran_out_is_refused_said_and_brought_back_by_an_invita
     for engine in (ash, birch):
         await engine.names("ash", "birch")
     await birch.until(lambda view: not any("pass ran out" in text for text in view.warnings))
+
+
+async def test_an_expired_pass_is_reported_once_when_other_news_remove_the_node(ash: Engine, birch: Engine) -> None:
+    await meet(ash, birch)
+    roster = ash.node.state.roster
+    roster.life_s = -1
+    roster.renew(ash.node.state.cluster_key(), birch.node.me, time.time())
+    roster.life_s = 0
+    for _ in range(2):
+        await ash.node.roster_news.heed()
+    view = await ash.until(lambda view: len(view.nodes) == 1)
+    assert sum("its pass ran out" in event.text for event in view.events) == 1
+    assert [line["node"] for line in ash.audit() if line["event"] == "expired"] == ["birch"]
 
 
 async def test_a_keyholder_renews_its_own_pass_even_when_it_ran_out(ash: Engine) -> None:
