@@ -19,7 +19,6 @@ from tests.io.enginekit import Engine, ash, birch, root
 
 __all__ = ["ash", "birch", "root"]  # fixtures
 
-OF_PYTEST = doctor.listening(os.getpid()) or frozenset()  # a plugin listens, where no worker runs the tests
 VIEW = SecurityView(NodeId("a" * 64), "user", (), "work", "members", True, 0, ())
 ASH, BIRCH = Keyholder("ash", "AAAA", True), Keyholder("birch", "BBBB", True, me=True)
 KEYS = KeysView("NNNN", "CCCC", 0, (ASH, BIRCH), 3, 0, 0, True, 30.0)
@@ -29,12 +28,17 @@ def worst(lines: tuple[DoctorLine, ...] | list[DoctorLine]) -> set[tuple[str, st
     return {(line.level, line.subject) for line in lines if line.level != "ok"}
 
 
+@pytest.fixture
+def only_new_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The engines share this process with whatever earlier tests have left listening."""
+    before = doctor.listening(os.getpid()) or frozenset()
+    monkeypatch.setattr(doctor, "listening", lambda pid, real=doctor.listening: real(pid) - before)
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs")
-async def test_a_real_engine_alone_and_with_another(
-    ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(doctor, "listening", lambda pid, real=doctor.listening: real(pid) - OF_PYTEST)
+@pytest.mark.usefixtures("only_new_ports")
+async def test_a_real_engine_alone_and_with_another(ash: Engine, birch: Engine) -> None:
     lines = await asyncio.to_thread(security_lines, ash.places)
     assert not [line for line in lines if line.level == "bad"]
     assert DoctorLine("ok", "roster", "1 members, 0 removed") in lines
