@@ -14,6 +14,7 @@ import pytest
 
 from omcore.checkpoint.criu import find_criu
 from omcore.files.home_mount import sftp_server
+from tests.covering import cover
 from tests.e2e.kit import Cluster, counted, finish
 from tests.e2e.test_refusals import refused
 
@@ -42,7 +43,7 @@ def distribution(cluster: Cluster) -> Iterator[str]:
     """A Python and its data that node1 alone has in /opt, which is empty and its own on each node; a path in there."""
     (cluster.shared / "reader.py").write_text(READER)
     for node in ("node1", "node2", "node3"):
-        done = cluster.on(node, "mount", "-t", "tmpfs", "none", "/opt")
+        done = cluster.on(node, "sh", "-c", cover("/opt"))
         if done.returncode:
             pytest.skip(f"hosts may not mount here: {done.stderr}")
     python = Path(sys.executable).resolve()
@@ -86,8 +87,7 @@ def test_what_is_missing_is_named_with_the_fix_or_goes_along_once(cluster: Clust
     assert cluster.omview("node1", "can-move", "brings", "--to", "node2").returncode == 1
     first = moved(cluster, "brings", "node2", "--files", "ship")
     assert first > 3_000_000
-    listed = cluster.on("node2", "ls", "-A", "/opt").stdout
-    assert listed == ""  # it is in the pod alone
+    assert cluster.on("node2", "test", "-e", PLACE).returncode == 1  # it is in the pod alone
     # Node2 hands it on from what it was given, and keeps it: back there nothing is sent.
     assert moved(cluster, "brings", "node3", "--files", "ship") == first
     assert moved(cluster, "brings", "node2", "--files", "ship") == 0
@@ -192,7 +192,7 @@ def test_home_s_files_are_the_guest_s_wherever_it_is(cluster: Cluster, served: s
         wait_for(cluster, "rooted", f"word{number} note{number} note{number}")
         log = cluster.on("node1", "cat", f"{PLACE}/log").stdout
         assert log == "".join(f"{n + 1}\n" for n in range(number + 1))
-        assert cluster.on("node2", "ls", "-A", "/opt").stdout == ""
+        assert cluster.on("node2", "test", "-e", PLACE).returncode == 1
     refused(cluster.omview("node1", "migrate", "rooted", "node3", "--files", "ship"), "files of its home")
     # Home's engine ends without warning; what the job does with home's files does not notice.
     cluster.restart("node1")

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from omcore.checkpoint.criu import find_criu
+from tests.covering import cover
 from tests.e2e.kit import Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
@@ -122,7 +123,7 @@ def test_an_outside_unix_stream_is_named(cluster: Cluster) -> None:
 def test_a_file_that_only_home_has_is_named(cluster: Cluster) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can give a host a disk of its own")
-    own_disk = "mount -t tmpfs none /mnt && echo words > /mnt/only-here"
+    own_disk = f"{cover('/mnt')} && echo words > /mnt/only-here"
     assert cluster.on("node1", "sh", "-c", own_disk).returncode == 0
     job = cluster.start("node1", "--name", "holds", "--", "python3", "-c",
                         "import time; f = open('/mnt/only-here'); time.sleep(600)")  # fmt: skip
@@ -133,7 +134,7 @@ def test_a_file_that_only_home_has_is_named(cluster: Cluster) -> None:
     finally:
         cluster.omview("node1", "kill", "holds")
         finish(job)
-        cluster.on("node1", "umount", "/mnt")
+        cluster.on("node1", "umount", "-l", "/mnt")
 
 
 def test_a_full_destination_refuses_and_the_job_goes_on(cluster: Cluster, ticker: str) -> None:

@@ -27,7 +27,8 @@ from omcore.protocol.codec import MAX_CONTROL_BYTES
 from omcore.runtime.control_socket import frame, read_frame
 from omcore.setup.doctor_pods import CAPABILITIES
 from omcore.types import Account, RunSpec
-from tests.io.enginekit import TALKATIVE, WAIT_S, Engine, meet
+from tests import covering
+from tests.io.enginekit import TALKATIVE, VIEW_S, WAIT_S, Engine, meet
 from tests.io.userkit import criu_for_all
 
 PASSWD = """root:x:0:0:root:/root:/bin/sh
@@ -44,7 +45,10 @@ _CAPABILITIES = ",".join(f"+{name}" for name in CAPABILITIES.values())
 _HIDE = "mount -t proc -o hidepid=2 proc /proc && "
 LIMITED = ["setpriv", f"--bounding-set=-all,{_CAPABILITIES}", "--inh-caps=-all", "--no-new-privs"]
 _BIND = 'mount --bind "$0/passwd" /etc/passwd && mount --bind "$0/group" /etc/group && '
-_COVER = "{{ for i in $(seq 2000); do [ -e {0}/cover ] && exec mount -t tmpfs none {0}; sleep 0.05; done & }} && "
+_COVER = (
+    "mkdir {0} && {{ for i in $(seq 2000); do [ -e {0}/cover ] && exec mount -t tmpfs none {0}; sleep 0.05; done & }}"
+    " && "
+)
 _AS_USER = """
 import ctypes, os, pwd, runpy
 os.initgroups(pwd.getpwuid({0}).pw_name, {0})
@@ -68,15 +72,16 @@ def in_own_world(
 
     `mounts`: directories that are empty there, on a tmpfs of their own.  `limited`: the process has no more privileges
     than the unit of the service gives.  `group`: a control group that it is put in.
-    `cover`: a directory that is empty from the moment on in which somebody makes a file `cover` in it; pods that were
+    `cover`: a new directory that is emptied as soon as somebody makes a file `cover` in it; pods that were
     made before go on seeing what was there.
     """
     place = Path(tempfile.mkdtemp(prefix="omworld", dir=SHARED_MEMORY))
     try:
         (place / "passwd").write_text(PASSWD)
         (place / "group").write_text(GROUP)
-        code = f"import asyncio, {module} as scenes; scene = scenes.{scene}(); scene and asyncio.run(scene)"
-        empty = "".join(f"mount -t tmpfs -o mode=755 none {path} && " for path in mounts)
+        code = f"from omcore.monitor import follow; follow.VIEW_S = {VIEW_S}\n"
+        code += f"import asyncio, {module} as scenes; scene = scenes.{scene}(); scene and asyncio.run(scene)"
+        empty = "".join(f"{covering.cover(path)} && " for path in mounts)
         joined = f'echo $$ > "{group}/cgroup.procs" && ' if group else ""
         later = _COVER.format(cover) if cover else ""
         script = f'{joined}{_BIND}{empty}{later}{_HIDE if hidepid else ""}exec "$@"'

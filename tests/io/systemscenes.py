@@ -139,10 +139,10 @@ def take(path: Path) -> tuple[str, int]:
 
 async def files_go_along_with_a_users_job() -> None:
     async with system_engines() as (ash, birch):
-        os.mkdir("/srv/tools")
-        shutil.copy("/bin/cat", "/srv/tools/cat")
+        os.mkdir("/srv/only-on-ash/tools")
+        shutil.copy("/bin/cat", "/srv/only-on-ash/tools/cat")
         ana = await as_user(ash, ANA)
-        stream = ana.run(job_spec("exec /srv/tools/cat"))
+        stream = ana.run(job_spec("exec /srv/only-on-ash/tools/cat"))
         job = await attached(stream)
         typed = 0
 
@@ -158,9 +158,9 @@ async def files_go_along_with_a_users_job() -> None:
             raise AssertionError("it has ended")
 
         await echoed(b"one\n")
-        os.mkdir("/srv/cover")
-        await until(lambda: not os.listdir("/srv"))
-        await refused(ana.migrate(job, "birch"), "/srv/tools/cat is not on birch")
+        os.mkdir("/srv/only-on-ash/cover")
+        await until(lambda: not os.listdir("/srv/only-on-ash"))
+        await refused(ana.migrate(job, "birch"), "/srv/only-on-ash/tools/cat is not on birch")
         await refused(ana.migrate(job, "birch", files="home"), "opens their files to no other node")
         await refused(ana.migrate(job, "birch", lazy=True), "CRIU never works as root on a user's image")
         assert (await ana.migrate(job, "birch", files="ship")).ok
@@ -171,7 +171,7 @@ async def files_go_along_with_a_users_job() -> None:
         assert as_child(credentials(BOB), lambda: os.listdir(store)) == errno.EACCES
         assert as_child(credentials(ANA), lambda: expect(len(os.listdir(store)) == 1)) == 0
         root = birch.node.jobs.held[job].root_pid()
-        assert as_child(credentials(ANA), lambda: os.stat(f"/proc/{root}/root/srv/tools/cat")) == 0
+        assert as_child(credentials(ANA), lambda: os.stat(f"/proc/{root}/root/srv/only-on-ash/tools/cat")) == 0
         assert as_child(credentials(ANA), lambda: expect(not os.listdir(f"/proc/{root}/root{store.parent}"))) == 0
         assert (await ana.migrate(job, "home", files="ship")).ok  # where it is not any more, either
         await echoed(b"three\n")

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
+import stat
 import subprocess
-import sys
 from pathlib import Path
 
 from omcore.checkpoint.criu import Criu, find_criu
@@ -14,6 +13,7 @@ from omcore.paths import find_paths
 from omcore.pod.pod import PodSpec
 from omcore.types import Account, replace
 from omcore.users.helper import Helper
+from tests import covering
 from tests.io.podkit import Home
 
 
@@ -48,29 +48,19 @@ class HomeOfUser(Home):
         return path
 
 
-AS_NOBODY = """
-set -e
-mount --make-rprivate /
-held=$(mktemp -d -p /dev/shm); i=0
-for place in "$@"; do i=$((i + 1)); mkdir "$held/$i"; mount --bind "$place" "$held/$i"; done
-mount -t tmpfs -o mode=755 none /root; i=0
-for place in "$@"; do i=$((i + 1)); mkdir -p "$place"; mount --bind "$held/$i" "$place"; done
-cd "$WHERE"
-exec setpriv --reuid=61235 --regid=61235 --clear-groups --bounding-set=-all --inh-caps=-all --no-new-privs \\
-    sh -c "$COMMAND"
-"""
-"""What lies below /root is no ordinary user's to read, so what he needs of it is put there once more, for him alone."""
-
-
 def as_nobody(command: list[str], where: Path, timeout: float) -> subprocess.CompletedProcess[str]:
-    """Run a command of ours as a user without any privilege, who can read our Python, our CRIU and `where`."""
-    needed = {Path(sys.base_prefix), Path(sys.prefix), where, find_paths().criu}
-    below = sorted(str(path) for path in needed if path.is_dir() and Path("/root") in path.parents)
+    """Run a command of ours in `where`, as a user without any privilege who can read the clone, its Python and CRIU."""
+    closed = {
+        next((above for above in reversed(place.parents) if not above.stat().st_mode & stat.S_IXOTH), None)
+        for place in covering.needed()
+    }
+    become = "setpriv --reuid=61235 --regid=61235 --clear-groups --bounding-set=-all --inh-caps=-all --no-new-privs"
+    script = " && ".join([*(covering.cover(above) for above in closed if above), f'exec {become} "$@"'])
     home = {"HOME": "/dev/shm", "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
-    environment = {**os.environ, **home, "WHERE": str(where), "COMMAND": shlex.join(command)}
     return subprocess.run(
-        ["unshare", "-m", "bash", "-c", AS_NOBODY, "as-nobody", *below],
-        env=environment,
+        ["unshare", "-m", "sh", "-c", script, "as-nobody", *command],
+        cwd=where,
+        env={**os.environ, **home},
         capture_output=True,
         text=True,
         timeout=timeout,
