@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import compileall
 import signal
 import subprocess
-from collections.abc import Generator
+import sys
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 
 import hypothesis
 import pytest
 
 from tests.e2e.kit import Cluster
+from tests.io.enginekit import VIEW_S
 
 hypothesis.settings.register_profile("house", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
 hypothesis.settings.load_profile("house")
@@ -19,6 +22,21 @@ hypothesis.settings.load_profile("house")
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Write bytecode even under PYTHONDONTWRITEBYTECODE: compiling is most of a collection, and of a shim's start."""
+    sys.dont_write_bytecode = False
+    if not hasattr(config, "workerinput"):
+        for package in ("omcore", "omview"):
+            compileall.compile_dir(config.rootpath / package, quiet=2)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _quick_views() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("omcore.monitor.follow.VIEW_S", VIEW_S)
+        yield
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

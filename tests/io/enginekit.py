@@ -18,7 +18,6 @@ from omcore.audit import Value, read_audit
 from omcore.client import SocketClient, Stream, connect
 from omcore.config import Config, GossipSettings
 from omcore.engine.node import Node
-from omcore.monitor import follow
 from omcore.paths import SHARED_MEMORY, Paths, make_private
 from omcore.protocol import requests
 from omcore.protocol.codec import to_json
@@ -30,8 +29,7 @@ TALKATIVE = GossipSettings(interval_s=0.2)
 LOOK_S = 0.005  # between two looks at what is outside of this process
 
 WAIT_S = 60.0  # for what takes a moment: only a test that fails waits so long
-
-follow.VIEW_S = 0.2  # a face hears every change that soon, not only those that are worth a view of their own
+VIEW_S = 0.2  # for `follow.VIEW_S`: a client hears of every change that soon
 
 
 def note_speed(places: Paths) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import atexit
+import functools
 import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import msgspec
@@ -79,31 +82,32 @@ def test_an_ordinary_user_needs_no_privilege(scenario: str) -> None:
     run_as_user("podrootless", scenario, uid=USER if scenario == "homes_files" else UID)
 
 
+@functools.cache
+def readable_copy() -> tuple[Path, str]:
+    """A copy of the sources that every user can read, made once for this process; and the CRIU for it."""
+    place = Path(tempfile.mkdtemp(prefix="omview-rootless-", dir="/dev/shm"))
+    atexit.register(shutil.rmtree, place)
+    for origin, name in ((ROOT / "omcore", "omcore"), (Path(msgspec.__file__).parent, "msgspec")):
+        shutil.copytree(origin, place / name)  # with the bytecode: compiling takes most of a shim's start
+    shutil.copytree(ROOT / "tests", place / "tests", ignore=shutil.ignore_patterns("__pycache__", "__snapshots__"))
+    criu = os.environ.get("OMVIEW_CRIU", "")
+    if not criu and find_paths().criu.is_dir():  # root's own, which nobody else can read
+        criu = str(shutil.copytree(find_paths().criu, place / "criu", symlinks=True))
+    subprocess.run(["chmod", "-R", "a+rX", str(place)], check=True)
+    return place, criu
+
+
 def run_as_user(module: str, scenario: str, uid: str = UID) -> None:
-    """Run a scenario of a module beside this one as an ordinary user, with his own Python."""
-    place = Path("/dev/shm") / f"omview-rootless-{os.getpid()}-{scenario}"
-    place.mkdir(mode=0o755)
-    try:
-        skip = shutil.ignore_patterns("__pycache__")
-        shutil.copytree(ROOT / "omcore", place / "omcore", ignore=skip)
-        shutil.copytree(Path(msgspec.__file__).parent, place / "msgspec", ignore=skip)
-        (place / "tests/io").mkdir(parents=True)
-        for name in ("podkit.py", f"{module}.py"):
-            shutil.copy(ROOT / "tests/io" / name, place / "tests/io")
-        criu = os.environ.get("OMVIEW_CRIU", "")
-        if not criu and find_paths().criu.is_dir():  # root's own, which nobody else can read
-            criu = str(shutil.copytree(find_paths().criu, place / "criu", symlinks=True))
-        subprocess.run(["chmod", "-R", "a+rX", str(place)], check=True)
-        done = subprocess.run(
-            ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", "--bounding-set=-all", "--inh-caps=-all"]
-            + [SYSTEM_PYTHON, "-m", f"tests.io.{module}", scenario],
-            cwd=place,
-            env={"PATH": "/usr/bin:/bin", "HOME": "/", "OMVIEW_CRIU": criu},
-            capture_output=True,
-            text=True,
-            timeout=100,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-    finally:
-        shutil.rmtree(place)
+    """Run a scenario of a module beside this one as an ordinary user, with the system's Python."""
+    place, criu = readable_copy()
+    done = subprocess.run(
+        ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", "--bounding-set=-all", "--inh-caps=-all"]
+        + [SYSTEM_PYTHON, "-m", f"tests.io.{module}", scenario],
+        cwd=place,
+        env={"PATH": "/usr/bin:/bin", "HOME": "/", "OMVIEW_CRIU": criu},
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr

@@ -117,7 +117,7 @@ def user_words(root: Path, uid: str = UID) -> tuple[list[str], dict[str, str]]:
     home = root / "home"
     home.mkdir()
     for name in ("omcore", "omview", "tests/kinds"):
-        shutil.copytree(PROJECT / name, home / name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(PROJECT / name, home / name)
     python = _environment(home / "venv", _python_for_all(become))
     criu = os.environ.get("OMVIEW_CRIU", "")
     if not criu and find_paths().criu.is_dir():  # root's own, which nobody else can read
@@ -158,7 +158,7 @@ def _copy_library(name: str, place: Path) -> None:
         return
     origin = Path(spec.origin)
     if origin.name == "__init__.py":
-        shutil.copytree(origin.parent, place / origin.parent.name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(origin.parent, place / origin.parent.name)
         for libs in origin.parent.parent.glob(f"*{name}*.libs"):
             shutil.copytree(libs, place / libs.name, dirs_exist_ok=True)
     else:
