@@ -1,7 +1,7 @@
 """`make bench`: the numbers the project promises, each against its reference in the same run.
 
 Prints a table and ends with 1 if a promise is broken.  Runs in a lab of its own; about four minutes.
-bench.py [start] [hop] [idle] [plain] [tui]    only these
+bench.py [start] [hop] [idle] [plain] [tui] [costs]    only these
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from omcore import lab
+from tools.bench_costs import costs
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, gaps, hosts, wait_for, wait_for_gaps
 from tools.tui_cost import Cost, cpu_seconds, pss_mib, tree
 
@@ -162,10 +163,10 @@ def main() -> int:
     os.chdir(HERE.parent)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     compile_all()
-    chosen = sys.argv[1:] or ["start", "hop", "idle", "plain", "tui"]
+    parts = {part.__name__: part for part in (start, hop, idle, plain, tui, costs)}
     kept = True
-    for name in chosen:
-        for number in {"start": start, "hop": hop, "idle": idle, "plain": plain, "tui": tui}[name]():
+    for name in sys.argv[1:] or parts:
+        for number in parts[name]():
             print(number, flush=True)
             kept = kept and number.kept
     return 0 if kept else 1

@@ -78,6 +78,7 @@ SLEEPING = """
 import ctypes, os, select, struct, threading, time
 libc = ctypes.CDLL(None, use_errno=True)
 LENGTH = 3.0
+LONG = 1000
 def span(seconds=LENGTH):
     return ctypes.create_string_buffer(struct.pack("qq", int(seconds), int(seconds % 1 * 1e9)), 16)
 silent, _ = os.pipe()
@@ -104,14 +105,32 @@ def sleep(name):
     until = time.monotonic() + LENGTH
     result = ways[name]()
     late = time.monotonic() - until
-    if late < 0 or result != (-1 if name in WHOLE else 0) or (late > LENGTH * 0.85 and name not in WHOLE):
+    if late < 0 or result != (-1 if name in WHOLE else 0):
         wrong.append((name, result, ctypes.get_errno(), round(late, 2)))
 threads = [threading.Thread(target=sleep, args=(name,)) for name in ways]
-[thread.start() for thread in threads]
+lasting = {
+    "nanosleep": lambda: libc.nanosleep(span(LONG), None),
+    "clock_nanosleep": lambda: libc.clock_nanosleep(1, 0, span(LONG), None),
+    "poll": lambda: libc.poll(asked, 1, LONG * 1000),
+    "epoll_wait": lambda: libc.epoll_wait(waits.fileno(), event, 1, LONG * 1000),
+    "epoll_pwait2": lambda: libc.epoll_pwait2(waits.fileno(), event, 1, span(LONG), None),
+}
+lasting = {name: threading.Thread(target=call, daemon=True) for name, call in lasting.items()}
+def call_of(thread):
+    while (words := open(f"/proc/self/task/{thread.native_id}/syscall").read().split())[0] in ("running", "202"):
+        time.sleep(0.001)
+    return words
+os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})  # the kernel forgets when a thread ran that changes its core
+[thread.start() for thread in (*lasting.values(), *threads)]
+[call_of(thread) for thread in lasting.values()]
 time.sleep(LENGTH * 0.9)
 print("up", flush=True)
 [thread.join() for thread in threads]
 input()
+for name, thread in lasting.items():  # these go on as poll() or epoll_wait(), with the milliseconds that are left
+    words = call_of(thread)
+    if not 0 < int(words[4 if "epoll" in name else 3], 16) < LONG * 1000:
+        wrong.append((name, words))
 print("wrong:", wrong)
 """
 """Threads that sleep in many ways; most of their time is over when it says "up"."""

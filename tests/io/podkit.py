@@ -261,3 +261,19 @@ async def home(own_net: bool = False) -> AsyncIterator[Home]:
         yield place
     finally:
         await place.clean()
+
+
+async def count_output(job: Job) -> int:
+    """Take a job's output without keeping it, until the job ends; return how many bytes it was."""
+    seen = 0
+
+    def count(event: object) -> None:
+        nonlocal seen
+        if isinstance(event, Output):
+            seen = event.offset + len(event.data)
+            job.pod.acknowledge("out", seen)
+        job.sink._changed.set()
+
+    job.pod._on_event = count
+    await job.sink.until(lambda: job.pod.phase == "ended")
+    return seen

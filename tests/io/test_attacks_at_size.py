@@ -7,7 +7,6 @@ import contextlib
 import os
 import re
 import resource
-import statistics
 import subprocess
 import sys
 import time
@@ -24,7 +23,7 @@ from omcore.trust.keys import generate_node_key, load_cluster_key, load_node_key
 from omcore.trust.provision import provision
 from omcore.trust.tokens import split_address
 from omcore.types import NodeId, NodeState
-from tests.io.enginekit import Engine, ash, root, until
+from tests.io.enginekit import WAIT_S, Engine, ash, root, until
 from tests.trees import contents_below
 
 __all__ = ["ash", "root"]  # fixtures
@@ -52,39 +51,28 @@ def many_files() -> Iterator[int]:
 
 
 async def test_two_thousand_idle_strangers(many_files: int) -> None:
-    """SECURITY case 6: a member joins within 100 ms (the median of five); 4 s after the last came all are gone."""
+    """SECURITY case 6: members get in, and all strangers are dropped.  `make bench` measures how soon."""
     if many_files < STRANGERS:
         pytest.skip(f"the hard limit of descriptors allows {many_files} connections, not {STRANGERS}")
     server = generate_node_key()
     there = ZmqTransport(server)
     (address,) = await there.start(["127.0.0.1:0"])
     members = [ZmqTransport(generate_node_key()) for _ in range(5)]
-    loop = asyncio.get_running_loop()
     strangers: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
     try:
         there.set_peers({member._dials.key.id: [] for member in members})
         for _ in range(STRANGERS // 100):  # no more at once than the backlog takes
             some = (asyncio.open_connection(*split_address(address)) for _ in range(100))
             strangers += await asyncio.gather(*some)
-        last = loop.time()
-        took = []
         for member in members:
             await member.start([])
             member.set_peers({server.id: [address]})
-            began = loop.time()
             member.send(server.id, b"let me in")
             assert (await there.receive()).data == b"let me in"
-            took.append(loop.time() - began)
-        assert statistics.median(took) < 0.1, took
-
-        async def dropped(reader: asyncio.StreamReader) -> float:
-            with contextlib.suppress(ConnectionError):
-                while await reader.read(4096):
-                    pass
-            return loop.time() - last
-
-        gone = await asyncio.gather(*(dropped(reader) for reader, _ in strangers))
-        assert statistics.quantiles(gone, n=100)[-1] < 4.0, max(gone)
+        async with asyncio.timeout(WAIT_S):
+            for reader, _ in strangers:
+                with contextlib.suppress(ConnectionError):
+                    await reader.read()
     finally:
         for _, writer in strangers:
             writer.close()
@@ -112,7 +100,7 @@ async def sixteen(root: Path) -> AsyncIterator[tuple[list[Engine], Path]]:
 
 
 async def test_a_forgotten_node_that_streams_is_refused_by_all_sixteen(sixteen: tuple[list[Engine], Path]) -> None:
-    """SECURITY case 12: refused by all within 10 s, while it sends to all of them; dialling again is answered 400."""
+    """SECURITY case 12: refused by all, while it sends to all of them; dialling again is answered 400."""
     engines, state = sixteen
     for engine in engines:
         await engine.until(lambda view: sum(node.state is NodeState.UP for node in view.nodes) >= NODES - 1)
@@ -124,12 +112,8 @@ async def test_a_forgotten_node_that_streams_is_refused_by_all_sixteen(sixteen: 
     streaming = asyncio.create_task(_stream(streamer, list(where)))
     try:
         await until(lambda: all(engine.node.transport._tally.of(key.id).received > 3 for engine in engines))
-        loop = asyncio.get_running_loop()
-        began = loop.time()
         await engines[0].client.forget_node(str(NODES))
         await until(lambda: all("refused" in link.error for link in streamer.links().values()), 30)
-        took = loop.time() - began
-        assert took < 10.0, took
         assert all(link.dials > 1 for link in streamer.links().values())
         assert all(key.id not in engine.node.transport._names for engine in engines)
     finally:

@@ -1,8 +1,10 @@
 """How memory travels: held to a rate, compressed, and what a compressed frame may not do."""
 
+import asyncio
 import os
 import random
 import time
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -18,34 +20,49 @@ __all__ = ["dest", "source"]
 WORDS = random.Random(1).randbytes(1000) * (CHUNK // 1000)
 
 
-async def deliver(source: Path, dest: Path, rate: int = 0, compress: str = "off") -> float:
-    """Send all files; how long that took."""
-    ticket = new_ticket()
+async def deliver(source: Path, dest: Path, rate: int = 0, compress: str = "off") -> tuple[float, int]:
+    """Send all files; return how long that took, and how many bytes crossed the connection."""
+    ticket, crossed = new_ticket(), 0
     receiver = BulkReceiver(dest, ticket, ROOM)
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, rate=rate, compress=compress)
-    await sender.start()
-    began = time.monotonic()
-    await sender.go(FILES)
-    took = time.monotonic() - began
-    await sender.seal()
-    await receiver.sealed()
-    await sender.close()
-    await receiver.close()
-    return took
+    port = await receiver.start()
+
+    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal crossed
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(CHUNK):
+                crossed += len(data)
+                writer.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        back, forth = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(pass_on(reader, forth), pass_on(back, writer))
+
+    async with await asyncio.start_server(relay, "127.0.0.1", 0) as between:
+        address = f"127.0.0.1:{between.sockets[0].getsockname()[1]}"
+        sender = BulkSender(source, address, ticket, rate=rate, compress=compress)
+        await sender.start()
+        began = time.monotonic()
+        await sender.go(FILES)
+        took = time.monotonic() - began
+        await sender.seal()
+        await receiver.sealed()
+        await sender.close()
+        await receiver.close()
+    return took, crossed
 
 
 async def test_rate_is_kept(source: Path, dest: Path) -> None:
-    assert await deliver(source, dest, rate=8_000_000) >= (3_000_001 - 2_000_000 - CHUNK) / 8e6
+    took, _ = await deliver(source, dest, rate=8_000_000)
+    assert took >= (3_000_001 - 2_000_000 - CHUNK) / 8e6
     assert (dest / "pages-1.img").read_bytes() == (source / "pages-1.img").read_bytes()
 
 
 @pytest.mark.parametrize("mode", ["zstd", "auto"])
 async def test_compressed_images_arrive_as_they_were(source: Path, dest: Path, mode: str) -> None:
     (source / "pages-1.img").write_bytes(WORDS * 8 + os.urandom(300_000))
-    # At this rate the file would take seconds if it were not compressed.
-    took = await deliver(source, dest, rate=400_000 if mode == "zstd" else 0, compress=mode)
+    _, crossed = await deliver(source, dest, compress=mode)
     assert (dest / "pages-1.img").read_bytes() == (source / "pages-1.img").read_bytes()
-    assert took < 4.0
+    assert 300_000 < crossed < (400_000 if mode == "zstd" else 9 * CHUNK + 400_000)
 
 
 def packed(plain: bytes, announced: int | None = None, known: bool = True) -> memoryview:

@@ -10,7 +10,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -217,8 +216,6 @@ def test_the_server_ends_with_its_lease(tmp_path: Path) -> None:
     home = Home(tmp_path)
     end, process = home.guest(("127.0.0.1", home.port))
     assert exchange(end, b"x") == b"x"
-    started = time.monotonic()
     home.lease.unlink()
     assert home.process.wait(20) == 0
     assert process.wait(20) == 0
-    assert time.monotonic() - started < 20

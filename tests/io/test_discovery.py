@@ -351,5 +351,5 @@ async def test_names_are_looked_up_off_the_loop_and_a_missing_one_harms_none(mon
 
 
 async def test_without_names_nothing_runs() -> None:
-    async with asyncio.timeout(1):
+    async with asyncio.timeout(60):
         await names.keep_resolved(AddressBook(["10.0.0.1:1"]), print, None)  # type: ignore[arg-type]

@@ -6,16 +6,15 @@ import asyncio
 import os
 import select
 import signal
-import time
 from pathlib import Path
 
 import pytest
 
 from omcore.errors import CheckpointFailed, CommandNotExecutable, CommandNotFound, PodError
-from omcore.pod.pod import Output, Pod, read_stdio
+from omcore.pod.pod import Pod, read_stdio
 from omcore.protocol.frames import WINDOW
 from omcore.types import RunSpec
-from tests.io.podkit import PYTHON, WAIT_FOR_SIGNALS, Home, Job, Sink, home
+from tests.io.podkit import PYTHON, WAIT_FOR_SIGNALS, Home, Job, Sink, count_output, home
 
 
 @pytest.mark.parametrize("code", [0, 7, 255])
@@ -337,23 +336,9 @@ async def test_a_shim_that_dies_after_the_connection_broke_is_dead() -> None:
 
 
 @pytest.mark.slow
-async def test_output_is_fast() -> None:
+async def test_a_hundred_megabytes_of_output_arrive() -> None:
     async with home() as here:
-        began = time.monotonic()
-        job = await here.start(["head", "-c", str(100 << 20), "/dev/zero"])
-        seen = 0
-
-        def count(event: object) -> None:
-            nonlocal seen
-            if isinstance(event, Output):
-                seen = event.offset + len(event.data)
-                job.pod.acknowledge("out", seen)
-            job.sink._changed.set()
-
-        job.pod._on_event = count
-        await job.sink.until(lambda: job.pod.phase == "ended")
-        assert seen == 100 << 20
-        assert time.monotonic() - began < 10  # 0.3 s on an idle machine
+        assert await count_output(await here.start(["head", "-c", str(100 << 20), "/dev/zero"])) == 100 << 20
 
 
 async def test_two_pods_know_nothing_of_each_other() -> None:

@@ -76,14 +76,6 @@ def test_plain_python_can_move(start: Start, tmp_path: Path) -> None:
     assert libc.size == os.stat(libc.path).st_size
 
 
-def test_examining_a_small_program_is_instant(start: Start) -> None:
-    pid = start(WAIT)
-    examine(pid)
-    began = time.process_time()
-    examine(pid)
-    assert time.process_time() - began < 0.020
-
-
 def test_a_pipeline_is_one_tree(start: Start) -> None:
     pid = start(
         "import subprocess; p = subprocess.Popen(['sh', '-c', 'echo up; sleep 60 | cat | cat'], stdout=-1);"

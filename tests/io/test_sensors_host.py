@@ -113,15 +113,6 @@ def test_load_falls_at_once_and_rises_slowly(sensor: HostSensor) -> None:
     assert sensor._smoothed(0.1) == pytest.approx(0.1)
 
 
-def test_a_sample_is_cheap(sensor: HostSensor) -> None:
-    sensor.sample(1.0)
-    began = time.process_time()
-    for i in range(20):
-        sensor.tick()
-        sensor.sample(2.0 + i)
-    assert (time.process_time() - began) / 20 < 0.002
-
-
 def test_it_works_when_no_descriptor_is_left(sensor: HostSensor) -> None:
     code = (
         "import resource, os\nfrom omcore.sensors.host import HostSensor\ns = HostSensor(); s.sample(1.0)\n"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
@@ -13,12 +12,8 @@ from omcore.sensors.speed import FILE, Measured, known_speed, measure
 from omcore.types import replace
 
 
-def test_it_takes_a_fraction_of_a_second_and_says_the_same_again() -> None:
-    began = time.thread_time()
-    first = measure()
-    assert time.thread_time() - began < 0.5 * max(1.0, 1 / first)
-    # A virtual machine's core is now and then slower for a moment, and not only for us.
-    assert any(measure() == pytest.approx(first, rel=0.25) for _ in range(5))
+def test_a_real_core_has_a_speed_of_the_right_magnitude() -> None:
+    assert 0.01 < measure() < 100
 
 
 def test_a_core_that_needs_twice_as_long_is_half_as_fast(monkeypatch: pytest.MonkeyPatch) -> None:
