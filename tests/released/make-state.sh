@@ -29,6 +29,9 @@ on node1 omview run --detach --name counts -- sh -c 'i=0; while :; do i=$((i+1))
 on node1 omview run --detach --name stays --not node2 --priority 3 --max-moves 2 -- sleep 100000
 on node1 omview lock stays
 on node2 omview run --detach --name guest -- sh -c 'while :; do date; sleep 2; done'
+on node1 omview run --detach --name saved --checkpoint 1h --restart ask --only node1,node2 -- sleep 100000
+on node1 omview lock saved
+on node1 omview checkpoint saved
 on node2 mkdir -p /tmp/own
 on node1 sh -c 'mkdir -p /tmp/own && cp "$(command -v sleep)" /tmp/own/program'
 on node1 omview run --detach --name ships --files ship -- /tmp/own/program 100000
@@ -61,6 +64,7 @@ for node in node1 node2; do
 done
 on node1 omview nodes --json >"$work/nodes.json"
 on node1 omview key show --json >"$work/keys.json"
+on node1 omview checkpoints --json >"$work/checkpoints.json"
 for node in node1 node2; do on $node omview serve --stop >/dev/null; done
 mkdir "$work/pack"
 for node in node1 node2; do

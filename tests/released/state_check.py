@@ -168,6 +168,11 @@ def main(archive: str, omview: str) -> int:
         tail = first.say("logs", "long").stdout.splitlines()[-1:]
         check("the end of a long log is kept", tail == ["20000"], tail)
 
+        if (pack / "checkpoints.json").exists():  # the first release had none
+            lists = json.loads((pack / "checkpoints.json").read_text()), first.json("checkpoints") or []
+            then, kept = ({(one["job"], one["number"], one["size_bytes"]) for one in each} for each in lists)
+            check(f"all {len(then)} checkpoints are listed", bool(then) and then <= kept, (then, kept))
+
         rules = first.json("alerts") or []
         check("both alert rules are read from config.toml", len(rules) == 2, rules)
         past = first.json("alerts", "load>0.9 for 60s -> notify")

@@ -16,12 +16,12 @@ from tests.released.surface import ROOT
 
 __all__ = ["shared"]
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
-RELEASED = "5f3bac1"
+FIRST, LATEST = "5f3bac1", "9fb4ecb"  # the releases
 
 
 @pytest.fixture
 def mixed(shared: Path) -> Iterator[Cluster]:
-    """A lab for each try: one that failed leaves its jobs and another engine behind."""
+    """A lab for each test, because they replace its engines."""
     yield from lab_of_three(shared)
 
 
@@ -35,7 +35,9 @@ def install(mixed: Cluster, commit: str) -> tuple[str, ...]:
     (packages,) = place.glob("lib/*/site-packages")
     (packages / "libraries.pth").write_text(pytest.__path__[0] + "/..")
     subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
-    if commit != RELEASED:
+    if commit == LATEST:
+        (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
+    if commit == "HEAD":
         (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
         with open(packages / "omcore/protocol/codec.py", "a") as file:
             file.write("PROTO += 1")
@@ -51,7 +53,13 @@ def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
 
 
 @pytest.mark.parametrize(
-    ("commit", "version"), [(RELEASED, "older omview"), ("HEAD", "9.0")], ids=["released", "ahead"]
+    ("commit", "version"),
+    [
+        pytest.param(FIRST, "older omview", marks=pytest.mark.long),
+        (LATEST, "0.1.0+9fb4ecb"),
+        pytest.param("HEAD", "9.0", marks=pytest.mark.long),
+    ],
+    ids=[FIRST, LATEST, "ahead"],
 )
 def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commit: str, version: str) -> None:
     other = install(mixed, commit)
@@ -67,7 +75,7 @@ def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commi
     for to in ("node1", "node2"):
         moves(mixed, f"its-{commit}", to, "node2")
     assert f"{version} still runs" in mixed.omview("node2", "nodes").stderr
-    if commit == RELEASED:
+    if commit == FIRST:
         assert "too old" in mixed.omview("node1", "migrate", f"{name}/77", "node3").stderr
     assert mixed.omview("node2", "serve", "--restart").returncode == 0
     moves(mixed, name, "node1")
