@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import tempfile
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -95,7 +95,8 @@ TYPED = b"first\nsecond\n"
 
 
 def laid_out(cluster: Cluster) -> Path:
-    place = Path(tempfile.mkdtemp(dir=cluster.shared))
+    place = cluster.shared / f"many-{uuid.uuid4().hex[:8]}"
+    place.mkdir()
     for name, text in FILES.items():
         (place / name).write_text(text)
         (place / name).chmod(0o755)
@@ -104,13 +105,15 @@ def laid_out(cluster: Cluster) -> Path:
 
 @pytest.fixture
 def place(cluster: Cluster) -> Iterator[Path]:
-    yield laid_out(cluster)
-    cluster.omview("node1", "kill", "-s", "KILL", "many")
+    """The directory of a test's job, which has its name: jobs and parts of earlier tests are still listed."""
+    made = laid_out(cluster)
+    yield made
+    cluster.omview("node1", "kill", "-s", "KILL", made.name)
 
 
 async def child(place: Path, name: str) -> str:
     await until((place / f"{name}.pid").is_symlink)
-    return f"many/{(place / f'{name}.pid').readlink()}"
+    return f"{place.name}/{(place / f'{name}.pid').readlink()}"
 
 
 def plainly(cluster: Cluster, script: str) -> subprocess.CompletedProcess[bytes]:
@@ -122,7 +125,9 @@ def plainly(cluster: Cluster, script: str) -> subprocess.CompletedProcess[bytes]
 
 
 def start(cluster: Cluster, place: Path, script: str) -> subprocess.Popen[bytes]:
-    job = cluster.start("node1", "--name", "many", "--", "bash", "-c", f"cd {place}; {script}", stdin=subprocess.PIPE)
+    job = cluster.start(
+        "node1", "--name", place.name, "--", "bash", "-c", f"cd {place}; {script}", stdin=subprocess.PIPE
+    )
     assert job.stdin is not None
     job.stdin.write(TYPED)
     job.stdin.flush()
@@ -138,7 +143,7 @@ async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, patter
     job = start(cluster, place, script)
     first, *others = [await child(place, name) for name in names]
     cluster.migrate(first, "node2")
-    cluster.migrate("many", "node3")
+    cluster.migrate(place.name, "node3")
     for other in others:
         cluster.migrate(other, "node1")
     (place / "go").touch()
@@ -168,13 +173,13 @@ async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cl
         cluster, place, "./work a sh -c 'echo part >>/tmp/two' & read; read; read; echo job >>/tmp/two; :>go; wait"
     )
     cluster.migrate(await child(place, "a"), "node2")
-    cluster.migrate("many", "node3")
+    cluster.migrate(place.name, "node3")
     assert b"that one is /tmp/two.home now" in job.communicate(b"\n", SECONDS)[1]
     assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
 
 
 async def test_job_control_of_an_interactive_shell(cluster: Cluster, place: Path) -> None:
-    words = cluster.words("node1", "omview", "run", "--name", "many", "--", "env", "PS1=$ ", "bash", "--norc", "-i")
+    words = cluster.words("node1", "omview", "run", "--name", place.name, "--", "env", "PS1=$ ", "bash", "--norc", "-i")
     screen = Screen(words, cwd=place)
     try:
         screen.wait(r"\$ ")
@@ -184,7 +189,7 @@ async def test_job_control_of_an_interactive_shell(cluster: Cluster, place: Path
         screen.type("\x1a")
         screen.wait(r"Stopped")
         cluster.until(part, state="stopped")
-        cluster.migrate("many", "node3")
+        cluster.migrate(place.name, "node3")
         screen.type("bg; jobs -l\n")
         screen.wait(rf"{part.partition('/')[2]} Running")
         cluster.until(part, state="running")
