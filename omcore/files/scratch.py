@@ -72,8 +72,9 @@ def measure(question: Question) -> Measured:
     beside = set(visible_pids()) - set(pids)
     others = tuple(sorted(used_by(beside) | tmpdirs_of(beside)))[:MOST_OTHERS]
     wanted = Wanted(PLACES, question.since, others)
-    wanted.look(pids)
-    size = sum(entry.takes for entry in survey(question.apart, wanted, f"/proc/{question.pid}/root"))
+    root = f"/proc/{question.pid}/root"
+    wanted.look(pids, root)
+    size = sum(entry.takes for entry in survey(question.apart, wanted, root))
     return Measured(size, others)
 
 

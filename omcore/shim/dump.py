@@ -231,7 +231,7 @@ class Dumping(JobCopy):
         """Save the scratch files of a job that ended away from home, so that they can be sent home."""
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
-            self._answer(call, ok=True, bytes=self.scratch.save(images, Wanted()))
+            self._answer(call, ok=True, bytes=self.scratch.save(images, Wanted(), ended=True))
         finally:
             os.close(images)
 

@@ -7,19 +7,27 @@ files take their places at home again.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 
 from omcore.linux import syscalls
 from omcore.shim.scratch_files import PLACES, RUN, Entry, Wanted, place_of, survey
-from omcore.shim.scratch_image import FILE, Spot, Versions, add, put, read, write_list
+from omcore.shim.scratch_image import FILE, History, add, read, write_list
+from omcore.shim.scratch_merge import Merge
+from omcore.shim.scratch_spot import Maker, Misplaced, Spot, attempt, difference
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import BinaryIO
+
+    from omcore.shim.scratch_state import State
 
 MOST_ENTRIES = 200_000
+"""Of a job that moves.  One that has ended is not frozen, and brings all of its files home."""
+KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
+"""Where files are kept that cannot be placed, best first."""
+_MOST_STATES = 32
 
 
 def give(apart: list[str], kept: list[str]) -> None:
@@ -62,197 +70,172 @@ def _show(path: str, fd: int) -> None:
 
 
 class Scratch:
-    """The job's scratch files; remembers which versions of them its home has seen."""
+    """The job's scratch files; remembers which states of them its home has seen."""
 
     def __init__(self, apart: list[str]) -> None:
         self.apart = apart
-        self.known: Versions = {}  # by path: as it left home, [] if it did not, then as it was saved
+        self._history: History = {}
 
-    def save(self, images: int, wanted: Wanted) -> int:
+    def save(self, images: int, wanted: Wanted, ended: bool = False) -> int:
         """Write all of it into the image; returns its bytes.  Raises OSError."""
-        self.known = {path: seen for path, seen in self.known.items() if place_of(path) in self.apart}
+        self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}
         entries: list[Entry] = []
         names: dict[tuple[int, int], Entry] = {}
         fd = os.open(FILE, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=images)
         try:
             for entry in survey(self.apart, wanted):
-                if len(entries) >= MOST_ENTRIES:
-                    raise OSError(7, f"it has more than {MOST_ENTRIES} files there", place_of(entry.path))
+                if len(entries) >= MOST_ENTRIES and not ended:
+                    raise OSError(errno.E2BIG, f"it has more than {MOST_ENTRIES} files in", place_of(entry.path))
                 if add(entry, fd, names):
                     entries.append(entry)
-                    self._note(entry)
-            return write_list(fd, entries, self.known)
+            now = {entry.path: entry.state() for entry in entries if place_of(entry.path) in PLACES}
+            for path in now.keys() | self._history.keys():
+                self._note(path, now.get(path), wanted)
+            return write_list(fd, entries, self._history)
         finally:
             os.close(fd)
 
-    def _note(self, entry: Entry) -> None:
-        place = place_of(entry.path)
-        if place in PLACES:
-            seen = self.known.setdefault(entry.path, [] if place not in self.apart else [[]])
-            if entry.version not in seen:
-                seen.append(entry.version)
+    def _note(self, path: str, state: State | None, wanted: Wanted) -> None:
+        """Remember a state that home has, or will have even if this move is rolled back."""
+        if place_of(path) not in self.apart:
+            self._history[path] = [state]
+        elif place_of(path) not in wanted.elsewhere:
+            seen = self._history.setdefault(path, [None])
+            if not (any(map(state.same, seen)) if state else None in seen):
+                seen[1:] = [*seen[1:], state][-_MOST_STATES:]
 
     def load(self, images: int) -> list[str]:
-        """Put what an image brought in its place; returns what people must hear.  Raises OSError, ValueError."""
+        """Put what an image brought in its place, and read it back; returns what the user must hear.
+
+        Raises OSError, also where a file differs from the original, or ValueError.
+        """
         try:
-            fd = os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+            fd = _open(images)
         except FileNotFoundError:
             return []  # it comes from a node that saves none
         try:
-            entries, known = read(fd)
-            self.known = known
+            entries, self._history = read(fd)
             own = [entry for entry in entries if place_of(entry.path) in (*self.apart, RUN)]
-            _give_back(fd, own)
-            shared = [place for place in PLACES if place not in self.apart]
-            return _settle(fd, entries, known, shared)
+            for problem in _lay_out(fd, own) or _compare(own):
+                raise problem
+            merge = _merge(fd, entries, self._history, [place for place in PLACES if place not in self.apart])
+            for _, problem in merge.failed:
+                raise problem
+            return merge.told
         finally:
             os.close(fd)
 
 
-def _give_back(image: int, entries: list[Entry]) -> None:
-    """Into places that are the pod's own.  Directories have their old times only when all is in them."""
-    for entry in entries:
-        with Spot(entry.path, make=True) as spot:
-            here = spot.here()
-            if here is not None and not stat.S_ISDIR(here.mode):
-                os.unlink(spot.name, dir_fd=spot.directory)  # of a restore that came to nothing
-            if here is None or not stat.S_ISDIR(here.mode):
-                put(image, entry, spot, spot.name)
+def _open(images: int) -> int:
+    return os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+
+
+def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]:
+    """Make the entries where nobody else has files: in the pod's own places, or below `top`.  Returns a failure."""
+    maker = Maker(image, top)
+
+    def make(entry: Entry) -> None:
+        with Spot(top + entry.path, make=True, top=top) as spot:
+            if (info := spot.info()) is not None and stat.S_ISDIR(info.st_mode) and stat.S_ISDIR(entry.mode):
+                return  # every pod has it
+            if info is not None:
+                spot.remove()  # of a restore that came to nothing
+            maker.note(entry, spot.path, maker.make(entry, entry.state(), spot, spot.name))
+
+    def finish(entry: Entry) -> None:
+        with Spot(top + entry.path, top=top) as spot, spot.open() as handle:
+            handle.apply(entry.state(), entry.atime)
+
+    directories = [entry for entry in reversed(entries) if stat.S_ISDIR(entry.mode)]
+    for step, these in ((make, entries), (finish, directories)):
+        for entry in these:
+            if problem := attempt(entry.path, lambda: step(entry)):  # noqa: B023  # called at once
+                return [problem]
+    return []
+
+
+def _compare(entries: list[Entry]) -> list[Misplaced]:
+    """Return a file that does not read back as the source read it."""
+
+    def differs(entry: Entry) -> str:
+        with Spot(entry.path) as spot:
+            return difference(spot, entry.state())
+
     for entry in reversed(entries):
-        if stat.S_ISDIR(entry.mode):
-            with Spot(entry.path) as spot:
-                times = (entry.mtime, entry.mtime)
-                os.utime(spot.name, ns=times, dir_fd=spot.directory, follow_symlinks=False)
+        if problem := attempt(entry.path, lambda: differs(entry)):  # noqa: B023  # called at once
+            return [problem]
+    return []
 
 
-# -- home again
+def _merge(image: int, entries: list[Entry], history: History, shared: Iterable[str]) -> Merge:
+    merge = Merge(
+        image,
+        [entry for entry in entries if place_of(entry.path) in shared],
+        {path: seen for path, seen in history.items() if place_of(path) in shared},
+    )
+    merge.run()
+    return merge
+
+
+# -- after its end
 
 
 def bring(images: int) -> list[str]:
-    """Put the files of a job that ended elsewhere into their places here; returns what people must hear."""
-    fd = os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+    """Put the files of a job that ended elsewhere into their places here; returns what the user must hear.
+
+    Those that cannot be placed are kept in a new directory.  Raises OSError where even that fails, or ValueError.
+    """
+    fd = _open(images)
     try:
-        entries, known = read(fd)
-        return _settle(fd, entries, known, PLACES)
+        merge = _merge(fd, *read(fd), PLACES)
+        if not merge.failed:
+            return merge.told
+        kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)
+        problems = dict.fromkeys(problem for _, problem in merge.failed)
+        return [f"{one.strerror}. The job's is kept as {kept}{one.path}" for one in problems] + merge.told
     finally:
         os.close(fd)
 
 
-def _settle(image: int, entries: list[Entry], known: Versions, shared: Iterable[str]) -> list[str]:
-    """Put the job's files into places that it shares; returns a sentence for each of which there are two now.
-
-    What others changed there since the job left is never overwritten, and what the job did not touch stays as it is.
-    """
-    entries = [entry for entry in entries if place_of(entry.path) in shared]
-    told = [sentence for entry in entries if (sentence := _settle_one(image, entry, known.get(entry.path, [[]])))]
-    brought = {entry.path for entry in entries}
-    for path in sorted(known.keys() - brought, reverse=True):
-        if place_of(path) in shared:
-            _remove(path, known[path])
-    return told
-
-
-def _settle_one(image: int, entry: Entry, seen: list[list[int]]) -> str:
-    """`seen`: versions of it, as in `Scratch.known`."""
-    touched = entry.used or entry.version != seen[0]
-    if stat.S_ISSOCK(entry.mode):
-        return ""
+def keep(images: int, places: Iterable[str]) -> str:
+    """Keep the files of an ended job that cannot go home in a new directory in one of these; returns its path."""
+    fd = _open(images)
     try:
-        spot = Spot(entry.path, make=touched)
-    except FileNotFoundError:
-        return ""  # its directory was deleted here, and the job did not care for it
-    with spot:
-        here = spot.here()
-        if here is None:
-            if touched:
-                put(image, entry, spot, spot.name)
-            return ""
-        same = here.version == entry.version and not _written_unseen(image, entry, spot)
-        if same or (stat.S_ISDIR(entry.mode) and stat.S_ISDIR(here.mode)):
-            return ""
-        if here.version in seen and not stat.S_ISDIR(here.mode):
-            try:
-                return _replace(image, entry, spot, seen)
-            except PermissionError:  # it was another user's from the start
-                return _keep_both(image, entry, spot)
-        return _keep_both(image, entry, spot) if touched and not _alike(image, entry, spot) else ""
-
-
-def _written_unseen(image: int, entry: Entry, spot: Spot) -> bool:
-    """Whether a file in use has new content under its old time, as one has that is written through a mapping."""
-    try:
-        return entry.used and stat.S_ISREG(entry.mode) and not _alike(image, entry, spot)
-    except PermissionError:
-        return False  # we could not replace it either
-
-
-def _replace(image: int, entry: Entry, spot: Spot, seen: list[list[int]]) -> str:
-    """Whoever opens the file meets the old content or the new, never a part."""
-    new, old = spot.free("new"), spot.free("home")
-    put(image, entry, spot, new)
-    try:
-        os.link(spot.name, old, src_dir_fd=spot.directory, dst_dir_fd=spot.directory, follow_symlinks=False)
-        spot.rename(new, spot.name)
-    except OSError:
-        os.unlink(new, dir_fd=spot.directory)
-        raise
-    if (was := spot.here(old)) is not None and was.version not in seen:  # somebody wrote to it in this very moment
-        return _two(spot, old)
-    os.unlink(old, dir_fd=spot.directory)
-    return ""
-
-
-def _alike(image: int, entry: Entry, spot: Spot) -> bool:
-    """Whether the file here has the same content, though another time."""
-    here = spot.here()
-    if here is None or here.version[:2] != entry.version[:2] or not stat.S_ISREG(entry.mode):
-        return False
-    new = spot.free("new")
-    put(image, entry, spot, new)
-    try:
-        with _open(new, spot) as one, _open(spot.name, spot) as other:
-            while data := one.read(1 << 20):
-                if data != other.read(len(data)):
-                    return False
-        return True
-    except OSError:
-        return False
+        return _keep(fd, [entry for entry in read(fd)[0] if place_of(entry.path) in PLACES], places)
     finally:
-        os.unlink(new, dir_fd=spot.directory)
+        os.close(fd)
 
 
-def _open(name: str, spot: Spot) -> BinaryIO:
-    return open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=spot.directory), "rb")
+def _keep(image: int, entries: list[Entry], places: Iterable[str]) -> str:
+    problems: list[OSError] = []
+    for place in places:
+        try:
+            top = new_directory(place)
+        except OSError as error:
+            problems.append(error)
+            continue
+        if not (failed := _lay_out(image, entries, top)):
+            return top
+        problems.append(OSError(errno.EIO, failed[0].why, place))
+        for entry in reversed(entries):
+            _take_away(top, top + entry.path)
+    raise problems[0]
 
 
-def _keep_both(image: int, entry: Entry, spot: Spot) -> str:
-    """The job's file takes the name, for the job knows it by that; the other one stays beside it."""
-    other = spot.free("home")
-    try:
-        spot.rename(spot.name, other)
-    except PermissionError as error:  # it is another user's
-        if entry.used:
-            raise PermissionError(error.errno, "another user has", entry.path) from error
-        put(image, entry, spot, other := spot.free("job"))
-        return f"{entry.path} is another user's: the job's is {spot.beside(other)}"
-    put(image, entry, spot, spot.name)
-    return _two(spot, other)
+def new_directory(place: str) -> str:
+    """Make a private directory for kept files, and return its path.  Its name keeps later jobs from taking it along."""
+    os.mkdir(path := f"{place}/omview-kept-{os.urandom(4).hex()}", 0o700)
+    return path
 
 
-def _two(spot: Spot, other: str) -> str:
-    return f"{spot.path} was changed here while the job was away: that one is {spot.beside(other)} now"
-
-
-def _remove(path: str, seen: list[list[int]]) -> None:
-    """The job deleted it elsewhere: here it goes as well, unless somebody has changed it since."""
-    try:
-        with Spot(path) as spot:
-            here = spot.here()
-            if here is None:
-                return
-            if stat.S_ISDIR(here.mode):
-                os.rmdir(spot.name, dir_fd=spot.directory)
-            elif here.version in seen:
-                os.unlink(spot.name, dir_fd=spot.directory)
-    except OSError:
-        return  # others have something in it, or it is theirs
+def _take_away(top: str, path: str) -> None:
+    """Remove one name of a copy that failed, and the directories that this leaves empty."""
+    while path.startswith(top):
+        try:
+            with Spot(path, write=True, top=os.path.dirname(top)) as spot:
+                spot.remove()
+        except FileNotFoundError:
+            pass
+        except OSError:
+            return
+        path = os.path.dirname(path)

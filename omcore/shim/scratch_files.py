@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 import stat
 
+from omcore.shim.scratch_state import State, open_quietly
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -23,13 +25,19 @@ _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omvie
 """How names begin of what no program must take to another machine unless it uses it: keys, and doors of this one."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
 _COARSE_NS = 20_000_000  # a file's time may lie so much before the clock's
+_KINDS = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK)
+"""All but devices, which belong to a machine."""
+_LONG_PATH = 4000
+_BETWEEN_PATHS = str.maketrans(dict.fromkeys("=:,;&|<>()'\"`@", " "))
+_MOST_WORDS = 20_000
+_MOST_STEPS = 200  # links may form a circle
 
 
 class Entry:
-    """One name: as it was saved, or as it is here."""
+    """One name in an image."""
 
     _SAVED = ("at", "extents", "gid", "link", "mode", "mtime", "path", "size", "target", "uid", "used")
-    __slots__ = (*_SAVED, "inode", "takes")
+    __slots__ = (*_SAVED, "atime", "attributes", "checksum", "inode", "takes")
 
     def __init__(self, path: str, info: os.stat_result, used: bool = False) -> None:
         self.path = path
@@ -37,17 +45,27 @@ class Entry:
         self.size = info.st_size if stat.S_ISREG(info.st_mode) else 0
         self.takes = min(self.size, info.st_blocks * 512)
         self.inode = info.st_dev, info.st_ino
-        self.mtime = info.st_mtime_ns
+        self.mtime, self.atime = info.st_mtime_ns, info.st_atime_ns
         self.used = used
         self.at = 0  # where its content begins in the image
         self.extents: list[list[int]] = []  # where there is any: a file may have holes
         self.link = ""  # another name of the same file
         self.target = ""
+        self.checksum = ""
+        self.attributes: dict[str, bytes] = {}
 
-    @property
-    def version(self) -> list[int]:
-        """What differs when it has been changed."""
-        return [stat.S_IFMT(self.mode), self.size, self.mtime]
+    def copy_from(self, first: Entry) -> None:
+        """Become a hard link to an earlier entry."""
+        for name in ("at", "extents", "mode", "mtime", "size", "target", "atime", "attributes", "checksum"):
+            setattr(self, name, getattr(first, name))
+        self.link = first.path
+
+    def state(self) -> State:
+        """Return its content and metadata."""
+        state = State.of(self.mode, self.size, self.mtime, self.uid, self.gid)
+        state.content = self.checksum if stat.S_ISREG(self.mode) else self.target
+        state.attributes = self.attributes
+        return state
 
     def pack(self) -> list[Any]:
         """Plain values."""
@@ -59,6 +77,9 @@ class Entry:
         entry = cls.__new__(cls)
         for name, value in zip(cls._SAVED, values, strict=True):
             setattr(entry, name, value)
+        entry.atime, entry.checksum, entry.attributes = entry.mtime, "", {}
+        if stat.S_IFMT(entry.mode) not in _KINDS:
+            entry.mode = 0  # an older engine lists devices
         check(entry.path)
         check(entry.link or entry.path)
         return entry
@@ -73,6 +94,22 @@ def check(path: str) -> None:
 def place_of(path: str) -> str:
     """The place in which a path lies; "" if it is in none."""
     return next((place for place in (*PLACES, RUN) if path == place or path.startswith(place + "/")), "")
+
+
+def reach(path: str) -> int:
+    """Return an O_PATH descriptor of a name, which may be a link or have a path of any length; raises OSError."""
+    rest, directory = os.fsencode(path), None
+    try:
+        while len(rest) > _LONG_PATH:
+            cut = rest.rindex(b"/", 0, _LONG_PATH)
+            above, directory = directory, os.open(rest[:cut], os.O_PATH | os.O_CLOEXEC, dir_fd=directory)
+            if above is not None:
+                os.close(above)
+            rest = rest[cut + 1 :]
+        return os.open(rest, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
+    finally:
+        if directory is not None:
+            os.close(directory)
 
 
 def used_by(pids: Iterable[int]) -> set[str]:
@@ -109,6 +146,28 @@ def tmpdirs_of(pids: Iterable[int]) -> set[str]:
     return {path for path in found if place_of(path) in PLACES}
 
 
+def named_by(pids: Iterable[int]) -> set[str]:
+    """Paths in the places that the command lines of these processes name, alone or as in `--in=PATH` and `sh -c`."""
+    words: set[str] = set()
+    for pid in pids:
+        try:
+            cwd = os.readlink(f"/proc/{pid}/cwd")
+            with open(f"/proc/{pid}/cmdline", "rb") as file:
+                whole = os.fsdecode(file.read()).split("\0")
+        except OSError:
+            continue  # it has ended
+        for word in whole[:_MOST_WORDS]:
+            if place_of(cwd) in PLACES or "/tmp/" in word or "/shm/" in word:
+                parts = (word, word.partition("=")[2], *word.translate(_BETWEEN_PATHS).split()[:_MOST_WORDS])
+                words.update(os.path.normpath(os.path.join(cwd, part)) for part in parts if part)
+                words.discard(cwd)
+    return {path for path in words if place_of(path) in PLACES and not _of_the_login(path) and len(path) < _LONG_PATH}
+
+
+def _of_the_login(path: str) -> bool:
+    return path[len(place_of(path)) + 1 :].startswith(_OF_THE_LOGIN)
+
+
 def users_of(pids: Iterable[int]) -> set[int]:
     """As whom these processes run."""
     found = set()
@@ -137,21 +196,48 @@ class Wanted:
                 self._theirs.add(path)
                 path = os.path.dirname(path)
         self.used: set[str] = set()
+        self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
         self._leads: set[str] = set()  # all above what it uses
 
-    def look(self, pids: Iterable[int]) -> None:
-        """Find out what the job uses."""
+    def look(self, pids: Iterable[int], root: str = "") -> None:
+        """Find out what the job uses; `root` as for `survey`."""
         pids = list(pids)
         self.used, self._users = used_by(pids), users_of(pids)
-        for path in self.used | tmpdirs_of(pids):
+        self.named = named_by(pids) if self.elsewhere else set()
+        for path in tuple(self.named):
+            self._follow(root, path)
+        self.named -= set(PLACES)
+        for path in self.used | self.named | tmpdirs_of(pids):
             while place_of(path) not in ("", path):
                 self._leads.add(path)
                 path = os.path.dirname(path)
 
+    def _follow(self, root: str, path: str) -> None:
+        """A name that leads through links also names these links, and what they lead to."""
+        done, rest = "", path.split("/")[1:]
+        for _ in range(_MOST_STEPS):
+            if not rest:
+                break
+            done += "/" + rest.pop(0)
+            try:
+                target = os.readlink(root + done)
+            except OSError:
+                continue
+            self.named.add(done)
+            path = os.path.normpath(os.path.join(os.path.dirname(done), target, *rest))
+            if place_of(path) not in PLACES or _of_the_login(path):
+                return
+            done, rest = "", path.split("/")[1:]
+        self.named.add(path)
+
     def uses(self, path: str) -> bool:
         """Whether it uses this, or something in it."""
         return path in self._leads
+
+    def names(self, path: str, info: os.stat_result) -> bool:
+        """Whether its command names this.  A copy of an older pipe or socket would lead nowhere."""
+        return path in self.named and not (stat.S_ISFIFO(info.st_mode) or stat.S_ISSOCK(info.st_mode))
 
     def is_theirs(self, path: str) -> bool:
         """Whether others work there, and the job does not."""
@@ -201,56 +287,74 @@ def _device(path: str) -> int | None:
 
 
 def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Iterator[Entry]:
-    for path, info in _entries(root, directory, device):
+    waiting = _entries(root, directory, device)[::-1]
+    while waiting:
+        path, info = waiting.pop()
         if path not in _NOT_ITS:
             yield Entry(path, info, path in used)
             if stat.S_ISDIR(info.st_mode):
-                yield from _below(root, path, device, used)
+                waiting += reversed(_entries(root, path, device))
 
 
 def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_result]]:
     """The names in a directory, on its own file system; none where it has gone or may not be read."""
     found = []
     try:
-        with os.scandir(root + directory) as names:
-            for name in names:
-                try:
-                    info = name.stat(follow_symlinks=False)
-                except OSError:
-                    continue
-                if info.st_dev == device:
-                    found.append((f"{directory}/{name.name}", info))
+        handle = reach(root + directory)
+        try:
+            fd = open_quietly(".", os.O_DIRECTORY, handle)
+        finally:
+            os.close(handle)
     except OSError:
         return []
+    try:
+        for name in os.listdir(fd):
+            try:
+                info = os.lstat(name, dir_fd=fd)
+            except OSError:
+                continue
+            if info.st_dev == device and stat.S_IFMT(info.st_mode) in _KINDS:
+                found.append((f"{directory}/{name}", info))
+    except OSError:
+        return []
+    finally:
+        os.close(fd)
     return sorted(found)
 
 
 def _made(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
-    """Of a shared place: what the job may have made or changed, and what it uses.
+    """Of a shared place: what the job may have made or changed, what it uses, and what its command names.
 
     A directory of which it uses something older goes along whole: it works there, or runs from there.
     """
     if (device := _device(root + place)) is None:
         return
     for path, info in _entries(root, place, device):
-        if os.path.basename(path).startswith(_OF_THE_LOGIN) and not wanted.uses(path):
+        if _of_the_login(path) and not wanted.uses(path):
             continue
         if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
             yield Entry(path, info)
             yield from _below(root, path, device, wanted.used)
         else:
-            yield from _new(root, path, info, device, wanted, depth=0)
+            yield from _new(root, path, info, device, wanted)
 
 
-def _new(root: str, path: str, info: os.stat_result, device: int, wanted: Wanted, depth: int) -> Iterator[Entry]:
+def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[Entry]:
     """A name with what is below it, as far as that is the job's; an older directory is looked into for two levels."""
-    if wanted.is_theirs(path):
-        return
-    new = wanted.is_new(path, info)
-    part: list[Entry] = []
-    if stat.S_ISDIR(info.st_mode) and (new or depth < 2 or wanted.uses(path)):
-        for below, its in _entries(root, path, device):
-            part += _new(root, below, its, device, wanted, depth + 1)
-    if new or part or path in wanted.used:
-        yield Entry(path, info, path in wanted.used)
-        yield from part
+    waiting = [(top, info, 0)]
+    above: list[tuple[Entry, int]] = []  # older directories on the way, which go along only if something in them does
+    while waiting:
+        path, info, depth = waiting.pop()
+        while above and above[-1][1] >= depth:
+            above.pop()
+        if wanted.is_theirs(path):
+            continue
+        new, named, directory = wanted.is_new(path, info), wanted.names(path, info), stat.S_ISDIR(info.st_mode)
+        above.append((Entry(path, info, path in wanted.used), depth))
+        if new or named or path in wanted.used or (directory and wanted.uses(path)):
+            yield from (entry for entry, _ in above)
+            above.clear()
+        if directory and named:
+            yield from _below(root, path, device, wanted.used)
+        elif directory and (new or depth < 2 or wanted.uses(path)):
+            waiting += [(below, its, depth + 1) for below, its in reversed(_entries(root, path, device))]

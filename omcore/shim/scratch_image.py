@@ -1,6 +1,7 @@
 """Scratch files in an image: a file of their own beside CRIU's, `scratch.img`.
 
-It has the content of the files, then a packed list of their names, then the length of that list.
+It has the content of the files, then a packed list of their names, then the length of that list.  In the list, older
+engines write and read only "entries" and "known".  "exact" and "history" add checksums and the rest of the metadata.
 """
 
 from __future__ import annotations
@@ -10,188 +11,148 @@ import stat
 import struct
 
 from omcore.protocol import frames
-from omcore.shim.scratch_files import Entry, check, place_of
+from omcore.shim.scratch_files import Entry, check, reach
+from omcore.shim.scratch_state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from typing import Any
 
 FILE = "scratch.img"
-Versions = dict[str, list[list[int]]]
-"""By path: as it left home ([] if it did not), then each version that was saved since."""
+History = dict[str, list[State | None]]
+"""By path: its state when it left home, then each state that may have been put there since.  None: no such name."""
 _LENGTH = struct.Struct("<Q")
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _PIECE = 1 << 26
 
 
 def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry]) -> bool:
-    """Copy what is in a file to the end of `out`; False: it has gone, or may not be read."""
+    """Read a file's state and copy its content to the end of `out`; False: it has gone, or may not be read.
+
+    `names`: the entries so far, by inode.
+    """
     try:
-        if stat.S_ISLNK(entry.mode):
-            entry.target = os.readlink(entry.path)
-        if not stat.S_ISREG(entry.mode):
-            return True
-        fd = os.open(entry.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        handle = reach(entry.path)
     except OSError:
         return False
     try:
-        info = os.fstat(fd)
-        if (info.st_dev, info.st_ino) != entry.inode:
+        info = os.fstat(handle)
+        if (info.st_dev, info.st_ino) != entry.inode or stat.S_IFMT(info.st_mode) != stat.S_IFMT(entry.mode):
             return False  # another file than was looked at: somebody swaps things in a place that is everybody's
-        entry.size, entry.mtime = info.st_size, info.st_mtime_ns
-        first = names.setdefault((info.st_dev, info.st_ino), entry)
-        if first is not entry:
-            entry.link, entry.at, entry.extents = first.path, first.at, first.extents
+        if first := names.get(entry.inode):
+            entry.copy_from(first)
             return True
-        entry.at = os.lseek(out, 0, os.SEEK_END)
-        for start, length in _extents(fd, entry.size):
-            entry.extents.append([start, _copy(fd, start, out, length)])
+        entry.mode, entry.mtime = info.st_mode, info.st_mtime_ns
+        entry.attributes = attributes_of(f"/proc/self/fd/{handle}")
+        if stat.S_ISLNK(entry.mode):
+            entry.target = os.readlink("", dir_fd=handle)
+        elif stat.S_ISREG(entry.mode):
+            entry.size = info.st_size
+            if not _add_content(entry, handle, out):
+                return False
+        if not stat.S_ISDIR(entry.mode):
+            names[entry.inode] = entry
+        return True
+    finally:
+        os.close(handle)
+
+
+def _add_content(entry: Entry, handle: int, out: int) -> bool:
+    """The checksum is of the very bytes that are copied, so it holds even if another program writes to the file."""
+    try:
+        fd = open_quietly(f"/proc/self/fd/{handle}")
+    except OSError:
+        return False
+    try:
+        entry.at, total = os.lseek(out, 0, os.SEEK_END), Checksum(entry.size)
+        for start, length in extents_of(fd, entry.size):
+            copied = 0
+            for at, data in pieces(fd, start, length):
+                total.add(at, data)
+                _write(out, data)
+                copied += len(data)
+            entry.extents.append([start, copied])
+        entry.checksum = total.result()
         return True
     finally:
         os.close(fd)
 
 
-def _extents(fd: int, size: int) -> Iterator[tuple[int, int]]:
-    at = 0
-    while at < size:
-        try:
-            start = os.lseek(fd, at, os.SEEK_DATA)
-        except OSError:
-            return  # nothing but a hole until the end
-        at = min(size, os.lseek(fd, start, os.SEEK_HOLE))
-        yield start, at - start
-
-
-def _copy(source: int, start: int, out: int, length: int) -> int:
-    """Copy to where `out` stands; returns how much there was."""
-    done = 0
-    while done < length:
-        count = os.sendfile(out, source, start + done, min(_PIECE, length - done))
-        if not count:
-            break
-        done += count
-    return done
-
-
-def write_list(fd: int, entries: list[Entry], known: Versions) -> int:
-    """End the file with the names of what is in it; returns its bytes."""
-    names = frames.pack({"version": 1, "entries": [entry.pack() for entry in entries], "known": known})
-    os.lseek(fd, 0, os.SEEK_END)
-    view = memoryview(names + _LENGTH.pack(len(names)))
+def _write(fd: int, data: bytes) -> None:
+    view = memoryview(data)
     while view:
         view = view[os.write(fd, view) :]
+
+
+def fill(image: int, entry: Entry, fd: int) -> None:
+    """Write a file's content from the image into an empty file; raises OSError, ValueError."""
+    at = entry.at
+    for start, length in entry.extents:
+        os.lseek(fd, start, os.SEEK_SET)
+        end = at + length
+        while at < end:
+            if not (count := os.sendfile(fd, image, at, min(_PIECE, end - at))):
+                raise ValueError(f"{FILE} is damaged")
+            at += count
+    os.ftruncate(fd, entry.size)
+
+
+def write_list(fd: int, entries: list[Entry], history: History) -> int:
+    """End the file with the names of what is in it; returns its bytes."""
+    names = frames.pack(
+        {
+            "version": 1,
+            "entries": [entry.pack() for entry in entries],
+            "known": {path: [one.version if one else [] for one in seen] for path, seen in history.items()},
+            "exact": [[entry.atime, entry.checksum, entry.attributes] for entry in entries],
+            "history": {path: [one and one.pack() for one in seen] for path, seen in history.items()},
+        }
+    )
+    os.lseek(fd, 0, os.SEEK_END)
+    _write(fd, names + _LENGTH.pack(len(names)))
     return os.fstat(fd).st_size
 
 
-def read(fd: int) -> tuple[list[Entry], Versions]:
-    """What an image says; raises ValueError for what no pod wrote."""
+def read(fd: int) -> tuple[list[Entry], History]:
+    """Return what an image says; raises ValueError or TypeError for what no pod wrote."""
     size = os.fstat(fd).st_size
-    (length,) = _LENGTH.unpack(os.pread(fd, _LENGTH.size, max(0, size - _LENGTH.size)) or bytes(_LENGTH.size))
+    (length,) = _LENGTH.unpack(os.pread(fd, _LENGTH.size, max(0, size - _LENGTH.size)).ljust(_LENGTH.size, b"\0"))
     if not 0 < length <= size - _LENGTH.size:
         raise ValueError(f"{FILE} is damaged")
     said = frames.unpack(os.pread(fd, length, size - _LENGTH.size - length))
     if said["version"] != 1:
         raise ValueError(f"{FILE} is of another version")
-    for path in said["known"]:
+    entries = [Entry.unpack(values) for values in said["entries"]]
+    history = _exact(said, entries) if "exact" in said else _older(fd, said, entries)
+    entries = [entry for entry in entries if entry.mode]
+    for path, seen in history.items():
         check(path)
-    return [Entry.unpack(values) for values in said["entries"]], said["known"]
+        if not seen:
+            raise ValueError(f"{FILE} is damaged")
+    return entries, history
 
 
-class Spot:
-    """A name in its directory, reached without following a link: others may write in /tmp, and swap what is there."""
-
-    def __init__(self, path: str, make: bool = False) -> None:
-        """Raises OSError; `make`: directories that are missing on the way."""
-        self.path = path
-        place = place_of(path)
-        *above, self.name = path[len(place) + 1 :].split("/")
-        self.directory = os.open(place, _DIRECTORY)
-        for name in above:
-            try:
-                if make and _lstat(name, self.directory) is None:
-                    os.mkdir(name, 0o700, dir_fd=self.directory)
-                below = os.open(name, _DIRECTORY, dir_fd=self.directory)
-            finally:
-                os.close(self.directory)
-            self.directory = below
-
-    def __enter__(self) -> Spot:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        os.close(self.directory)
-
-    def here(self, name: str = "") -> Entry | None:
-        """What is there now, or under another name beside it."""
-        info = _lstat(name or self.name, self.directory)
-        return None if info is None else Entry(self.path, info)
-
-    def free(self, word: str) -> str:
-        """A name beside this one that nobody has."""
-        number, name = 1, f"{self.name}.{word}"
-        while _lstat(name, self.directory) is not None:
-            number += 1
-            name = f"{self.name}.{word}{number}"
-        return name
-
-    def beside(self, name: str) -> str:
-        """The whole path of another name there."""
-        return f"{os.path.dirname(self.path)}/{name}"
-
-    def rename(self, old: str, new: str) -> None:
-        """Give a name there to what has another one; raises OSError."""
-        os.rename(old, new, src_dir_fd=self.directory, dst_dir_fd=self.directory)
+def _exact(said: dict[str, Any], entries: list[Entry]) -> History:
+    for entry, values in zip(entries, said["exact"], strict=True):
+        entry.atime, entry.checksum, entry.attributes = values
+        State.unpack(entry.state().pack())
+    return {path: [State.unpack(one) if one else None for one in seen] for path, seen in dict(said["history"]).items()}
 
 
-def _lstat(name: str, directory: int) -> os.stat_result | None:
-    try:
-        return os.lstat(name, dir_fd=directory)
-    except FileNotFoundError:
-        return None
+def _older(fd: int, said: dict[str, Any], entries: list[Entry]) -> History:
+    """Fill in what an older engine did not record, as far as the image tells."""
+    known = dict(said["known"])
+    history: History = {path: [State(*one) if one else None for one in seen] for path, seen in known.items()}
+    for entry in entries:
+        entry.checksum = checksum(entry.size, _stretches(fd, entry))
+        now = entry.state()
+        if entry.path in history and not entry.used:  # one in use may have been written through a mapping
+            history[entry.path] = [now if one and one.version == now.version else one for one in history[entry.path]]
+    return history
 
 
-def put(image: int, entry: Entry, spot: Spot, name: str) -> None:
-    """Make a file, directory or link that is not there; a socket CRIU makes.  Raises OSError."""
-    directory, mode = spot.directory, stat.S_IMODE(entry.mode) & 0o1777
-    if stat.S_ISDIR(entry.mode):
-        os.mkdir(name, 0o700, dir_fd=directory)
-    elif stat.S_ISLNK(entry.mode):
-        os.symlink(entry.target, name, dir_fd=directory)
-    elif stat.S_ISFIFO(entry.mode):
-        os.mkfifo(name, mode, dir_fd=directory)
-    elif not stat.S_ISREG(entry.mode) or (entry.link and _link(entry, directory, name)):
-        return
-    else:
-        _fill(image, entry, os.open(name, _NEW, 0o600, dir_fd=directory))
-    if os.getuid() == 0:
-        os.chown(name, entry.uid, entry.gid, dir_fd=directory, follow_symlinks=False)
-    if not stat.S_ISLNK(entry.mode):
-        os.chmod(name, mode, dir_fd=directory)
-    os.utime(name, ns=(entry.mtime, entry.mtime), dir_fd=directory, follow_symlinks=False)
-
-
-def _link(entry: Entry, directory: int, name: str) -> bool:
-    """Make it another name of the file that it was one of, where that is here."""
-    try:
-        with Spot(entry.link) as first:
-            here = first.here()
-            if here is None or here.version != entry.version:
-                return False
-            os.link(first.name, name, src_dir_fd=first.directory, dst_dir_fd=directory, follow_symlinks=False)
-            return True
-    except OSError:
-        return False
-
-
-def _fill(image: int, entry: Entry, fd: int) -> None:
-    try:
-        at = entry.at
-        for start, length in entry.extents:
-            os.lseek(fd, start, os.SEEK_SET)
-            if _copy(image, at, fd, length) != length:
-                raise ValueError(f"{FILE} is damaged")
-            at += length
-        os.ftruncate(fd, entry.size)
-    finally:
-        os.close(fd)
+def _stretches(image: int, entry: Entry) -> Iterator[Iterator[tuple[int, bytes]]]:
+    at = entry.at
+    for start, length in entry.extents:
+        yield pieces(image, start, length, at - start)
+        at += length

@@ -11,6 +11,7 @@ import pytest
 from omcore.shim.scratch import bring
 from omcore.shim.scratch_files import Entry
 from omcore.shim.scratch_image import FILE, add, read, write_list
+from omcore.shim.scratch_state import State
 
 OUTSIDE = (
     "/tmp/../etc/passwd",
@@ -27,7 +28,7 @@ OUTSIDE = (
 
 def written(path: Path, entry: Entry, known: str) -> int:
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
-    write_list(fd, [entry], {known: [[1, 2, 3]]})
+    write_list(fd, [entry], {known: [State(1, 2, 3)]})
     return fd
 
 
@@ -46,7 +47,7 @@ def test_what_was_written_is_read(tmp_path: Path) -> None:
     entry = Entry("/tmp/a\udcff b", tmp_path.stat(), used=True)
     (found,), known = read(written(tmp_path / "image", entry, "/dev/shm/x"))
     assert found.pack() == entry.pack()
-    assert known == {"/dev/shm/x": [[1, 2, 3]]}
+    assert [one.version for one in known["/dev/shm/x"]] == [[1, 2, 3]]
 
 
 @pytest.mark.parametrize("data", [b"", b"12345678", b"\xff" * 8, b"i1;" + (3).to_bytes(8, "little"), b"\0" * 100])
@@ -62,7 +63,7 @@ def test_what_was_written_through_a_mapping_comes_home(tmp_path: Path) -> None:
         path.write_text("new")
         entry = Entry(str(path), path.stat(), used=True)
         add(entry, image.fileno(), {})
-        write_list(image.fileno(), [entry], {entry.path: [entry.version]})
+        write_list(image.fileno(), [entry], {entry.path: [State(*entry.state().version)]})
         path.write_text("old")
         os.utime(path, ns=(entry.mtime, entry.mtime))
         assert bring(os.open(tmp_path, os.O_RDONLY)) == []

@@ -225,3 +225,30 @@ async def test_a_listing_gives_each_name_once_or_the_job_stays(place: Path) -> N
         await job.pod.undo()
         await trip.go(apart=())  # there it is the very same directory
         assert await trip.ask("seen += names; print(len(seen), len({one.name for one in seen}))") == "3000 3000"
+
+
+async def test_older_files_that_its_command_names_go_along(place):
+    for name in ("tree/deep/file", "real/plain", "option", "in a word", "script", "out/other", "unnamed"):
+        (place / name).parent.mkdir(parents=True, exist_ok=True)
+        (place / name).write_text(name)
+    (place / "link").symlink_to("real")
+    os.mkfifo(place / "pipe")
+    words = ("{}/tree/", "{}/link/plain", "--in={}/option", "{}/in a word", "wc <{}/script >{}/out/new", "{}/pipe")
+    async with home() as here:
+        job = await here.start(["bash", "-s", *(word.replace("{}", str(place)) for word in words)])
+        trip = Trip(here, job, 1 << 62)
+        await trip.ask("true")
+        await trip.go()
+        assert (await trip.ask(f"cd {place}; find * | sort")).split("\n") == [
+            "in a word", "link", "option", "out", "real", "real/plain", "script", "tree", "tree/deep", "tree/deep/file"
+        ]  # fmt: skip
+
+
+async def test_a_tree_deeper_than_any_path_goes_along(place):
+    async with home() as here:
+        trip = Trip(here, await here.start([sys.executable, "-c", LISTING, str(place)]), 1 << 62)
+        await trip.ask(f"os.chdir('{place}'); [(os.mkdir('d' * 200), os.chdir('d' * 200)) for _ in range(45)]")
+        await trip.ask("open('file', 'w').write('bottom'); os.chdir('/')")
+        await trip.go()
+        down = f"os.chdir('{place}'); [os.chdir('d' * 200) for _ in range(45)]; print(open('file').read())"
+        assert await trip.ask(down) == "bottom"

@@ -1,0 +1,214 @@
+"""The state of one scratch file: its content and metadata, in a form that can be compared and sent."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import struct
+import zlib
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from typing import Any
+
+BLOCK = 1 << 16
+ACLS = ("system.posix_acl_access", "system.posix_acl_default")
+UNKNOWN = -1
+_CARRIED = ("user.", "trusted.", *ACLS)
+"""Extended attributes that belong to the file.  Those in security.* belong to the machine, or grant privileges."""
+_ACL_ENTRY = struct.Struct("<HHI")
+_NAMED_IN_ACL, _NO_ID, _NO_GROUP = (2, 8), 0xFFFFFFFF, 65534
+_TYPES = (int, int, int, int, int, int, (str, type(None)), dict)
+
+
+class State:
+    """What a name holds.  An older engine recorded no `content` (None) and no `mode` (`UNKNOWN`) of earlier states.
+
+    `content`: the checksum of a file, the target of a link, otherwise "".  `uid`, `gid`: `UNKNOWN` if not ours to set.
+    """
+
+    _FIELDS = ("kind", "size", "mtime", "mode", "uid", "gid", "content", "attributes")
+    __slots__ = _FIELDS
+
+    def __init__(self, kind: int, size: int, mtime: int) -> None:
+        self.kind, self.size, self.mtime = kind, size, mtime
+        self.mode = self.uid = self.gid = UNKNOWN
+        self.content: str | None = None
+        self.attributes: dict[str, bytes] = {}
+
+    @classmethod
+    def of(cls, mode: int, size: int, mtime: int, uid: int, gid: int) -> State:
+        """Return the state with these values of `stat`, without content and attributes."""
+        state = cls(stat.S_IFMT(mode), size if stat.S_ISREG(mode) else 0, mtime)
+        state.mode = stat.S_IMODE(mode)
+        if os.geteuid() == 0:
+            state.uid, state.gid = uid, gid
+        elif gid not in (os.getegid(), _NO_GROUP) and gid in os.getgroups():
+            state.gid = gid
+        return state
+
+    @property
+    def version(self) -> list[int]:
+        """All that an older engine compares."""
+        return [self.kind, self.size, self.mtime]
+
+    @property
+    def permissions(self) -> tuple[int, dict[str, bytes]]:
+        """The mode and the ACLs: the kernel changes each with the other."""
+        return self.mode, {name: value for name, value in self.attributes.items() if name in ACLS}
+
+    def same_content(self, other: State | None) -> bool:
+        """Whether the other is of the same kind and holds the same; the time decides where a checksum is missing."""
+        if other is None or (self.kind, self.size) != (other.kind, other.size):
+            return False
+        if self.kind not in (stat.S_IFREG, stat.S_IFLNK):
+            return True
+        if self.content is None or other.content is None:
+            return self.mtime == other.mtime
+        return self.content == other.content
+
+    def same_writing(self, other: State | None) -> bool:
+        """Whether nobody has written to it between the two states.  Names in a directory have states of their own."""
+        return (
+            other is not None and self.same_content(other) and (self.kind == stat.S_IFDIR or self.mtime == other.mtime)
+        )
+
+    def same(self, other: State | None) -> bool:
+        """Whether nothing differs."""
+        if other is None or not self.same_content(other):
+            return False
+        if any(UNKNOWN not in ids and ids[0] != ids[1] for ids in ((self.uid, other.uid), (self.gid, other.gid))):
+            return False
+        return self.mtime == other.mtime and (
+            other.mode == UNKNOWN or (self.mode, self.attributes) == (other.mode, other.attributes)
+        )
+
+    def copy(self) -> State:
+        """Return an equal state that may be changed."""
+        return State.unpack(self.pack())
+
+    def pack(self) -> list[Any]:
+        """Return plain values."""
+        return [getattr(self, name) for name in self._FIELDS]
+
+    @classmethod
+    def unpack(cls, values: list[Any]) -> State:
+        """Return the state of these values; raises ValueError."""
+        state = cls.__new__(cls)
+        for name, kind, value in zip(cls._FIELDS, _TYPES, values[: len(_TYPES)], strict=True):
+            if not isinstance(value, kind):
+                raise ValueError(f"the {name} of a file is damaged")
+            setattr(state, name, value)
+        state.attributes = dict(state.attributes)
+        for name, value in state.attributes.items():
+            if not (isinstance(name, str) and name.startswith(_CARRIED) and isinstance(value, bytes)):
+                raise ValueError("an attribute of a file is damaged")
+        return state
+
+
+def attributes_of(path: str | int) -> dict[str, bytes]:
+    """Return the extended attributes that a move carries, as far as we may read them."""
+    found = {}
+    try:
+        names = os.listxattr(path)
+    except OSError:
+        return {}  # its file system has none
+    for name in names:
+        if name.startswith(_CARRIED):
+            try:
+                value = os.getxattr(path, name)
+            except OSError:
+                continue
+            if name not in ACLS or not _names_strangers(value):
+                found[name] = value
+    return found
+
+
+def _names_strangers(acl: bytes) -> bool:
+    """Whether an ACL names users or groups that this user namespace can neither see nor set."""
+    return any(tag in _NAMED_IN_ACL and who == _NO_ID for tag, _, who in _ACL_ENTRY.iter_unpack(acl[4:]))
+
+
+def extents_of(fd: int, size: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and length of each stretch of a file that is not a hole."""
+    at = 0
+    while at < size:
+        try:
+            start = os.lseek(fd, at, os.SEEK_DATA)
+            at = min(size, os.lseek(fd, start, os.SEEK_HOLE))
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            return  # a hole up to the end
+        if start < at:
+            yield start, at - start
+
+
+def pieces(fd: int, start: int, length: int, shift: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Yield offsets and bytes of a stretch, cut where blocks end; the bytes are stored `shift` further on in `fd`."""
+    end = start + length
+    while start < end and (data := os.pread(fd, min(end - start, BLOCK - start % BLOCK), start + shift)):
+        yield start, data
+        start += len(data)
+
+
+class Checksum:
+    """The checksum of a file's content.  It is the same whether zeros are stored or are holes.
+
+    CRC-32 alone would be equal for all files that end in their own.  A cryptographic hash would make each shim load
+    OpenSSL, and there is no adversary here: who can choose the content can write the file.
+    """
+
+    _ZEROS = bytes(BLOCK)
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._crc, self._adler = 0, 1
+        self._at = 0  # of the block that is being put together
+        self._block = bytearray()
+
+    def add(self, at: int, data: bytes) -> None:
+        """Add the next of the `pieces`."""
+        if at - self._at >= BLOCK:
+            self._finish_block()
+            self._at = at - at % BLOCK
+        if len(data) == BLOCK:
+            self._count(data)
+        else:
+            self._block += bytes(at - self._at - len(self._block)) + data
+
+    def _finish_block(self) -> None:
+        if self._block:
+            self._count(bytes(self._block).ljust(min(BLOCK, self._size - self._at), b"\0"))
+            self._block.clear()
+
+    def _count(self, block: bytes) -> None:
+        if not self._ZEROS.startswith(block):
+            where = self._at.to_bytes(8, "little")
+            self._crc = zlib.crc32(block, zlib.crc32(where, self._crc))
+            self._adler = zlib.adler32(block, self._adler)
+
+    def result(self) -> str:
+        """Return the checksum of all that was added."""
+        self._finish_block()
+        return f"{self._crc:08x}{self._adler:08x}"
+
+
+def checksum(size: int, stretches: Iterable[Iterable[tuple[int, bytes]]]) -> str:
+    """Return the checksum of a file of this size, given the `pieces` of each stretch."""
+    total = Checksum(size)
+    for stretch in stretches:
+        for at, data in stretch:
+            total.add(at, data)
+    return total.result()
+
+
+def open_quietly(path: str, flags: int = 0, directory: int | None = None) -> int:
+    """Open for reading, without changing the access time where we may choose; raises OSError."""
+    flags |= os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
+    try:
+        return os.open(path, flags | os.O_NOATIME, dir_fd=directory)
+    except PermissionError:
+        return os.open(path, flags, dir_fd=directory)

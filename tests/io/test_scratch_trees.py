@@ -1,0 +1,30 @@
+"""Random trees in /tmp are the same after every move, and come home as they are: see `scratchtrees.py`."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.io.podkit import CRIU
+from tests.io.scratchtrees import travel
+from tests.io.test_pod_rootless import AS_USER, run_as_user
+
+KERNEL = tuple(int(number) for number in os.uname().release.split("-")[0].split(".")[:2])
+pytestmark = [
+    pytest.mark.criu,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.skipif(KERNEL < (6, 6), reason="tmpfs stores no attributes of users before Linux 6.6"),
+]
+
+
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 30))])
+async def test_a_tree_travels_unchanged(seed):
+    await travel(seed)
+
+
+@pytest.mark.parametrize(
+    "seeds", [pytest.param("31-32", marks=AS_USER), pytest.param("33-50", marks=[*AS_USER, pytest.mark.long])]
+)
+def test_an_ordinary_users_tree_travels_unchanged(seeds):
+    run_as_user("scratchtrees", seeds)
