@@ -1,0 +1,74 @@
+"""Runs many cases in one lab, reports each kind of finding once, and sums up."""
+
+import time
+from collections import Counter
+
+from tests.generated.judge import examine, general, shrink
+from tests.generated.steps import show
+
+LEAST_SHARE = 0.8
+"""Of the moves, so many must not be refused: refusing everything would pass every comparison."""
+HEADINGS = {
+    "mismatch": "Mismatches",
+    "unstable": "Cases whose plain runs fail or differ (faults of the generator)",
+    "compared": "Rolled back by the comparison before the commit (no harm, but a fault)",
+    "failed": "Not refused, and then rolled back for another reason (no harm, but a fault)",
+}
+
+
+class Campaign:
+    def __init__(self, hosts, patience_s, shrink_s):
+        self.hosts, self.patience_s, self.shrink_s = hosts, patience_s, shrink_s
+        self.cases = self.operations = 0
+        self.events, self.refusals = Counter(), Counter()
+        self.seeds = {}  # (kind, sign): the cases that showed it
+        self._began = time.monotonic()
+
+    def run(self, label, steps):
+        findings, events = examine(self.hosts, steps, self.patience_s)
+        self.cases += 1
+        self.operations += len(steps)
+        self.events.update((event.kind, event.outcome) for event in events)
+        self.refusals.update(general(event.reason) for event in events if event.outcome == "refused")
+        new = {one[:2]: one for one in reversed(findings) if one[:2] not in self.seeds}
+        for key in {one[:2] for one in findings}:
+            self.seeds.setdefault(key, []).append(label)
+        if new:
+            self._report(label, steps, list(new.values())[::-1])
+
+    def _report(self, label, steps, findings):
+        print(f"\n{findings[0].kind.upper()} in case {label}: {', '.join(one.sign for one in findings)}", flush=True)
+        if self.shrink_s:
+            steps, findings[0], repeated = shrink(self.hosts, steps, findings[0], self.patience_s, self.shrink_s)
+            if not repeated:
+                print("  no shorter case showed it; it may depend on timing")
+        for one in findings:
+            print(f"  {one.text}")
+        print(f"  --replay '{show(steps)}'", flush=True)
+
+    def share(self):
+        """The share of moves, of jobs and parts, that were neither refused nor failed by themselves."""
+        moves = Counter()
+        for (kind, outcome), count in self.events.items():
+            if not kind.startswith(("checkpoint", "restart")):
+                moves[outcome] += count
+        return moves["done"] / moves.total() if moves else 1.0
+
+    def passed(self):
+        harmed = any(kind in ("mismatch", "unstable") for kind, _ in self.seeds)
+        return not harmed and (self.share() >= LEAST_SHARE or self.cases < 10)
+
+    def summary(self):
+        lines = [f"{self.cases} cases with {self.operations} steps in {time.monotonic() - self._began:.0f} s"]
+        lines.append(f"  {'':22}{'done':>8}{'refused':>8}{'failed':>8}")
+        for kind in sorted({kind for kind, _ in self.events}):
+            counts = (self.events[kind, outcome] for outcome in ("done", "refused", "failed"))
+            lines.append(f"  {kind:22}" + "".join(f"{count:8}" for count in counts))
+        lines.append(f"{self.share():.0%} of the moves were carried out; at least {LEAST_SHARE:.0%} must be")
+        lines.append(f"Refusals: {self.refusals.total()}")
+        lines += [f"  {count:5}  {reason}" for reason, count in self.refusals.most_common()]
+        for kind, heading in HEADINGS.items():
+            found = {sign: seeds for (its, sign), seeds in self.seeds.items() if its == kind}
+            lines.append(f"{heading}: {len({seed for seeds in found.values() for seed in seeds})}")
+            lines += [f"  {len(seeds):5}  {sign} (cases {' '.join(seeds[:5])})" for sign, seeds in found.items()]
+        return "\n".join(lines)

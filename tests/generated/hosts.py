@@ -1,0 +1,176 @@
+"""The lab in which cases run: starts programs on its first host, asks that host's engine, and causes failures."""
+
+import asyncio
+import errno
+import os
+import signal
+import socket
+import struct
+import sys
+import tempfile
+import traceback
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import omview.cli.run  # noqa: F401  loaded once, for all forks
+from omcore import faults, lab
+from omcore.client import connect
+from omcore.lab.cluster import ENGINE_LOG, engine_socket, host_environment
+from omcore.lab.enter import _join, end_like
+from omcore.lab.power import power_off
+from omcore.types import NodeState
+from omview.cli.root import run_cli
+from tests.generated.program.paths import remove_tree
+from tests.generated.steps import NODES
+
+ARGUMENT = "/tmp/older-than-any-job"
+PATIENCE_S = 60.0
+
+
+def fork(function):
+    """Run a function in a child, which ends with its result; returns the PID."""
+    sys.stdout.flush()
+    if pid := os.fork():
+        return pid
+    try:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        end_like(function() or 0)
+    except SystemExit as end:
+        os._exit(end.code or 0)
+    except BaseException:
+        traceback.print_exc()
+    os._exit(125)
+
+
+def status_of(pid):
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+def below(pid):
+    """All processes below one, each with its parent."""
+    with suppress(OSError):
+        for task in os.listdir(f"/proc/{pid}/task"):
+            for child in map(int, Path(f"/proc/{pid}/task/{task}/children").read_text().split()):
+                yield child, pid
+                yield from below(child)
+
+
+class Hosts:
+    """Three hosts for many cases.  `directory` is one that all of them see."""
+
+    def __init__(self):
+        self.name = f"generated-{os.getpid()}"
+        self.directory = Path(tempfile.mkdtemp(prefix=".omview-generated-", dir=Path.home()))
+        self._door = str(self.directory / "faults")
+        self._loop = asyncio.new_event_loop()
+        self.client = self.lab = None
+
+    def __enter__(self):
+        try:
+            self.up()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        self.down()
+        self._loop.close()
+        remove_tree(self.directory)
+
+    def up(self):
+        os.environ[faults.VARIABLE] = self._door  # nobody listens there except in `failing`
+        self.lab = lab.up(self.name, len(NODES), cpu=None)
+        del os.environ[faults.VARIABLE]
+        self.at_home(ARGUMENT).write_text("input\n")
+        self.client = self.wait(connect(self.at_home(engine_socket(host_environment(os.environ, NODES[0])))))
+        self._until_all_are_up()
+
+    def down(self):
+        if self.client:
+            self.wait(self.client.close())
+        self.client = None
+        lab.down(self.name)
+
+    def wait(self, awaitable, seconds=PATIENCE_S):
+        async def limited():
+            async with asyncio.timeout(seconds):
+                return await awaitable
+
+        return self._loop.run_until_complete(limited())
+
+    def until(self, condition, seconds=PATIENCE_S):
+        """Wait until the condition holds for home's view of the cluster."""
+
+        async def follow():
+            while not condition(await self.client.snapshot()):  # noqa: ASYNC110  views are pushed once a second only
+                await asyncio.sleep(0.05)
+
+        self.wait(follow(), seconds)
+
+    def _until_all_are_up(self):
+        self.until(lambda view: sum(one.state is NodeState.UP and one.can_guest for one in view.nodes) == len(NODES))
+
+    def at_home(self, path):
+        return Path(f"/proc/{self.lab.host(NODES[0]).pid}/root{path}")
+
+    def start(self, prepare, command):
+        """Start a command at home, in a session of its own; returns the PID of a process that ends as it does."""
+
+        def inside():
+            os.setsid()
+            environment = host_environment(os.environ, NODES[0])
+            os.environ.clear()
+            os.environ.update(environment)
+            prepare()
+            if command[0] != "omview":
+                os.execv(command[0], command)
+            sys.argv = command
+            sys.stdout, sys.stderr = os.fdopen(1, "w", closefd=False), os.fdopen(2, "w", closefd=False)
+            return run_cli(command[1:])
+
+        def enter():
+            _join(self.lab, self.lab.host(NODES[0]))
+            child = fork(inside)
+            os.closerange(3, 1024)
+            return status_of(child)
+
+        return fork(enter)
+
+    def reboot(self, node):
+        def serve():
+            for fd in (1, 2):
+                os.dup2(os.open(os.devnull, os.O_WRONLY), fd)
+            os.environ[faults.VARIABLE] = self._door
+            return lab.enter(self.name, node, ("omview", "serve", "--daemon"))
+
+        status_of(fork(lambda: power_off(self.name, node)))
+        status_of(fork(serve))
+
+    def complaints(self):
+        """The ends of the engines' logs."""
+        logs = (Path(f"/proc/{host.pid}/root{ENGINE_LOG}") for host in self.lab.hosts)
+        return "".join(log.read_text(errors="replace")[-400:] for log in logs)
+
+    @asynccontextmanager
+    async def failing(self, point, kill):
+        """Let whoever reaches the fault point get an I/O error, or be killed; yields a list of those it met."""
+        met = []
+
+        async def answer(reader, writer):
+            hit = (await reader.readline()).decode().partition(" ")[0] == point
+            if hit:
+                met.append(point)
+            if hit and kill:
+                who = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+                os.kill(struct.unpack("3i", who)[0], signal.SIGKILL)
+            writer.write(b"%d" % errno.EIO if hit else b"go")
+            writer.close()
+
+        server = await asyncio.start_unix_server(answer, self._door)
+        try:
+            yield met
+        finally:
+            server.close()
+            with suppress(FileNotFoundError):
+                os.unlink(self._door)

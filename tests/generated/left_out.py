@@ -1,0 +1,63 @@
+"""What cases leave out, because a job is known to differ from a plain run there.  There is no other such place."""
+
+from tests.generated.steps import child_of, is_operation, process_of, traits, within
+
+
+def comparable(steps):
+    """The steps without those that the rules below leave out."""
+    kept = _without_what_a_restart_cannot_repeat(steps)
+    for rule in (_faults_of_parts_not_fixed_yet, _what_is_different_for_a_part):
+        kept = [step for step, left, leaving in _with_parts(kept) if not (leaving and rule(step, left, leaving, kept))]
+    return kept
+
+
+def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
+    """Faults of children that have left their job.  Take a rule out when its fault is fixed.
+
+    One more needs no rule, since no operation does it: a part closes its output, and the reader does not see the end.
+    """
+    if step[1] == "kill":  # a signal for a part reaches all processes below it
+        target = child_of(process_of(step), step[2])
+        return target in left and any(one[1:2] == ("fork",) and one[0] == target for one in steps)
+    if step[1] == "named_pipe":  # part and job each get a pipe of their own
+        return _in_tmp(step)
+    # Both can lock one file in /tmp, and a file that the job has open does not follow a part's rename.
+    return "holds" in traits(step) and _in_tmp(step) and not within(process_of(step), leaving[0])
+
+
+def _what_is_different_for_a_part(step, left, leaving, _steps):
+    """The section of that name in docs/spread.md."""
+    if "family" in traits(step):  # it cannot see or signal the other processes, nor set the terminal's mode
+        return bool(left)
+    if _in_tmp(step) and left:  # part and job do not see each other's changes in /tmp
+        return len(left) > 1 or not within(process_of(step), left[0]) or not within(left[0], leaving[0])
+    return False
+
+
+def _without_what_a_restart_cannot_repeat(steps):
+    """docs/checkpoints.md: closed files do not go back, and a job with checkpoints has no parts."""
+    kept, since = [], None
+    for step in steps:
+        if step[0] == "restart" and since is None:
+            continue
+        if step[0] == "restart":
+            kept[since:] = [one for one in kept[since:] if not (is_operation(one) and "disk" in traits(one))]
+        elif step[0] == "checkpoint":
+            since = len(kept)
+        kept.append(step)
+    return [step for step in kept if since is None or step[0] != "part"]
+
+
+def _in_tmp(step):
+    return step[1] != "nameless" and any(word.partition("/")[0] == "tmp" for word in step[2:])
+
+
+def _with_parts(steps):
+    """Each step, the processes that have left by then and still live, and for an operation all that ever leave."""
+    leaving, left = [step[1] for step in steps if step[0] == "part"], []
+    for step in steps:
+        yield step, left, leaving if is_operation(step) else []
+        if step[0] == "part" and step[1] not in left:
+            left = [*left, step[1]]
+        elif step[:2] == ("/", "end"):  # the first process is never stopped, so this always works
+            left = [one for one in left if not within(one, f"/{step[2]}")]
