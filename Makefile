@@ -10,7 +10,7 @@ STAMP := .venv/.installed
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -96,10 +96,14 @@ monkey: venv ## 5,000 random keys, clicks and sizes, a seed after the other: SEE
 
 test-kinds: venv apt criu ## Move programs that people run, as root and as a user; writes docs/what-moves.md: KINDS="redis java"
 	@$(BIN)/python -m tools.kinds $(KINDS)
+	@[ -n "$(KINDS)" ] || $(MAKE) test-suites
 	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py; }
 
 test-generated: venv apt criu ## Random programs, plainly and moved, must do the same: MINUTES=60 AS=games SEEDS=1-20
 	@$(BIN)/python -m tests.generated $(if $(MINUTES),--minutes $(MINUTES)) $(if $(AS),--user $(AS)) $(if $(SEEDS),--seeds $(SEEDS))
+
+test-suites: venv apt criu ## CPython's tests and stress-ng, plainly and always moving: SUITES="test_os mmap" AS=games
+	@$(BIN)/python -m tests.generated.suites $(SUITES) $(if $(AS),--user $(AS))
 
 test-guards: venv criu ## Take each security guard out in turn; its tests must fail (root): GUARDS="hidepid roles"
 	@$(BIN)/python -m tools.guards $(GUARDS)

@@ -63,12 +63,12 @@ class Drawer:
         starts = {"terminal": 1 if "terminal" in self.topics else 0.05, chance.choice(("file", "append")): 0.3}
         starts |= dict.fromkeys(("descriptor", "nohup"), 0.5 if "start" in self.topics else 0)
         self.steps += [("start", option) for option, odds in starts.items() if chance.random() < odds]
-        self.operations(chance.randint(4, 16))
-        for _ in range(chance.randint(2, 4)):
+        self.operations(chance.randint(6, 24))
+        for _ in range(chance.randint(2, 3)):
             getattr(self, self.events if chance.random() < 0.7 else "moves")()
             if chance.random() < 0.4:
                 self.steps.append((chance.choice(list(self.made)), "look"))
-            self.operations(chance.randint(2, 12))
+            self.operations(chance.randint(4, 16))
         return comparable(self.steps)
 
     def moves(self):

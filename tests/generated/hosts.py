@@ -80,6 +80,9 @@ class Hosts:
 
     def up(self):
         os.environ[faults.VARIABLE] = self._door  # nobody listens there except in `failing`
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.signal(signal.SIGQUIT, signal.SIG_IGN)  # as after `omview serve &` in a script: no job may inherit it
         self.lab = lab.up(self.name, len(NODES), cpu=None)
         del os.environ[faults.VARIABLE]
         self.at_home(ARGUMENT).write_text("input\n")

@@ -17,6 +17,8 @@ compared   the comparison before the commit rolled a move back
 failed     a move that was not refused was rolled back for another reason
 unstable   plain runs differ from each other, or fail: a fault of the generator
 """
+IDLE = re.compile(r'"(E[A-Z]+|nobody|stopped|ended|empty|exists)"|\{.*')
+"""Answers of operations that most likely changed nothing."""
 COMPARED = re.compile(r"differ\w* from|is not (what|as) ")
 
 
@@ -94,6 +96,12 @@ def shrink(hosts, steps, finding, patience_s, seconds):
             steps, finding, repeated = candidate, same[0], True
         return bool(same)
 
+    ends = [
+        at + 1 for at, step in enumerate(steps) if not is_operation(step) and step[0] not in ("start", "checkpoint")
+    ]
+    any(holds(steps[:end]) for end in ends)  # the ending looks at everything
+    answers = Plain(hosts, steps, patience_s).run().answers
+    holds([step for at, step in enumerate(steps) if not IDLE.fullmatch(answers.get(at, [""])[0])])
     for at in reversed(range(len(steps))):  # events first: they are what takes time
         if at < len(steps) and not is_operation(steps[at]):
             holds(steps[:at] + steps[at + 1 :])

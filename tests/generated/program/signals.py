@@ -83,6 +83,12 @@ def signalfd(fd, name):
     place(call("signalfd", -1, struct.pack("Q120x", 1 << NUMBERS[name] - 1), 0), fd)
 
 
+@operation("start")
+def dispositions():
+    with open("/proc/self/status") as status:
+        return [line.split()[1] for line in status if line.startswith(("SigIgn", "SigCgt"))]
+
+
 def _setting(first, interval, start=0):
     return struct.pack("4q", interval * 1000, 0, start + first * 1000 if first else 0, 1)
 
@@ -144,8 +150,8 @@ def _signals():
     yield "signals caught", sorted(caught.items())
     yield "signals pending", sorted(signal.sigpending())
     yield "signals blocked", sorted(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
-    with open("/proc/self/status") as status:
-        yield "signals handlers", [line.split()[1] for line in status if line.startswith(("SigIgn", "SigCgt"))]
+    used = sum(1 << number - 1 for number in (*NUMBERS.values(), signal.SIGIO, signal.SIGURG, signal.SIGTTOU))
+    yield "signals handlers", [hex(int(mask, 16) & used) for mask in dispositions()]
     for which in range(3):
         yield f"itimer {which} left", [round(seconds / 1000) for seconds in signal.getitimer(which)]
     for name, (made, _) in timers.items():

@@ -1,0 +1,246 @@
+"""Run CPython's tests and `stress-ng --verify` plainly and as jobs that move without a pause, and compare the results.
+
+Jobs get only a loopback, and the lab has no route out.  The status is 1 if a result differs or a job never moved.
+"""
+
+import argparse
+import multiprocessing
+import os
+import pwd
+import re
+import select
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from contextlib import suppress
+from xml.etree import ElementTree
+
+from omcore.errors import NotMovable, OmError, Refused
+from tests.generated.as_user import run_as
+from tests.generated.hosts import Hosts, below, status_of
+from tests.generated.judge import general
+from tests.generated.program.paths import remove_tree
+from tests.generated.run import OVER
+from tests.generated.steps import NODES
+
+PYTHON = "/usr/bin/python3"
+MODULES = """
+    test_subprocess test_signal test_threading test_socket test_selectors test_io test_tarfile test_queue
+    test_asyncio.test_subprocess test_asyncio.test_streams test_asyncio.test_sock_lowlevel test_asyncio.test_unix_events
+    test_os test_posix test_shutil test_tempfile test_pathlib test_glob test_fileio test_file test_fileinput
+    test_mmap test_fcntl test_gzip test_bz2 test_dbm_dumb test_shelve test_mailbox test_filecmp
+    test_fork1 test_wait3 test_wait4 test_popen test_pty test_thread test_threading_local test_threadsignals
+    test_threadedtempfile test_select test_poll test_epoll test_socketserver
+""".split()
+"""The longest first, so that the workers end together."""
+ONLY = {
+    # The other classes look up names, or need other protocols.
+    "test_socket": "BasicTCPTest* BasicUDPTest BasicSocketPairTest NonBlockingTCPTests *FileObjectClassTestCase "
+    "TestUnixDomain TestLinuxAbstractNamespace *SCMRightsStreamTest *msgUnixStreamTest InheritanceTest BufferIOTest",
+    # The others wait for signals for a minute.
+    "test_io": "*Buffered* *IOTest *TextIOWrapperTest",
+    "test_signal": "PosixTests WakeupFDTests WakeupSignalTests WakeupSocketSignalTests ItimerTest PendingSignalsTests "
+    "RaiseSignalTest PidfdSignalTest",
+}
+TIMED = ("*TestEPoll.test_control_and_wait", "*TestEPoll.test_unregister_closed", "*SelectorTestCase.test_timeout")
+"""Tests that fail on any busy machine: they assert that little time passes."""
+STRESSORS = """
+    cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
+    pipe sockpair sock eventfd timerfd poll sigq fork pthread futex
+""".split()
+SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
+STRESS_S, GIVE_UP_S = 3, 400
+
+
+class Trial:
+    """One module or stressor, run once.  Afterwards `results` has the outcome of each test."""
+
+    def __init__(self, hosts, name, moved, scratch):
+        self.hosts, self.name, self.moved = hosts, name, moved
+        self.job = name.replace(".", "-").replace("_", "-")[-24:].strip("-")
+        self.directory = hosts.directory / f"{name}-{'job' if moved else 'plain'}"
+        self.tmp = f"/tmp/{self.job}" if scratch else str(self.directory / "tmp")
+        self.moves, self.refusals, self.failures = 0, Counter(), Counter()
+        self.results, self.details = {}, {}
+
+    def command(self):
+        if self.name in STRESSORS:
+            small = [f"--{self.name}-bytes", SMALL[self.name]] if self.name in SMALL else []
+            return [shutil.which("stress-ng"), "--verify", f"--{self.name}", "1", *small, "-t", str(STRESS_S)]
+        only = [word for pattern in ONLY.get(self.name, "").split() for word in ("-m", pattern)]
+        only += [word for pattern in TIMED for word in ("-i", pattern)]
+        return [PYTHON, "-m", "test", "--junit-xml", str(self.directory / "results.xml"), *only, self.name]
+
+    def run(self):
+        self.directory.mkdir()
+
+        def prepare():
+            os.mkdir(self.tmp)
+            os.chdir(self.tmp)
+            os.environ["TMPDIR"] = self.tmp
+            os.environ.pop("PYTHONPATH", None)
+            for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            os.dup2(os.open(self.directory / "log", os.O_WRONLY | os.O_CREAT), 1)
+            os.dup2(1, 2)
+            os.closerange(3, 1024)
+
+        as_job = ["omview", "run", "--name", self.job, "--net", "none", "--"] if self.moved else []
+        pid = self.hosts.start(prepare, [*as_job, *self.command()])
+        ended, deadline = os.pidfd_open(pid), time.monotonic() + GIVE_UP_S
+        pause = 0.0
+        while not select.select([ended], [], [], pause)[0] and time.monotonic() < deadline:
+            pause = 0.0 if self.moved and self._move() else 0.05
+        hangs = not select.select([ended], [], [], 0)[0]
+        for child, _ in list(below(pid)):
+            with suppress(ProcessLookupError):
+                os.kill(child, signal.SIGKILL)
+        os.close(ended)
+        status = status_of(pid)
+        self._read("hangs" if hangs else status)
+        remove_tree(self.hosts.at_home(self.tmp))
+        if hangs:
+            self.hosts.down()
+            self.hosts.up()
+        return self
+
+    def _move(self):
+        hosts = self.hosts
+
+        def find():
+            view = hosts.wait(hosts.client.snapshot())
+            found = [job for job in view.jobs if job.name == self.job and job.state not in OVER and job.pid]
+            return found and (found[0].id, next(one.name for one in view.nodes if one.number == found[0].node))
+
+        if not (found := find()):
+            return False
+        try:
+            hosts.wait(hosts.client.migrate(found[0], NODES[(NODES.index(found[1]) + 1) % len(NODES)]), GIVE_UP_S)
+        except OmError as error:
+            if find() and "ended" not in error.text:
+                counter = self.refusals if isinstance(error, Refused | NotMovable) else self.failures
+                counter[general(error.text.replace(self.job, "JOB"))] += 1
+            return False
+        self.moves += 1
+        return True
+
+    def _read(self, status):
+        log = (self.directory / "log").read_text(errors="replace")
+        self.results["status"], self.details["status"] = status, log[-600:]
+        if self.name in STRESSORS:
+            self.results["complaints"] = sorted({general(one) for one in re.findall(r" (?:fail|error): (.*)", log)})
+            self.results["completed"] = " successful run completed" in log
+            self.results["skipped"] = "skipp" in log
+        elif (self.directory / "results.xml").exists():
+            # Tests put characters into their messages that XML does not allow.
+            text = re.sub(r"[\x00-\x08\x0b-\x1f]|&#\d+;", "", (self.directory / "results.xml").read_text("latin-1"))
+            for case in ElementTree.fromstring(text).iter("testcase"):
+                bad = [one for one in case if one.tag in ("failure", "error", "skipped")]
+                self.results[case.get("name")] = bad[0].tag if bad else "ok"
+                self.details[case.get("name")] = (bad[0].text or "")[-600:] if bad else ""
+
+
+def compare(hosts, name, scratch):
+    """Returns whether the results were equal, the job's counts, and the lines to print."""
+    began = time.monotonic()
+    plain, job = (Trial(hosts, name, moved, scratch).run() for moved in (False, True))
+    failing = [key for key, result in plain.results.items() if result in ("failure", "error")]
+    unusable = [*failing, "status"] if failing and job.results["status"] == 0 else failing
+    keys = [key for key in plain.results | job.results if key not in unusable]
+    differing = [key for key in keys if plain.results.get(key) != job.results.get(key)]
+    passed = sum(result == "ok" for result in plain.results.values()) or int(plain.results.get("completed", 0))
+    verdict = "DIFFERS" if differing else "DID NOT RUN" if not passed else "same" if job.moves else "NEVER MOVED"
+    counts = Counter(passed=passed, moves=job.moves, refused=job.refusals.total(), failed=job.failures.total())
+    lines = [f"{name:34}{row(counts)}{time.monotonic() - began:8.0f}  {verdict}"]
+    for word, reasons in (("refused", job.refusals), ("failed", job.failures)):
+        lines += [f"    {count} {word}: {reason}" for reason, count in reasons.most_common(3)]
+    lines += [f"    not compared, because it fails without omview: {key}" for key in failing]
+    for key in differing[:6] or ([] if passed else ["status"]):
+        lines.append(f"    {key}: plain {plain.results.get(key)}, job {job.results.get(key)}")
+        lines += [f"      | {line}" for line in (job.details.get(key) or plain.details.get(key, "")).splitlines()]
+    return verdict == "same", counts, lines
+
+
+def row(counts):
+    return "".join(f"{counts[column]:8}" for column in ("passed", "moves", "refused", "failed"))
+
+
+def work(names, taken, reports, scratch):
+    """Take names one after the other, in a lab of this worker's own."""
+    try:
+        with Hosts() as hosts:
+            while True:
+                with taken.get_lock():
+                    number, taken.value = taken.value, taken.value + 1
+                if number >= len(names):
+                    break
+                reports.put((names[number], *compare(hosts, names[number], scratch)))
+    except OmError as error:
+        print(f"{error.text}\n{error.hint}", file=sys.stderr)
+    except KeyboardInterrupt:
+        pass
+    finally:
+        reports.put(None)
+
+
+def missing_packages(names):
+    missing = ["stress-ng"] if {*names} & {*STRESSORS} and not shutil.which("stress-ng") else []
+    if {*names} & {*MODULES} and subprocess.run(
+        [PYTHON, "-c", "import test.test_glob"], capture_output=True
+    ).returncode:
+        version = subprocess.check_output([PYTHON, "-V"], text=True).split()[1].rpartition(".")[0]
+        missing.append(f"libpython{version}-testsuite")
+    return missing
+
+
+def main():
+    parser = argparse.ArgumentParser("python -m tests.generated.suites", description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="NAME", help="a module, a stressor, cpython or stress-ng; else all")
+    parser.add_argument("--user", help="for root: run as this ordinary user")
+    parser.add_argument("--workers", type=int, default=2, help="so many run at a time, each in a lab of its own")
+    parser.add_argument("--shared", action="store_true", help="work in a directory that all nodes see, not in /tmp")
+    asked = parser.parse_args()
+    groups = {"cpython": MODULES, "stress-ng": STRESSORS}
+    names = [name for word in asked.names or groups for name in groups.get(word, [word])]
+    if unknown := [name for name in names if name not in (*MODULES, *STRESSORS)]:
+        parser.error(f"{unknown[0]} is none of these: {' '.join((*groups, *MODULES, *STRESSORS))}")
+    if (missing := missing_packages(names)) and not os.getuid():
+        subprocess.run(["bash", os.path.join(os.path.dirname(__file__), "../../tools/apt.sh"), *missing])
+    if missing := missing_packages(names):
+        sys.exit(f"Packages are missing. As root: apt-get install {' '.join(missing)}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    me = pwd.getpwuid(os.getuid()).pw_name
+    if asked.user and asked.user != me:
+        if os.getuid() or asked.user not in (one.pw_name for one in pwd.getpwall()):
+            parser.error("--user is for root, and takes an account of this machine")
+        return run_as(asked.user, [sys.executable, "-m", "tests.generated.suites", *sys.argv[1:]])
+    print(f"{f'as {me}':34}  passed   moves refused  failed seconds", flush=True)
+    forks = multiprocessing.get_context("fork")
+    taken, reports, count = forks.Value("i", 0), forks.SimpleQueue(), max(1, min(asked.workers, len(names)))
+    arguments = (names, taken, reports, not asked.shared)
+    workers = [forks.Process(target=work, args=arguments, daemon=True) for _ in range(count)]
+    for worker in workers:
+        worker.start()
+    total, good = Counter(), []
+    for _ in range(count):
+        for name, same, counts, lines in iter(reports.get, None):
+            print("\n".join(lines), flush=True)
+            total.update(counts)
+            good += [name] if same else []
+    for worker in workers:
+        worker.join()
+    print(f"{f'{len(good)} of {len(names)} the same':34}{row(total)}")
+    if bad := [name for name in names if name not in good]:
+        print(f"Again: python -m tests.generated.suites {' '.join(bad)}")
+    return int(bool(bad))
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)
