@@ -17,7 +17,7 @@ from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
 from omcore.shim import outsider, processes
-from omcore.shim.carried import clocks, interrupted_calls, settings
+from omcore.shim.carried import clocks, interrupted_calls, settings, terminal_files
 from omcore.shim.carried.state import CarriedState
 
 _FIFO_DATA = "fifo-data.img"
@@ -34,7 +34,7 @@ def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> lis
     argv += ["-D", str(images), "-o", "dump.log", "--freeze-cgroup", str(cgroup)]
     for key in sorted({end.key for end in standing.ends if end.kind == "tty"}):
         argv += ["--external", f"tty[{key}]"]
-    return argv
+    return argv + terminal_files.criu_words(standing.pid)
 
 
 def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
@@ -44,6 +44,8 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
     """
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
+        key = standing.ends[standing.tty_fds[0]].key if standing.tty_fds else ""
+        terminal_files.correct(directory, standing.pids, key, keys_come=0 in standing.tty_fds)
         outsider.join_pod(directory, standing.pid, standing.session, standing.group)
         if (fifos := images / _FIFO_DATA).exists():  # what is in them is still there for the restored program
             fifos.write_bytes(fifos.read_bytes()[:_HEADER])

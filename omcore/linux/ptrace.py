@@ -82,7 +82,7 @@ MACHINES = {
         {
             **{"close": 3, "mmap": 9, "mprotect": 10, "munmap": 11, "mremap": 25, "shmat": 30, "execve": 59},
             **{"socket": 41, "connect": 42, "recvmsg": 47, "personality": 135, "prctl": 157, "dup3": 292},
-            **{"madvise": 28, "userfaultfd": 323, "io_uring_setup": 425},
+            **{"madvise": 28, "waitid": 247, "userfaultfd": 323, "io_uring_setup": 425},
         },
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88},
@@ -95,7 +95,7 @@ MACHINES = {
         {
             **{"dup3": 24, "close": 57, "personality": 92, "prctl": 167, "socket": 198, "connect": 203, "recvmsg": 212},
             **{"munmap": 215, "mremap": 216, "shmat": 196, "execve": 221, "mmap": 222, "mprotect": 226},
-            "io_uring_setup": 425,
+            **{"waitid": 95, "io_uring_setup": 425},
         },
         {
             **{"pc": 256, "sp": 248, "number": 64, "result": 0},

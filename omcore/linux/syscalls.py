@@ -69,6 +69,11 @@ def unshare(flags: int) -> None:
     _check(_libc.unshare(flags), "unshare")
 
 
+def enter_namespace(fd: int) -> None:
+    """Join the namespace that this descriptor stands for."""
+    _check(_libc.setns(fd, 0), "setns")
+
+
 def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = "") -> None:
     """mount(2); an empty string stands for NULL."""
     args = [os.fsencode(text) if text else None for text in (source, target, kind, data)]

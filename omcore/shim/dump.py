@@ -24,6 +24,7 @@ from omcore.shim.carried import (
     stops,
     system_v,
     tcp,
+    terminal_files,
 )
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
@@ -93,11 +94,12 @@ class Dumping(JobCopy):
         self.missing.add(self.carried.settings)
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY) if call["images"] else self._take_quick()
         self._fetch_kdat()
-        self.carried.prepare_images(images, found)
+        self.carried.prepare_images(images, found, frozen=call["lazy"])
         more = self.pages.ends() if call["lazy"] else None
 
         def start() -> int:
-            return exec.start_criu(self._argv(call), images, None, own_ipc, more)
+            argv = [*self._argv(call), *terminal_files.criu_words(self.root)]
+            return exec.start_criu(argv, images, None, own_ipc, more)
 
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
@@ -199,6 +201,7 @@ class Dumping(JobCopy):
         self.deaf.check(kept)
         if self.hardening.tap >= 0:
             late_sends.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
+        terminal_files.correct(work.images, (task.pid for task in found), relay.pty.key if relay.pty else "")
         podimages.free_terminal(work.images)
         self.carried.fix_images(work.images)
         if work.call["scratch"]:

@@ -55,39 +55,19 @@ def free_terminal(images: int) -> None:
     tmux) keep their sessions: their leaders are in the image, and get them back.
     """
     try:
-        data = read(images, _TTY)
+        found = messages(images, _TTY)
     except FileNotFoundError:
         return
     names = set(os.listdir(images))
-    out = bytearray(data[:_HEADER])
-    at = _HEADER
-    while at < len(data):
-        (length,) = struct.unpack_from("<I", data, at)
-        entry = _without_session(data[at + 4 : at + 4 + length], names)
-        out += struct.pack("<I", len(entry)) + entry
-        at += 4 + length
-    write(images, _TTY, bytes(out))
+    write_entries(images, _TTY, [message(_without_session(entry, names)) for entry in found])
 
 
-def _without_session(entry: bytes, names: set[str]) -> bytes:
-    out = bytearray()
-    at = 0
-    while at < len(entry):
-        start = at
-        tag, at = varint(entry, at)
-        value = 0
-        if tag & 7 == 0:
-            value, at = varint(entry, at)
-        elif tag & 7 == 2:
-            length, at = varint(entry, at)
-            at += length
-        else:
-            raise ValueError(f"{_TTY}: unexpected field")
-        if tag == _SID << 3 and f"core-{value}.img" not in names:
-            out += bytes((tag, 0))
-        elif tag not in (_UID << 3, _GID << 3):  # it keeps the owner that it has: the old one may not exist here
-            out += entry[start:at]
-    return bytes(out)
+def _without_session(entry: Fields, names: set[str]) -> Fields:
+    return [
+        (field, 0 if field == _SID and f"core-{value!r}.img" not in names else value)
+        for field, value in entry
+        if field not in (_UID, _GID)  # it keeps the owner that it has: the old one may not exist here
+    ]
 
 
 def varint(data: bytes | bytearray, at: int) -> tuple[int, int]:
@@ -142,24 +122,34 @@ def message(found: Iterable[tuple[int, int | bytes]]) -> bytes:
     return bytes(out)
 
 
-def messages(images: int, name: str) -> list[Fields]:
-    """The fields of all messages of an image file; raises OSError, ValueError."""
+def entries(images: int, name: str) -> list[bytes]:
+    """The messages of an image file, still encoded; raises OSError, ValueError."""
     data = read(images, name)
     found, at = [], _HEADER
     while at < len(data):
-        (length,) = struct.unpack_from("<I", data, at)
-        found.append(fields(data[at + 4 : at + 4 + length]))
-        at += 4 + length
+        end = at + 4 + int.from_bytes(data[at : at + 4], "little")
+        if end > len(data):
+            raise ValueError(f"{name} is cut off")
+        found.append(data[at + 4 : end])
+        at = end
     return found
+
+
+def write_entries(images: int, name: str, found: Iterable[bytes]) -> None:
+    """Replace the messages of an image file."""
+    header = read(images, name)[:_HEADER]
+    write(images, name, header + b"".join(struct.pack("<I", len(entry)) + entry for entry in found))
+
+
+def messages(images: int, name: str) -> list[Fields]:
+    """The fields of all messages of an image file; raises OSError, ValueError."""
+    return [fields(entry) for entry in entries(images, name)]
 
 
 def rewrite(images: int, name: str, change: Callable[[int, int | bytes], int | bytes]) -> None:
     """Change the fields of all messages of an image file."""
-    out = bytearray(read(images, name)[:_HEADER])
-    for entry in messages(images, name):
-        data = message([(field, change(field, value)) for field, value in entry])
-        out += struct.pack("<I", len(data)) + data
-    write(images, name, bytes(out))
+    found = messages(images, name)
+    write_entries(images, name, [message([(field, change(field, value)) for field, value in one]) for one in found])
 
 
 def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Fields]) -> None:

@@ -168,7 +168,8 @@ class JobCopy:
         self.apply_signals()
 
     def _wake(self, stopped: list[processes.Task], half: str = "", frozen: bool = False) -> None:
-        waking.go_on(stopped, self.carried.asleep, self.carried.owed, self.carried.waits, half, frozen)
+        was, reports = self.carried, self.carried.reports
+        waking.go_on(stopped, was.asleep, was.owed, was.waits, half, frozen, reports.continued, reports.pending)
 
     def _clock(self) -> clocks.Clock:
         return clocks.Clock(self.own_time, self.root)

@@ -28,6 +28,7 @@ from omcore.shim.carried import (
     interrupted_calls,
     settings,
     stops,
+    terminal_files,
     waking,
 )
 from omcore.shim.carried.state import CarriedState
@@ -210,7 +211,8 @@ class Departure:
         above, began, patience = ThreadHold(), 0.0, call.get("patience", 1)
         try:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
-            criu = exec.start_criu([*call["argv"], "--action-script", script], images, None, more=more)
+            argv = [*call["argv"], *terminal_files.criu_words(self.root), "--action-script", script]
+            criu = exec.start_criu(argv, images, None, more=more)
             if self._read(criu, said, call["timeout"]):
                 began = time.monotonic()
                 if parent > 1:
@@ -224,7 +226,8 @@ class Departure:
             self.held.take_stopped(self.pids, _STOPS_S * patience)
             for pid in reversed(self.pids):
                 if pid not in self.carried.asleep and pid in self.held.threads:
-                    waking.continue_held(pid)  # while the parent is held, or that would hear of it later
+                    # While the parent is held, or that would hear of it later
+                    waking.continue_held(pid, reported=pid in self.carried.reports.continued)
             self.stopping = False
             _forget_stops(above, [], interrupted_calls.Waits())
         finally:
@@ -256,6 +259,7 @@ class Departure:
     def _finish(self, call: dict[str, Any], images: int) -> int:
         """Make the images those of a pod; returns their bytes."""
         found = [task for task in self._found() if task.pid in self.pids]
+        terminal_files.correct(images, self.pids, call["key"], keys_come=0 in call["tty"])
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
         self.carried.fix_images(images)
         tty = call["tty"]
@@ -290,6 +294,7 @@ class Departure:
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
         _forget_stops(self.held, self.carried.asleep, self.carried.waits)
+        waking.send_again(self.carried.reports.pending)
         for pid in self.carried.owed:
             if pid in self.held.threads:
                 os.kill(pid, _CONT)

@@ -147,7 +147,10 @@ def sleeps(thread: int) -> int:
 def mostly_waits(pid: int) -> bool:
     """Whether a process has computed for less than half of its life; False where it has ended."""
     now = time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS
-    return any(task.busy < (now - task.start) / 2 for task in procfs.stats([pid]))
+    try:  # /proc/PID/stat may show the start on another node: see `carried/start_times.py`
+        return procfs.stat(pid).busy < (now - procfs.stat(f"{pid}/task/{pid}").start) / 2
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def stopped_by_user(found: list[Task]) -> list[int]:

@@ -15,6 +15,7 @@ from omcore.shim.carried import (
     inner_terminals,
     loopback,
     round_trips,
+    start_times,
     tcp,
 )
 from omcore.shim.carried.state import CarriedState
@@ -43,6 +44,7 @@ class Restoring(JobCopy):
             processes.keep_clear_of(saved["pids"])
             self.told = self.scratch.load(images)
             self.hardening.old_libraries.lay_out(images)
+            start_times.prepare(images, saved.get("starts"))
             if self.hardening.userns:
                 clocks.go_on(images)
             if self.hardening.tap >= 0:

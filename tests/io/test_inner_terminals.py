@@ -102,13 +102,15 @@ async def test_a_sleep_that_looks_at_nothing_is_not_cut_short(moves: bool) -> No
 
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="numbers of calls of x86-64; elsewhere none is lost")
 async def test_a_dump_that_fails_ends_nobody() -> None:
-    """CRIU cannot save a dash that has /dev/tty open, and finds that out when it has been inside its processes."""
+    """CRIU cannot save a pipe for packets, and finds that out when it has been inside the processes."""
     async with home() as here:
-        job = await here.start(["env", "SHELL=/bin/dash", "script", "-q", "/dev/null"])
+        code = "import os; [os.set_inheritable(fd, True) for fd in os.pipe2(os.O_DIRECT)]; "
+        code += "os.execlp('script', 'script', '-q', '/dev/null')"
+        job = await here.start(["env", "SHELL=/bin/dash", PYTHON, "-c", code])
         for number in range(1, 4):
             job.type(b"echo rc=$?.\n")
             await job.sink.until(lambda: job.sink.out().count(b"rc=0.") == number or job.sink.ended)  # noqa: B023
             assert job.sink.ended is None
             await asyncio.to_thread(watch_sleep, job.pod.root_pid)
-            with pytest.raises(CheckpointFailed, match="ctty"):
+            with pytest.raises(CheckpointFailed, match="(?i)packet"):
                 await job.pod.dump(here.images(), 20)

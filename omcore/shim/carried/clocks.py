@@ -7,6 +7,7 @@ which adds the difference.  CRIU makes one for jobs of root; with --unprivileged
 
 from __future__ import annotations
 
+import os
 import time
 
 from omcore.linux import syscalls
@@ -64,6 +65,19 @@ def go_on(images: int) -> None:
         syscalls.set_undumpable()
     with file:
         file.write("".join(lines))
+
+
+def advance_boot_clock(images: int, moment: int) -> None:
+    """Set the boot clock of a dumped job forward to this nanosecond, and never back; raises OSError, ValueError."""
+
+    def later(field: int, value: int | bytes) -> int | bytes:
+        if field != _CLOCKS["boottime"][0] or _nanoseconds(value) >= moment:
+            return value
+        return podimages.message(zip((_SECONDS, _NANOSECONDS), divmod(moment, _SECOND), strict=True))
+
+    for name in os.listdir(images):
+        if name.startswith("timens-"):
+            podimages.rewrite(images, name, later)
 
 
 def _nanoseconds(timespec: int | bytes) -> int:

@@ -10,15 +10,19 @@ What only a whole job can have (connections, io_uring, System V memory, terminal
 
 from __future__ import annotations
 
+from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
     anonymous_memory,
+    epoll_sets,
     inotify,
     interrupted_calls,
     labels,
     listings,
     settings,
+    start_times,
+    stop_reports,
     stops,
     timers,
     waking,
@@ -44,11 +48,14 @@ class CarriedState:
         self.rootless = rootless
         self.asleep: list[int] = []  # processes that the user had stopped
         self.owed: list[int] = []  # processes that had a SIGCONT pending
+        self.reports = stop_reports.StopReports()
         self.waits = Waits()
         self.settings: dict[int, settings.Settings] = {}
         self._timer_fds: list[tuple[int, int]] = []
         self._timers: list[timers.Timer] = []
         self._listings: list[listings.Listing] = []
+        self._epolls: list[epoll_sets.Row] = []
+        self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose interrupted call has a deadline
 
     # -- at the source
@@ -60,10 +67,12 @@ class CarriedState:
         self.settings = settings.of_tree(pids, usual)
         self._timer_fds = timers.find(pids)
         self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
+        self.reports.collect(found)
 
-    def prepare_images(self, images: int, found: list[processes.Task]) -> None:
-        """Write what CRIU must find among the images when it starts."""
+    def prepare_images(self, images: int, found: list[processes.Task], frozen: bool = False) -> None:
+        """Write what CRIU must find among the images when it starts.  `frozen`: a cgroup holds the tree."""
         pids = [task.pid for task in found]
+        stop_reports.make_plain([] if frozen else self.asleep)
         if self.rootless and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
 
@@ -97,6 +106,9 @@ class CarriedState:
             "settings": {str(thread): values for thread, values in self.settings.items()},
             "timers": timers.look(self._timer_fds, clock),
             "listings": listings.look(pids),
+            "reports": self.reports.save(),
+            "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
+            "starts": start_times.look(self.root, pids),
         }
         podimages.write_relay(images, state | own)
         return podimages.sum_of_images(images)
@@ -111,13 +123,26 @@ class CarriedState:
         self.settings = settings.load(saved.get("settings", {}))
         self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)
         self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
+        self.reports.load(saved.get("reports", {}))
+        self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
+        self._starts = saved.get("starts")
 
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
         listings.go_on(self._listings)
+        self.reports.give()
+        epoll_sets.give(self._epolls)
+        start_times.give(self._starts)
         for thread, wanted in self.settings.items():
             missing.note(thread, settings.give(thread, wanted))
 
     def before_resume(self, clock: Clock) -> None:
         """Start what depends on the time, at the last moment."""
         timers.set_again(self._timers, clock)
+        start_times.before_resume(self._starts)
+
+
+def _beside(root: int) -> list[int]:
+    """The parent and the siblings of a tree's root, which may share what it has inherited."""
+    parent = procfs.stat(root).ppid
+    return [parent, *(pid for pid in procfs.children(parent) if pid != root)]

@@ -15,6 +15,10 @@ from omcore.shim.carried import stops
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable
+
 _CONTINUED = 6  # CLD_CONTINUED
 
 
@@ -30,11 +34,14 @@ def go_on(
     waits: Waits,
     half: str = "",
     frozen: bool = False,
+    continued: Container[int] = (),
+    pending: Iterable[list[int]] = (),
 ) -> None:
     """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
 
     `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
     last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
+    `continued`: their parents have still to collect an earlier SIGCONT.  `pending`: see `send_again`.
     """
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
     standing = set(stops.forget(stopped, asleep, waits, frozen))
@@ -46,7 +53,7 @@ def go_on(
     for pid in held:
         try:
             if pid not in asleep:
-                continue_held(pid)
+                continue_held(pid, reported=pid in continued)
             if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
                 stops.drop_child_signal(pid)
         except (ptrace.SeizeError, OSError):
@@ -56,6 +63,7 @@ def go_on(
             faults.point(half)
         if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
             _continue(pid)
+        send_again([row for row in pending if row[0] == pid])
         for thread in held.get(pid, ()):
             ptrace.let_go(thread)
 
@@ -74,11 +82,24 @@ def _hold(pid: int) -> list[int]:
     return threads
 
 
-def continue_held(pid: int) -> None:
-    """End the stop of a held process without showing it the signal; it still goes nowhere."""
+def continue_held(pid: int, reported: bool = False) -> None:
+    """End the stop of a held process without showing it the signal; it still goes nowhere.
+
+    `reported`: wait() will tell its parent that it was continued.
+    """
     os.kill(pid, SIGCONT)
     stops.drop_signal(pid, SIGCONT)  # on its way there the process sends SIGCHLD to its parent
-    os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
+    if not reported:
+        os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
+
+
+def send_again(pending: list[list[int]]) -> None:
+    """Send the blocked stop signals that a SIGCONT has discarded; each row is a PID and a signal."""
+    for pid, number in pending:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            continue
 
 
 def _stops(pid: int) -> bool:

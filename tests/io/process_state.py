@@ -1,0 +1,299 @@
+"""State of processes and descriptors that CRIU alone would change: run by test_process_state.py.
+
+As root in its process, and as an ordinary user with the system's Python: no pytest in here.  Each program sets its
+state up, says "up" and waits for a line.  Then it says what it finds, and sets the state up again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.io.podkit import Job, home
+
+ROUNDS = """
+import os, sys
+while True:
+    steps = scene()
+    next(steps)
+    print("up", flush=True)
+    if not sys.stdin.readline():
+        os._exit(0)
+    print("found", next(steps), flush=True)
+"""
+WAYS = ("stay", "roll back", "move", "move twice")
+
+
+async def go(job: Job, way: str, tcp: str = "") -> None:
+    if way == "roll back":
+        await job.pod.dump(job.home.images(), 20, tcp)
+        await job.pod.undo()
+    for _ in range({"move": 1, "move twice": 2}.get(way, 0)):
+        await job.hop(tcp)
+
+
+async def lines(job: Job, start: str, count: int, stream: str = "out") -> list[str]:
+    """Wait until it has said so many whole lines that begin like this."""
+
+    def said() -> list[str]:
+        whole = job.sink.out(stream).decode(errors="replace").split("\n")[:-1]
+        return [line.strip() for line in whole if line.startswith(start)]
+
+    await job.sink.until(lambda: len(said()) >= count or job.sink.ended)
+    assert len(said()) >= count, job.sink.got
+    return said()
+
+
+async def same_every_way(program: str, expected: object, *words: str, tty: tuple[int, ...] = (), tcp: str = "") -> None:
+    """The first round has no move, so it shows that `expected` is what Linux does."""
+    stream = "tty" if 1 in tty else "out"
+    async with home() as here:
+        job = await here.start([*words, sys.executable, "-c", program + ROUNDS], tty=tty)
+        for count, way in enumerate(WAYS, 1):
+            await lines(job, "up", count, stream)
+            await go(job, way, tcp)
+            job.type(b"\n")
+            found = (await lines(job, "found", count, stream))[-1]
+            assert found == f"found {expected}", f"{way}:\n{found}\nfound {expected}"
+
+
+TERMINAL_FILES = """
+import fcntl, os, termios
+def scene():
+    files = [os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK), os.open("/dev/tty", os.O_WRONLY)]
+    files += [os.open(os.ttyname(0), os.O_RDWR | os.O_NONBLOCK), os.dup(files[1]), 0]
+    loner = os.open("/dev/tty", os.O_RDWR)
+    asks, asked = os.pipe()
+    if not (child := os.fork()):
+        [os.close(fd) for fd in (*files[:4], asked)]
+        os.setsid()
+        os.read(asks, 1)
+        os._exit(termios.tcgetattr(loner) != termios.tcgetattr(0))
+    os.close(loner)
+    while os.getsid(child) != child:
+        os.sched_yield()
+    yield
+    os.set_blocking(files[3], False)
+    flags = [fcntl.fcntl(fd, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_NONBLOCK) for fd in files]
+    os.close(asked)
+    front = all(os.tcgetpgrp(fd) == os.getpgrp() for fd in files)
+    found = flags, os.readlink(f"/proc/self/fd/{files[0]}"), front, os.waitpid(child, 0)[1]
+    [os.close(fd) for fd in (*files[:4], asks)]
+    yield found
+"""
+
+
+async def terminal_files() -> None:
+    await same_every_way(TERMINAL_FILES, ([2048, 2049, 2050, 2049, 2], "/dev/tty", True, 0), tty=(0, 1, 2))
+
+
+async def pager() -> None:
+    """A reader of /dev/tty whose input is a pipe, and a dash in a terminal that the job made."""
+    reader = "echo | { exec 3</dev/tty; echo up; while read word <&3; do echo found $word; done; }"
+    for command, tty in ((["sh", "-c", reader], (0, 1, 2)), (["script", "-qec", reader, "/dev/null"], ())):
+        stream = "tty" if tty else "out"
+        async with home() as here:
+            job = await here.start(["env", "SHELL=/bin/sh", *command], tty=tty)
+            await lines(job, "up", 1, stream)
+            for count, way in enumerate(WAYS[1:], 1):
+                await go(job, way)
+                job.type(b"%d\n" % count)
+                assert (await lines(job, "found", count, stream))[-1] == f"found {count}"
+
+
+EPOLL = """
+import ctypes, os, select, signal, socket, struct
+from select import EPOLLET as EDGE, EPOLLEXCLUSIVE as ALONE, EPOLLIN as IN, EPOLLONESHOT as ONCE, EPOLLOUT as OUT
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
+signals = ctypes.CDLL(None).signalfd(-1, struct.pack("Q120x", 1 << signal.SIGUSR1 - 1), 0)
+def scene():
+    poller, names, ends = select.epoll(), {}, {}
+    def watch(name, events, data=b"x", end=0, make=os.pipe):
+        ends[name] = pair = make()
+        os.write(pair[1], data)
+        poller.register(pair[end], events)
+        names[pair[end]] = name
+    def fired():
+        return sorted(names[fd] for fd, _ in poller.poll(0))
+    sockets = lambda: [end.detach() for end in socket.socketpair()]
+    for name in ("spent", "spent and empty", "spent and renumbered", "hung up"):
+        watch(name, IN | ONCE)
+    watch("spent and full", OUT | ONCE, b"", 1)
+    watch("spent socket", IN | ONCE | EDGE, make=sockets)
+    watch("seen", IN | EDGE)
+    watch("seen socket", IN | OUT | EDGE, make=sockets)
+    watch("seen alone", IN | EDGE | ALONE)
+    watch("seen and new", IN | EDGE)
+    fired()
+    os.read(ends["spent and empty"][0], 1)
+    os.write(ends["spent and full"][1], bytes(65536))
+    os.write(ends["seen and new"][1], b"y")
+    os.close(ends["hung up"][1])
+    watch("armed", IN | ONCE)
+    watch("new", IN | EDGE)
+    watch("new alone", IN | EDGE | ALONE)
+    watch("level", IN)
+    watch("twice", IN)
+    poller.register(twin := os.dup(ends["twice"][0]), IN)
+    poller.register(signals, IN | EDGE)
+    names |= {twin: "twin", signals: "signal"}
+    os.kill(os.getpid(), signal.SIGUSR1)
+    copy = os.dup(old := ends["spent and renumbered"][0])
+    os.close(old)
+    os.close(ends["twice"][0])
+    yield
+    for name, end in (("spent", 1), ("spent and empty", 1), ("spent and full", 0), ("spent socket", 1)):
+        os.close(ends[name][end])
+    found = [fired(), fired(), os.read(ends["spent and empty"][0], 9)]
+    os.dup2(copy, old)
+    poller.modify(old, IN | ONCE)
+    poller.modify(ends["hung up"][0], IN | ONCE)
+    os.write(ends["seen"][1], b"z")
+    os.dup2(twin, ends["twice"][0])
+    poller.unregister(ends["twice"][0])
+    found.append(fired())
+    poller.close()
+    os.closerange(signals + 1, 999)
+    yield found
+"""
+
+
+async def epoll() -> None:
+    levels = ["level", "twice", "twin"]
+    first = sorted([*levels, "armed", "new", "new alone", "seen and new", "signal"])
+    await same_every_way(EPOLL, [first, levels, b"", ["hung up", "level", "seen", "spent and renumbered", "twin"]])
+
+
+STOPS = """
+import os, signal, threading
+from signal import SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU
+signal.pthread_sigmask(signal.SIG_BLOCK, {SIGCHLD})
+def child(*signals, collect=False):
+    ready, tell = os.pipe()
+    if not (pid := os.fork()):
+        os.setpgid(0, 0)
+        threading.Thread(target=threading.Event().wait).start()
+        os.close(tell)
+        threading.Event().wait()
+    os.close(tell)
+    os.read(ready, 1)
+    os.close(ready)
+    for number in signals:
+        os.kill(pid, number)
+        os.waitid(os.P_PID, pid, (os.WCONTINUED if number == SIGCONT else os.WSTOPPED) | os.WNOWAIT)
+        signal.sigwait({SIGCHLD})
+    if collect:
+        os.waitpid(pid, os.WUNTRACED | os.WCONTINUED)
+    return pid
+def news(pid):
+    seen = os.waitid(os.P_PID, pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG)
+    return seen and seen.si_status, open(f"/proc/{pid}/stat").read().split()[2] == "T"
+def scene():
+    children = [child(SIGTSTP), child(SIGTTIN), child(SIGSTOP), child(SIGTSTP, collect=True)]
+    children += [child(SIGSTOP, SIGCONT), child(SIGSTOP, SIGCONT, collect=True)]
+    signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTTOU})
+    os.kill(os.getpid(), SIGTTOU)
+    yield
+    found = [sorted(map(int, signal.sigpending())), *map(news, children)]
+    for pid in children[:4]:
+        os.kill(pid, SIGCONT)
+        found.append(os.WIFCONTINUED(os.waitpid(pid, os.WCONTINUED)[1]))
+    for pid in children:
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+    while signal.sigtimedwait({SIGCHLD, SIGTTOU}, 0):
+        pass
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {SIGTTOU})
+    yield found
+"""
+
+
+async def stops() -> None:
+    reports = [(20, True), (21, True), (19, True), (None, True), (18, False), (None, False)]
+    await same_every_way(STOPS, [[22], *reports, True, True, True, True])
+
+
+STARTS = """
+import os, subprocess
+def fields(text):
+    return text.rpartition(b")")[2].split()
+def stat(pid):
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return fields(file.read())
+def starts():
+    boot = [line for line in open("/proc/stat") if line.startswith("btime")]
+    return [stat(pid)[19] for pid in ("self", 1, *(child.pid for child in children))], boot
+children = []
+def scene():
+    children.extend(subprocess.Popen(["sleep", "999"]) for _ in range(2))
+    before, last = starts(), children[-1]
+    unread = open(f"/proc/{last.pid}/stat", "rb", buffering=0)
+    yield
+    found = [starts() == before or (before, starts()), fields(unread.read())[19] == before[0][-1]]
+    last.kill()
+    os.waitid(os.P_PID, last.pid, os.WEXITED | os.WNOWAIT)
+    found.append(stat(last.pid)[0])
+    while fields(os.pread(unread.fileno(), 999, 0))[0] != b"Z":
+        os.sched_yield()
+    children.pop().wait()
+    unread.close()
+    yield [*found, os.path.exists(f"/proc/{last.pid}/stat")]
+"""
+
+
+async def start_times() -> None:
+    await same_every_way(STARTS, [True, True, b"Z", False], "env", "OMVIEW_START_TIMES=1")
+
+
+PSUTIL = """
+import psutil, subprocess
+me = psutil.Process()
+def scene():
+    started = subprocess.Popen(["sleep", "999"])
+    child = psutil.Process(started.pid)
+    born = child.create_time()
+    yield
+    psutil.boot_time()
+    found = [me.is_running(), child.is_running(), me.children() == [child], child.parent() == me]
+    found.append(psutil.Process(child.pid).create_time() == born)
+    child.kill()
+    yield [*found, started.wait()]
+"""
+
+
+async def psutil() -> None:
+    await same_every_way(PSUTIL, [True, True, True, True, True, -9])
+
+
+JAVA = """
+public class Parent {
+    public static void main(String[] words) throws Exception {
+        while (true) {
+            Process child = new ProcessBuilder("sleep", "999").start();
+            ProcessHandle me = ProcessHandle.current();
+            System.out.println("up");
+            System.in.read();
+            boolean known = me.isAlive() && child.toHandle().isAlive() && me.children().count() == 1;
+            System.out.println("found " + known + " " + (known ? child.destroyForcibly().waitFor() : 0));
+        }
+    }
+}
+"""
+
+
+async def java() -> None:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
+        (source := Path(place, "Parent.java")).write_text(JAVA)
+        async with home() as here:
+            job = await here.start(["java", "-Xmx64m", "-XX:-UsePerfData", "-XX:TieredStopAtLevel=1", str(source)])
+            for count, way in enumerate(WAYS, 1):
+                await lines(job, "up", count)
+                await go(job, way)
+                job.type(b"\n")
+                assert (await lines(job, "found", count))[-1] == "found true 137", way
+
+
+if __name__ == "__main__":
+    asyncio.run(globals()[sys.argv[1]]())

@@ -1,0 +1,32 @@
+"""State of processes and descriptors is the same after moves and after a rollback: as root and as an ordinary user."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.io import process_state
+from tests.io.podkit import CRIU
+from tests.io.test_pod_rootless import AS_USER, run_as_user
+
+LONG = pytest.mark.long
+SCENES = {
+    "terminal_files": [],
+    "pager": [LONG],
+    "epoll": [],
+    "stops": [],
+    "start_times": [],
+    "java": [LONG, pytest.mark.skipif(not shutil.which("javac"), reason="no Java")],
+}
+pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+
+
+@pytest.mark.parametrize("scene", [*(pytest.param(scene, marks=marks) for scene, marks in SCENES.items()), "psutil"])
+async def test_it_is_the_same(scene: str) -> None:
+    await getattr(process_state, scene)()
+
+
+@pytest.mark.parametrize("scene", [pytest.param(scene, marks=[*marks, *AS_USER]) for scene, marks in SCENES.items()])
+def test_it_is_the_same_for_an_ordinary_user(scene: str) -> None:
+    run_as_user("process_state", scene)
