@@ -59,7 +59,7 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
         clock = clocks.Clock(clocks.offset(), standing.pid)
         waits = interrupted_calls.Waits(standing.pids, clock)
         waits.use_remainders()
-        carried = CarriedState(standing.pid)
+        carried = CarriedState(standing.pid, frozen=True)
         carried.collect(found, waits, settings.usual())
         carried.fix_images(directory)
         last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others

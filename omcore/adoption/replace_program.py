@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 
+from omcore.linux import robust_lists
 from omcore.linux.ptrace import MACHINES, SeizeError
 from omcore.linux.seizure import Seizure, open_as
 from omcore.protocol.frames import pack, unpack
@@ -26,10 +27,14 @@ def seize(task: dict[str, Any]) -> str:
     if machine is None:
         return f"this kind of processor is not known: {os.uname().machine}"
     hold = Seizure(task["root"], task["pids"], task["uid"])
+    lists: list[list[int]] = []
     try:
         hold.take(task["freeze"])
+        lists = robust_lists.in_use(hold.hold.threads)
+        robust_lists.empty(lists)
         hold.replace(task["path"], task["argv"], task["env"], machine)
     except (SeizeError, OSError) as error:
+        robust_lists.refill(lists)
         hold.leave()
         return str(error) or "it cannot be taken hold of"
     hold.kill_others()

@@ -11,7 +11,7 @@ import ctypes
 import os
 import struct
 
-CONT, _SINGLESTEP, _DETACH = 7, 9, 17
+CONT, _SINGLESTEP, _DETACH, _SYSCALL = 7, 9, 17, 24
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
 _GET_RSEQ_CONFIGURATION = 0x420F
 _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4209, 0x420A, 0x420B
@@ -83,6 +83,8 @@ MACHINES = {
             **{"close": 3, "mmap": 9, "mprotect": 10, "munmap": 11, "mremap": 25, "shmat": 30, "execve": 59},
             **{"socket": 41, "connect": 42, "recvmsg": 47, "personality": 135, "prctl": 157, "dup3": 292},
             **{"madvise": 28, "waitid": 247, "userfaultfd": 323, "io_uring_setup": 425},
+            **{"mincore": 27, "munlock": 150, "set_tid_address": 218, "set_robust_list": 273, "mlock2": 325},
+            **{"pkey_mprotect": 329, "pkey_alloc": 330, "pkey_free": 331, "mseal": 462},
         },
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88},
@@ -95,7 +97,8 @@ MACHINES = {
         {
             **{"dup3": 24, "close": 57, "personality": 92, "prctl": 167, "socket": 198, "connect": 203, "recvmsg": 212},
             **{"munmap": 215, "mremap": 216, "shmat": 196, "execve": 221, "mmap": 222, "mprotect": 226},
-            **{"waitid": 95, "io_uring_setup": 425},
+            **{"set_tid_address": 96, "set_robust_list": 99, "munlock": 229, "mincore": 232, "madvise": 233},
+            **{"waitid": 95, "mlock2": 284, "io_uring_setup": 425, "mseal": 462},
         },
         {
             **{"pc": 256, "sp": 248, "number": 64, "result": 0},
@@ -171,6 +174,11 @@ def sequence_area(tid: int) -> int:
 def step(tid: int) -> None:
     """Let a stopped thread execute one instruction; it stops again behind it.  Raises SeizeError."""
     ptrace(_SINGLESTEP, tid)
+
+
+def to_next_call(tid: int) -> None:
+    """Let a stopped thread run until it enters or leaves a system call.  Raises SeizeError."""
+    ptrace(_SYSCALL, tid)
 
 
 def watch(pid: int, births: bool = False) -> None:

@@ -228,8 +228,7 @@ class Copy(Dumping, Restoring):
             return
         took = time.monotonic() - work.started
         failed = status != 0
-        if work.skipping:
-            work.skipping.close()
+        self.criu_calls.close()
         try:
             if self.phase == "empty":
                 if self.kdat:

@@ -13,7 +13,6 @@ from omcore.shim import images as podimages
 from omcore.shim.ahead import memory
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
-    anonymous_memory,
     both_ends,
     inner_terminals,
     interrupted_calls,
@@ -22,10 +21,10 @@ from omcore.shim.carried import (
     rings,
     round_trips,
     stops,
-    system_v,
     tcp,
     terminal_files,
 )
+from omcore.shim.carried.memory import stand_ins, system_v
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -33,6 +32,7 @@ from omcore.shim.scratch_files import Wanted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 
@@ -40,6 +40,7 @@ class Dumping(JobCopy):
     """Stops the job for a dump, and resumes it if the move fails."""
 
     quick = -1  # the directory for the next dump that names none
+    has_failed = False  # perhaps over a nameless file that the job mapped after we had looked for them
 
     def _quick_images(self, call: dict[str, Any]) -> None:
         """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
@@ -71,25 +72,19 @@ class Dumping(JobCopy):
             )
         if not any(task.pid == self.root and task.state not in "ZX" for task in found):
             raise Refused("the job has just ended")
-        self._give_back_system_v()  # where a dump before did not even begin
         counts = processes.system_v(self.root)
         own_ipc = any(counts) and not self.hardening.userns
         if self.hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
             raise Refused(text, "A job that root starts can move with it.")
-        segments = system_v.segments() if self.hardening.userns else []  # what was removed goes with its last user
         began = time.monotonic()  # the job stands still for this, too
         pids, clock = [task.pid for task in found], self._clock()
         waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting())
         self.rounds.waits = interrupted_calls.Waits()
         skipping = Skipping(self.rounds.watches) if call.get("ahead") and not memory.filtered(found) else None
-        if self._rehouse(waits):
-            waits = interrupted_calls.Waits(pids, clock, waits)
         if call["lazy"]:
             waits.use_remainders()
-        if segments:
-            self.system_v = segments, system_v.places(pids)
-        self.carried = CarriedState(self.root, self.hardening.userns)
+        self.carried = CarriedState(self.root, self.hardening.userns, frozen=call["lazy"])
         self.carried.collect(found, waits, self.usual)
         self.missing.add(self.carried.settings)
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY) if call["images"] else self._take_quick()
@@ -97,9 +92,11 @@ class Dumping(JobCopy):
         self.carried.prepare_images(images, found, frozen=call["lazy"])
         more = self.pages.ends() if call["lazy"] else None
 
-        def start() -> int:
+        lookups = self.carried.memory.lookups(self.root, pids, always=self.has_failed)
+
+        def start(first: Callable[[], None] | None) -> int:
             argv = [*self._argv(call), *terminal_files.criu_words(self.root)]
-            return exec.start_criu(argv, images, None, own_ipc, more)
+            return exec.start_criu(argv, images, None, own_ipc, more, first)
 
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
@@ -118,12 +115,13 @@ class Dumping(JobCopy):
             if connected:
                 self.silenced = tcp.connections(processes.tasks())
                 self.deaf.begin(self.silenced)
-            self.criu = CriuRun(call, skipping.start(start) if skipping else start(), images)
+            self.criu = CriuRun(
+                call, self.criu_calls.start(start, skipping.serve if skipping else None, lookups), images
+            )
         except (OSError, Refused):
             os.close(images)
             self._mend()
             self._take_back_stops()
-            self._give_back_system_v()
             raise
         self.criu.started = began
         self.criu.saved, self.criu.skipping = {"tasks": len(found)}, skipping
@@ -136,30 +134,17 @@ class Dumping(JobCopy):
         except (ptrace.SeizeError, ValueError) as error:
             raise Refused(str(error), "Try again in a moment.") from error
 
-    def _rehouse(self, waits: interrupted_calls.Waits) -> bool:
-        """Replace the job's mappings of deleted files; True if that stopped the job for a moment.
-
-        Root's CRIU can save files without a name; it only must not make links for those that have another one.
-        """
-        try:
-            return anonymous_memory.rehouse(waits, named=not self.hardening.userns)
-        except (ptrace.SeizeError, OSError) as error:
-            if self.hardening.userns:
-                text = f"the memory that its processes share cannot be saved: {error}"
-                raise Refused(text, "Try again.") from error
-            return True
-
     def _dumped(self, work: CriuRun, failed: bool, took: float, killed: bool = False) -> None:
         if self.status is not None:
             self.phase = "ended"
             self._answer(work.call, ok=False, text="the job has just ended", hint="", log="")
             return
         if failed or self.relay is None:
+            self.has_failed = True
             self.pages.over()
             self._mend()  # of no use where CRIU took back its own work; it may have been killed
             if killed or self.stood:
                 self._take_back_stops()
-            self._give_back_system_v()
             self.phase = "running"
             self._criu_failed(work, "dump.log", "criu could not dump the job")
             self.apply_signals()
@@ -170,16 +155,17 @@ class Dumping(JobCopy):
         try:
             bytes_total = self._cut(work)
         except (OSError, ValueError, termios.error) as error:
+            self.has_failed = True
             self.pages.stop()
             self._mend()
             self.relay.input.push_back(self.relay.pty)
             self._give_back_rings()
             self._wake(self._tasks())
-            self._give_back_system_v()
             self.phase = "running"
-            hint = "Try again in a moment." if isinstance(error, loopback.InFlux) else ""
+            hint = "Try again in a moment." if isinstance(error, (loopback.InFlux, stand_ins.Unanswered)) else ""
             self._answer(work.call, ok=False, text=f"its image cannot be finished: {error}", hint=hint, log="")
             return
+        self.carried.memory.exits.disarm_original(frozen=work.call["lazy"])
         mark(self.lock, HELD)
         cut_s = micro(time.monotonic() - began)
         self._answer(work.call, ok=True, criu_s=micro(took), cut_s=cut_s, bytes=bytes_total, **work.saved)
@@ -220,7 +206,6 @@ class Dumping(JobCopy):
             "relay": relay.save(),
             "tcp": work.call["tcp"],
             "lazy": work.call["lazy"],
-            "system_v": [[list(row) for row in rows] for rows in self.system_v],
             "terminals": [list(row) for row in self.unread],
             "connections": [[one.pid, one.fd, one.state] for one in kept],
             "busy_ports": both_ends.busy_ports(kept),

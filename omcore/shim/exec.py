@@ -13,6 +13,7 @@ from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 CRIU_ENVIRONMENT = {
@@ -100,13 +101,19 @@ def _exec(command: list[str], environment: dict[str, str]) -> None:
 
 
 def start_criu(
-    argv: list[str], images: int, relay: Relay | None, own_ipc: bool = False, more: dict[int, int] | None = None
+    argv: list[str],
+    images: int,
+    relay: Relay | None,
+    own_ipc: bool = False,
+    more: dict[int, int] | None = None,
+    first: Callable[[], None] | None = None,
 ) -> int:
     """Spawn criu with the images directory and the job's new ends at their fixed numbers; returns its PID.
 
     posix_spawn, not fork: no copy of this process's page tables inside the freeze. With `own_ipc` criu is in an IPC
     namespace of its own: it saves the System V objects of a job only where that job's namespace is not its own.
-    `more`: further descriptors by the number they have in criu; they are closed here.
+    `more`: further descriptors by the number they have in criu; they are closed here.  `first`: called in the new
+    process before it becomes criu.
     """
     wanted = {IMAGES_FD: images, **(more or {})}
     if relay:
@@ -118,7 +125,7 @@ def start_criu(
     actions: list[tuple[int, int, int]] = [(os.POSIX_SPAWN_DUP2, null, number) for number in (0, 1, 2)]
     actions += [(os.POSIX_SPAWN_DUP2, fd, target) for target, fd in moved.items()]
     try:
-        if not own_ipc:
+        if not own_ipc and not first:
             try:
                 return os.posix_spawn(
                     argv[0],
@@ -131,19 +138,23 @@ def start_criu(
             except OSError as error:
                 if error.errno != _EINVAL:  # kernels before 6.1 want a fork into another time namespace
                     raise
-        return _fork_criu(argv, [(fd, target) for target, fd in moved.items()], null, own_ipc)
+        return _fork_criu(argv, [(fd, target) for target, fd in moved.items()], null, own_ipc, first)
     finally:
         for fd in (null, *moved.values(), *(more or {}).values()):
             os.close(fd)
 
 
-def _fork_criu(argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool) -> int:
+def _fork_criu(
+    argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool, first: Callable[[], None] | None
+) -> int:
     """Start criu by fork and exec, which lets it leave our IPC namespace first; returns its PID."""
     pid = os.fork()
     if pid == 0:
         try:
             if own_ipc:
                 syscalls.unshare(syscalls.CLONE_NEWIPC)
+            if first:
+                first()
             for number in (0, 1, 2):
                 os.dup2(null, number)
             for fd, target in moved:

@@ -16,15 +16,14 @@ from omcore.shim.carried import (
     both_ends,
     clocks,
     inner_terminals,
-    interrupted_calls,
     loopback,
     rings,
     settings,
-    system_v,
     tcp,
     waking,
 )
 from omcore.shim.carried.state import CarriedState
+from omcore.shim.criu_calls import CriuCalls
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -91,7 +90,7 @@ class JobCopy:
         self.stood = False  # we had stopped it before CRIU did
         self.silenced: list[tcp.Connection] | None = None  # connections in repair mode; None: there are none
         self.signals: list[tuple[int, int]] = []  # numbered signals that wait for the end of a dump
-        self.system_v: tuple[list[system_v.Segment], list[system_v.Place]] = ([], [])  # to be given back
+        self.criu_calls = CriuCalls()
         self.rings = rings.Rings()
         self.borrowed = loopback.Borrowed()
         self.deaf = both_ends.Deaf()
@@ -158,11 +157,11 @@ class JobCopy:
             self.relay.input.push_back(self.relay.pty)
             self.began = {stream.name: stream.made for stream in self.relay.streams.values()}
         mark(self.lock, WENT)
+        self.carried.memory.exits.arm()
         self.hold.leave()
         self._give_back_rings()
         half = "source.undo.half_resumed" if self.phase == "frozen" else "dest.resume.half"
         self._wake(self._tasks(), half, frozen)
-        self._give_back_system_v()
         self.phase = "running"
         self._answer(call, ok=True)
         self.apply_signals()
@@ -179,17 +178,6 @@ class JobCopy:
             self.rings.put_back()
         except (SeizeError, OSError, ValueError) as error:  # a process was killed under our hands
             print(f"io_uring could not be put back: {error}", file=sys.stderr, flush=True)
-
-    def _give_back_system_v(self) -> None:
-        """Reattach the System V segments that were replaced by memory files for a dump."""
-        (all_of_them, known), self.system_v = self.system_v, ([], [])
-        if not known:
-            return
-        waits = interrupted_calls.Waits((task.pid for task in self._tasks()), self._clock(), self.carried.waits)
-        try:
-            system_v.give_back(all_of_them, known, waits)
-        except (SeizeError, OSError) as error:
-            print(f"System V memory stays a memory file: {error}", file=sys.stderr, flush=True)
 
     def _mend(self) -> None:
         """Refill the job's terminals and let its connections speak again; call before any of its processes goes on."""

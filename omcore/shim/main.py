@@ -93,8 +93,8 @@ class Pod(Copy):
             self.pages_ready()
         elif fd == self.rounds.fd and self.phase == "running":
             self.rounds.serve(self.own_time, self.root)
-        elif self.criu and self.criu.skipping and fd == self.criu.skipping.fd:
-            self.criu.skipping.serve()
+        elif fd == self.criu_calls.fd:
+            self.criu_calls.serve()
         elif self.link and fd == self.link.fd:
             self._hear()
         elif self.relay:
@@ -111,8 +111,8 @@ class Pod(Copy):
             wanted[self.pages.status] = select.POLLIN
         if self.rounds.fd >= 0 and self.phase == "running":  # lifting the protection would lengthen the freeze
             wanted[self.rounds.fd] = select.POLLIN
-        if self.criu and self.criu.skipping and self.criu.skipping.fd >= 0:
-            wanted[self.criu.skipping.fd] = select.POLLIN
+        if self.criu_calls.fd >= 0:
+            wanted[self.criu_calls.fd] = select.POLLIN
         if self.link:
             wanted[self.link.fd] = select.POLLIN | (select.POLLOUT if self.blocked else 0)
         if relay := self.relay:

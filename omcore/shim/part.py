@@ -12,7 +12,6 @@ Whatever happens before the execve() takes all back: if the engine hangs up, or 
 from __future__ import annotations
 
 import os
-import select
 import time
 
 from omcore.linux import procfs, ptrace, syscalls
@@ -32,6 +31,7 @@ from omcore.shim.carried import (
     waking,
 )
 from omcore.shim.carried.state import CarriedState
+from omcore.shim.criu_calls import CriuCalls
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch import Scratch
 from omcore.shim.scratch_files import DEPUTY, Wanted
@@ -134,6 +134,7 @@ class Departure:
         self.host = host
         self.hardening = hardening
         self.held = ThreadHold()
+        self.criu_calls = CriuCalls()
         self.pids: list[int] = []
         self.carried = CarriedState(root, hardening.userns)
         self.gone = self.stopping = False
@@ -212,15 +213,18 @@ class Departure:
         try:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
             argv = [*call["argv"], *terminal_files.criu_words(self.root), "--action-script", script]
-            criu = exec.start_criu(argv, images, None, more=more)
+            criu = self.criu_calls.start(
+                lambda first: exec.start_criu(argv, images, None, more=more, first=first),
+                None,
+                self.carried.memory.lookups(self.root, [], always=True),
+            )
             if self._read(criu, said, call["timeout"]):
                 began = time.monotonic()
                 if parent > 1:
                     above.take(lambda: [parent], _PARENT_S * patience)
                 self.stopping = True
                 os.write(told, b"\n")
-            _, status = os.waitpid(criu, 0)
-            if status:
+            if self._status(criu):
                 raise Refused("criu could not save it", podimages.log_of(images, "dump.log"))
             self.pids = [task.pid for task in self._found()]
             self.held.take_stopped(self.pids, _STOPS_S * patience)
@@ -243,11 +247,8 @@ class Departure:
         An engine that hangs up is no reason to kill it: that could take the part along.
         """
         process = os.pidfd_open(criu)
-        poll = select.poll()
-        for fd in (process, said):
-            poll.register(fd, select.POLLIN)
         try:
-            ready = [fd for fd, _ in poll.poll(timeout * 1000)]
+            ready = self.criu_calls.serve_until([process, said], timeout)
             if said in ready:
                 return bool(os.read(said, 1))
             if process not in ready:
@@ -255,6 +256,12 @@ class Departure:
             return False
         finally:
             os.close(process)
+
+    def _status(self, criu: int) -> int:
+        """Wait for the end of criu."""
+        with open(os.pidfd_open(criu), "rb", buffering=0) as process:
+            self.criu_calls.serve_until([process.fileno()])
+        return os.waitpid(criu, 0)[1]
 
     def _finish(self, call: dict[str, Any], images: int) -> int:
         """Make the images those of a pod; returns their bytes."""
@@ -285,6 +292,7 @@ class Departure:
             _lay_down(DEPUTY.encode(), call["program"])
         seizure = Seizure(self.root, self.pids, os.getuid(), self.held)
         words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
+        self.carried.memory.exits.disarm_original(frozen=False)
         seizure.replace(DEPUTY.encode(), words, [], machine)
         self.gone = True
         seizure.kill_others()
@@ -293,6 +301,7 @@ class Departure:
 
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
+        self.carried.memory.exits.arm()
         _forget_stops(self.held, self.carried.asleep, self.carried.waits)
         waking.send_again(self.carried.reports.pending)
         for pid in self.carried.owed:

@@ -45,6 +45,8 @@ class Restoring(JobCopy):
             self.told = self.scratch.load(images)
             self.hardening.old_libraries.lay_out(images)
             start_times.prepare(images, saved.get("starts"))
+            self.carried = CarriedState(saved["root"], self.hardening.userns)
+            self.carried.memory.exits.disarm_images(images, saved)
             if self.hardening.userns:
                 clocks.go_on(images)
             if self.hardening.tap >= 0:
@@ -157,12 +159,10 @@ class Restoring(JobCopy):
             self._clear()
             self._answer(work.call, ok=False, text="its memory stopped coming", hint="Try again.", log="")
             return
-        self.carried = CarriedState(self.root, self.hardening.userns)
+        self.carried.memory.give(work.images, saved, [task.pid for task in found])
         self.carried.load(saved, self._clock())
         self.carried.give(self.missing)
         self.unread = inner_terminals.load(saved.get("terminals", []))
-        segments, places = saved.get("system_v") or ([], [])
-        self.system_v = [tuple(row) for row in segments], [tuple(row) for row in places]
         self.phase = "restored"
         if not work.call["fetch"]:  # what came of its memory since cannot come again
             mark(self.lock, HELD)

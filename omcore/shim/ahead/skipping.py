@@ -1,6 +1,6 @@
 """Has CRIU skip the pages that the store has.
 
-CRIU asks the kernel by PAGEMAP_SCAN which pages hold data.  A seccomp filter shows us each such question first, and we
+CRIU asks the kernel by PAGEMAP_SCAN which pages hold data.  `criu_calls.py` shows us each such question first, and we
 add "and were written to".  If CRIU asks in any other way it saves every page, and the move is a plain one.
 """
 
@@ -10,14 +10,13 @@ import os
 import struct
 import sys
 
-from omcore.linux import ioctl_trap, written_pages
+from omcore.linux import written_pages
 from omcore.shim import images as podimages
-from omcore.shim.ahead import line, spans, threads
+from omcore.shim.ahead import line, spans
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from omcore.linux.call_trap import Call
     from omcore.shim.ahead.watch import Watch
 
 _ADDRESS, _PAGES_BEFORE_4_2, _PAGES = 1, 2, 5  # fields of pagemap_entry in CRIU's images/pagemap.proto
@@ -28,45 +27,18 @@ class Skipping:
     """One dump of a job whose memory was copied ahead."""
 
     def __init__(self, watches: dict[int, Watch]) -> None:
-        self.fd = -1  # readable when CRIU has a question
         self._watches = {f"/proc/{pid}/pagemap": watch for pid, watch in watches.items()}
         self._skipped: dict[Watch, spans.Spans] = {}
 
-    def start(self, start_criu: Callable[[], int]) -> int:
-        """Start CRIU, with the filter if we may set one; returns its PID.  Raises OSError."""
-        pids = []
-
-        def filtered() -> None:
-            self.fd = ioctl_trap.install(written_pages.SCAN)
-            pids.append(start_criu())
-
-        try:
-            threads.run_all([filtered])  # a filter is for good, but only for the thread that sets it
-        except OSError as error:
-            print(f"all pages are saved: {error}", file=sys.stderr, flush=True)
-            self.close()
-            return start_criu()
-        return pids[0]
-
-    def close(self) -> None:
-        """Call when CRIU has ended."""
-        if self.fd >= 0:
-            os.close(self.fd)
-            self.fd = -1
-
-    def serve(self) -> None:
-        """Narrow CRIU's question, and let it go on."""
-        trapped = ioctl_trap.take(self.fd)
-        if trapped is None:
-            return
-        number, criu, fd, query = trapped
+    def serve(self, call: Call) -> None:
+        """Narrow CRIU's question."""
+        criu, fd, query = call.pid, call.arguments[0] & 0xFFFFFFFF, call.arguments[2]
         try:
             watch = self._watches.get(os.readlink(f"/proc/{criu}/fd/{fd}"))
             if watch is not None:
                 self._narrow(watch, criu, query + written_pages.MASKS_AT)
         except OSError as error:
             print(f"all pages of a process are saved: {error}", file=sys.stderr, flush=True)
-        ioctl_trap.let_on(self.fd, number)
 
     def _narrow(self, watch: Watch, criu: int, masks_at: int) -> None:
         with open(f"/proc/{criu}/mem", "r+b", buffering=0) as memory:

@@ -1,7 +1,7 @@
 """Injects system calls into processes of the job that are held by ptrace.
 
-Each process is restored afterwards.  Files are passed as descriptors over a socket instead of being opened by name, so
-that several processes can share one open file.
+Each process is restored afterwards.  It is not single-stepped, because that would reset a SIGTRAP that it ignores.
+Files are passed to it as descriptors over a socket.
 """
 
 from __future__ import annotations
@@ -10,15 +10,21 @@ import errno
 import os
 import struct
 
-from omcore.linux import ptrace, syscalls
+from omcore.linux import procfs, ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _PAGE = 4096
 _SEQUENCE_AT = 8  # of rseq_cs in struct rseq
 _ERRORS = 2**64 - 4095
-_SIGTRAP, _EVENT_STOP = 5, 128
+_SIGTRAP, _SIGSTOP, _EVENT_STOP = 5, 19, 128
+_MARKED = 0x80  # in the signal of a stop at a system call, if the tracer has asked for that
 PRIVATE_ANONYMOUS, _MOVE_THERE = 0x22, 3  # of mmap() and mremap()
+_MAY_MOVE = 1
 _UNIX, _STREAM, _CLOSE_ON_EXEC = 1, 1, 0x40000000  # of socket() and recvmsg()
 _CONTROL = struct.Struct("Nii")
 _MOST_AT_ONCE = 250  # descriptors that the kernel passes with one message
@@ -44,6 +50,14 @@ class Door:
         os.unlink(self.path)
 
 
+class CallFailed(SeizeError):
+    """An injected system call has returned an error."""
+
+    def __init__(self, pid: int, number: int) -> None:
+        super().__init__(f"process {pid}: {os.strerror(number)}")
+        self.errno = number
+
+
 class Agent:
     """Runs system calls inside one held process; `leave` restores its state."""
 
@@ -55,20 +69,20 @@ class Agent:
         self._before = ptrace.registers(tid, self._machine)
         self._at = self._instruction()
         self._blocked = ptrace.mask(tid)
-        # A step outside of a restartable sequence makes the kernel forget that the thread was inside one.
+        # Running outside of a restartable sequence makes the kernel forget that the thread was inside one.
         area = ptrace.sequence_area(tid)
         self._sequence = (area + _SEQUENCE_AT, processes.peek(self.pid, area + _SEQUENCE_AT, 8)) if area else None
-        ptrace.mask(tid, ptrace.ALL_SIGNALS & ~(1 << _SIGTRAP - 1))  # a step resets the handler of a blocked SIGTRAP
+        ptrace.mask(tid, ptrace.ALL_SIGNALS)
         self._late: list[int] = []
-        self._dead = False
+        self._dead = self._in_call = False
         self._room = 0
         self._opened: list[int] = []
         self._mapped: list[tuple[int, int]] = []
 
     def _instruction(self) -> int:
-        with open(f"/proc/{self.pid}/maps", encoding="utf-8", errors="surrogateescape") as file:
-            span = next((line.split()[0] for line in file if line.endswith("[vdso]\n")), "0-0")
-        start, end = (int(word, 16) for word in span.split("-"))
+        data = procfs.read(self.pid, "maps")
+        lines = data[: data.find(b" [vdso]\n") + 1].rpartition(b"\n")[2]
+        start, end = (int(word, 16) for word in (lines.partition(b" ")[0] or b"0-0").split(b"-"))
         found = self._machine.find_call(processes.peek(self.pid, start, end - start)) if end else -1
         if found < 0:
             raise SeizeError("no instruction that calls the kernel was found in it")
@@ -78,21 +92,30 @@ class Agent:
         """Run one system call in the process and return its result; raises SeizeError if it fails."""
         tid, machine = self._tid, self._machine
         ptrace.set_registers(tid, machine.calling(self._before, self._at, name, *arguments))
-        now = b""
-        while not now or machine.get(now, "pc") == self._at:
-            try:
-                ptrace.step(tid)
-                status = ptrace.stop_of(tid) or 0
-                now = ptrace.registers(tid, machine)
-            except SeizeError:
-                self._dead = True
-                raise
-            if status >> 16 != _EVENT_STOP and os.WSTOPSIG(status) != _SIGTRAP:
-                self._late.append(os.WSTOPSIG(status))  # one that cannot be blocked
-        result = machine.get(now, "result")
+        if "asked" not in machine.places:
+            ptrace.no_restart(tid)
+        self._in_call = True
+        for _ in ("entry", "exit"):
+            while self._next_stop(ptrace.to_next_call) >> 8 & ~_MARKED != _SIGTRAP:
+                pass
+        result = machine.get(ptrace.registers(tid, machine), "result")
         if result >= _ERRORS:
-            raise SeizeError(f"process {self.pid}: {os.strerror(2**64 - result)}")
+            raise CallFailed(self.pid, 2**64 - result)
         return result
+
+    def _next_stop(self, resume: Callable[[int], None]) -> int:
+        """Resume the thread, and return its wait status when it has stopped again."""
+        try:
+            resume(self._tid)
+            status = ptrace.stop_of(self._tid) or 0
+        except SeizeError:
+            self._dead = True
+            raise
+        if ptrace.signalled(status) and os.WSTOPSIG(status) & ~_MARKED != _SIGTRAP:
+            if os.WSTOPSIG(status) != _SIGSTOP:  # the only one that cannot be blocked, unless the call itself faults
+                raise SeizeError(f"process {self.pid} cannot make a call: signal {os.WSTOPSIG(status)}")
+            self._late.append(_SIGSTOP)
+        return status
 
     def open(self, name: str, *arguments: int) -> int:
         """Run a call that returns a descriptor; `leave` closes it."""
@@ -119,7 +142,9 @@ class Agent:
                 self._write(64, syscalls.MESSAGE.pack(0, 0, room + 160, 1, room + control, size, 0))
                 self._write(160, struct.pack("PN", room + 192, 1))
                 self.call("recvmsg", connection, room + 64, _CLOSE_ON_EXEC)
-                length, _, _ = _CONTROL.unpack_from(came := self._read(control, size))  # 0 where not even one fits
+                length, _, _ = _CONTROL.unpack_from(
+                    came := self.read(room + control, size)
+                )  # 0 where not even one fits
                 fresh = struct.unpack_from(f"{max(0, length - _CONTROL.size) // 4}i", came, _CONTROL.size)
                 self._opened += fresh
                 taken += fresh
@@ -135,8 +160,9 @@ class Agent:
             self._room = self.map(0, _PAGE, 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
         processes.poke(self.pid, self._room + at, data)
 
-    def _read(self, at: int, size: int) -> bytes:
-        return processes.peek(self.pid, self._room + at, size)
+    def read(self, address: int, size: int) -> bytes:
+        """Read from the process's memory."""
+        return processes.peek(self.pid, address, size)
 
     def map(self, *arguments: int) -> int:
         """Call mmap() in the process; `leave` unmaps the result."""
@@ -148,23 +174,23 @@ class Agent:
         """Let a mapping made by `map` stay."""
         self._mapped.remove((start, size))
 
-    def put(self, new: int, size: int, place: int) -> None:
-        """Move a mapping made by `map` over an existing one, for good."""
-        if self._surely("mremap", new, size, size, _MOVE_THERE, place):
-            self._mapped.remove((new, size))
+    def remap(self, start: int, size: int, new_size: int) -> int:
+        """Resize a mapping made here, or with `size` 0 double a shared one; `leave` unmaps the result."""
+        new = self.call("mremap", start, size, new_size, _MAY_MOVE)
+        self._mapped = [*(one for one in self._mapped if one != (start, size)), (new, new_size)]
+        return new
+
+    def move(self, start: int, size: int, place: int) -> None:
+        """Move a mapping over another one."""
+        self.call("mremap", start, size, size, _MOVE_THERE, place)
 
     def replace(self, new: int, number: int, flags: int) -> None:
         """Have a descriptor take the place of an old one."""
-        self._surely("dup3", new, number, flags & os.O_CLOEXEC)
-
-    def _surely(self, name: str, *arguments: int) -> bool:
-        """Run a call that must succeed; False if the process was killed, so that the caller can finish the others."""
         try:
-            self.call(name, *arguments)
+            self.call("dup3", new, number, flags & os.O_CLOEXEC)
         except SeizeError:
-            if not self._dead:
+            if not self._dead:  # else the caller must still finish the other processes
                 raise
-        return not self._dead
 
     def leave(self) -> None:
         """Remove temporary mappings and descriptors, and restore registers and signal mask; the process stays held."""
@@ -179,6 +205,10 @@ class Agent:
             self.call("munmap", start, size)
         for number in self._opened:
             self.call("close", number)
+        if self._in_call:  # only from a stop like the one that it was found in does it restart an interrupted call
+            ptrace.interrupt(self._tid)
+            while self._next_stop(lambda tid: ptrace.ptrace(ptrace.CONT, tid)) >> 16 != _EVENT_STOP:
+                pass
         ptrace.set_registers(self._tid, self._before)
         ptrace.mask(self._tid, self._blocked)
         if self._sequence and any(self._sequence[1]):

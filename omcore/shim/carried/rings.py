@@ -9,12 +9,11 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.linux import io_uring, ptrace
+from omcore.linux import io_uring, procfs, ptrace
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import stops
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
-from omcore.shim.carried.anonymous_memory import Descriptor, Place
 from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
@@ -106,10 +105,9 @@ def _look(pid: int, number: int, inode: int) -> Ring:
         state = io_uring.State.of(fd)
     finally:
         os.close(fd)
-    with open(f"/proc/{pid}/maps", encoding="utf-8", errors="surrogateescape") as file:
-        places = [Place(pid, *row[:3]) for line in file if (row := line.split())[4:] == [str(inode), io_uring.LINK]]
+    places = [one for one in procfs.maps(pid) if (one.inode, one.path) == (inode, io_uring.LINK)]
     rows = [[place.start, place.size, place.protection, place.offset] for place in places]
-    return Ring(state, [pid, number, Descriptor(pid, number).flags], rows)
+    return Ring(state, [pid, number, int(procfs.fdinfo(pid, number)["flags"], 8)], rows)
 
 
 def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> None:

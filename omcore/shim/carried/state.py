@@ -5,7 +5,7 @@ The steps, in their order:
     at the source       `collect` and `prepare_images` before CRIU runs; `fix_images` and `save` after it
     at the destination  `load` and `give` on the restored, stopped copy; `before_resume` when it may run
 
-What only a whole job can have (connections, io_uring, System V memory, terminals of its own) stays with `dump.py`.
+What only a whole job can have (connections, io_uring, terminals of its own) stays with `dump.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
-    anonymous_memory,
     epoll_sets,
     inotify,
     interrupted_calls,
@@ -28,6 +27,7 @@ from omcore.shim.carried import (
     waking,
 )
 from omcore.shim.carried.interrupted_calls import Waits
+from omcore.shim.carried.memory.state import Memory
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,9 +43,11 @@ class CarriedState:
     KeyError or TypeError for a damaged image.
     """
 
-    def __init__(self, root: int = 0, rootless: bool = False) -> None:
+    def __init__(self, root: int = 0, rootless: bool = False, frozen: bool = False) -> None:
         self.root = root
         self.rootless = rootless
+        self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
+        self.memory = Memory(rootless)
         self.asleep: list[int] = []  # processes that the user had stopped
         self.owed: list[int] = []  # processes that had a SIGCONT pending
         self.reports = stop_reports.StopReports()
@@ -81,8 +83,6 @@ class CarriedState:
         self._restarted = list(interrupted_calls.wait_on(images, self.waits))
         stops.drop_continue(images)
         labels.drop(images, labels.own())
-        if self.rootless:
-            anonymous_memory.join(images)
 
     def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
         """Write relay.img for the stopped tree, and return the size of all images.
@@ -109,6 +109,7 @@ class CarriedState:
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
+            **self.memory.save(images, pids, self.frozen),
         }
         podimages.write_relay(images, state | own)
         return podimages.sum_of_images(images)

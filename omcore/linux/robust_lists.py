@@ -1,0 +1,56 @@
+"""Keeps the kernel from releasing the robust mutexes of threads that die here and go on elsewhere.
+
+When a thread exits or calls execve(), the kernel walks a list in its memory and marks each mutex that it holds as
+"owner died".  In a shared file the thread's other copy would see that mark.  An empty list prevents it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+HEAD = struct.Struct("QqQ")
+"""struct robust_list_head: the first entry, the offset of a futex in its entry, and the entry that is being changed."""
+SAVED = 4
+_FIRST_AT, _PENDING_AT = 0, 16
+_GET_ROBUST_LIST = {"x86_64": 274, "aarch64": 100}.get(os.uname().machine)
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def in_use(threads: Iterable[int]) -> list[list[int]]:
+    """A row for each stopped thread that holds a robust mutex or is taking one: thread, head, first, pending."""
+    rows = []
+    for thread in threads if _GET_ROBUST_LIST else ():
+        head, size = ctypes.c_size_t(), ctypes.c_size_t()
+        if _libc.syscall(_GET_ROBUST_LIST, thread, ctypes.byref(head), ctypes.byref(size)) or not head.value:
+            continue
+        data = ctypes.create_string_buffer(HEAD.size)
+        if _transfer("process_vm_readv", thread, head.value, data):
+            first, _, pending = HEAD.unpack(data.raw)
+            if first != head.value or pending:
+                rows.append([thread, head.value, first, pending])
+    return rows
+
+
+def empty(rows: list[list[int]]) -> None:
+    """Make these lists empty; the threads must not run before `refill`."""
+    refill([[thread, head, head, 0] for thread, head, _, _ in rows])
+
+
+def refill(rows: list[list[int]]) -> None:
+    """Make these lists what `in_use` found; a thread that has ended is left out."""
+    for thread, head, first, pending in rows:
+        for at, value in ((_FIRST_AT, first), (_PENDING_AT, pending)):
+            _transfer("process_vm_writev", thread, head + at, ctypes.create_string_buffer(struct.pack("Q", value), 8))
+
+
+def _transfer(call: str, thread: int, address: int, data: ctypes.Array[ctypes.c_char]) -> bool:
+    """Unlike /proc/PID/mem, these calls wait for a page that a lazy move has not brought yet."""
+    ours, theirs = struct.pack("PN", ctypes.addressof(data), len(data)), struct.pack("QN", address % 2**64, len(data))
+    one = ctypes.c_ulong(1)
+    return bool(getattr(_libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))

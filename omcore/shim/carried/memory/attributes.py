@@ -1,0 +1,93 @@
+"""Carries what CRIU drops of a mapping: its protection key, its seal, its name, and locking on fault.
+
+CRIU itself carries the advice of madvise(), plain locks and guard regions.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+
+from omcore.linux.ptrace import SeizeError
+from omcore.shim import images as podimages
+from omcore.shim.carried.agent import CallFailed
+from omcore.shim.carried.memory import keys
+from omcore.shim.carried.memory.calls import Inside
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.linux.procfs import Mapping
+    from omcore.shim.carried.agent import Agent
+
+_SEALED, _ON_FAULT = 1, 2
+_MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000
+_NAMED, _LONGEST_NAME = "[anon:", 80
+_VMAS, _START, _FLAGS, _ACCESS = 14, 1, 6, 10  # fields of mm_entry and vma_entry in CRIU's images/*.proto
+
+
+def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
+    """Keep CRIU from making mappings with more than they had; raises OSError or ValueError."""
+    # A memfd with a seal against writing cannot be sealed again while it has a mapping that could become writable.
+    read_only = {one.start for one in mappings if one.deleted and one.shared and "mw" not in one.flags}
+    on_fault = {one.start for one in mappings if "lf" in one.flags}  # a plain lock would fill them
+
+    def fixed(field: int, value: int | bytes) -> int | bytes:
+        if field != _VMAS:
+            return value
+        vma = dict(podimages.fields(value))
+        if vma[_START] in read_only:
+            vma[_ACCESS] = os.O_RDONLY
+        if vma[_START] in on_fault:
+            vma[_FLAGS] = int(vma[_FLAGS]) & ~_MAP_LOCKED
+        return podimages.message(vma.items())
+
+    if read_only or on_fault:
+        podimages.rewrite(images, f"mm-{pid}.img", fixed)
+
+
+def save(images: int, pid: int, mappings: list[Mapping], frozen: bool) -> dict[str, Any]:
+    """What `give` needs for a stopped process; empty for most."""
+    allocated = keys.allocated(images, pid, mappings, frozen)
+    rows, names = [], []
+    for one in mappings:
+        marks = _SEALED * ("sl" in one.flags and not one.path.startswith("[v")) | _ON_FAULT * ("lf" in one.flags)
+        key = 0 if keys.implicit(one, allocated) else one.key
+        if marks or key:
+            rows.append([one.start, one.size, one.protection, key, marks])
+        if one.path.startswith(_NAMED):
+            names.append([one.start, one.size, one.path[len(_NAMED) : -1]])
+    if not (allocated or rows or names):
+        return {}
+    return {"mappings": rows, "names": names, "keys": [[allocated, keys.rights(images, pid)]]}
+
+
+def give(pid: int, saved: dict[str, Any]) -> None:
+    """Give them to a restored process; raises OSError, and ValueError, KeyError or TypeError for a bad image."""
+    rows, ((allocated, rights),) = podimages.rows(saved["mappings"], 5), podimages.rows(saved["keys"], 2)
+    try:
+        with Inside(pid) as agent:
+            keys.give(agent, allocated, rights, [row[:4] for row in rows if row[3]])
+            for start, size, name in saved["names"]:
+                ((start, size),) = podimages.rows([[start, size]], 2)
+                text = agent.argument(os.fsencode(name)[:_LONGEST_NAME] + b"\0")
+                _unless(errno.EINVAL, agent, "prctl", _SET_VMA, 0, start, size, text)
+            for start, size, _, _, marks in rows:
+                if marks & _ON_FAULT:
+                    agent.call("mlock2", start, size, _MLOCK_ONFAULT)
+                if marks & _SEALED:
+                    _unless(errno.ENOSYS, agent, "mseal", start, size, 0)
+    except SeizeError as error:
+        # The original may be gone already.  Where it is not, the comparison with it rolls the move back.
+        print(f"keys, seals or locks of memory are missing: {error}", file=sys.stderr, flush=True)
+
+
+def _unless(lacking: int, agent: Agent, name: str, *arguments: int) -> None:
+    """Make a call that fails with the error `lacking` on a kernel without the feature; no program can rely on it."""
+    try:
+        agent.call(name, *arguments)
+    except CallFailed as error:
+        if error.errno != lacking:
+            raise

@@ -1,0 +1,41 @@
+"""Runs system calls in a stopped process, whether or not we hold it already."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.linux import procfs, ptrace
+from omcore.shim.carried import stops
+from omcore.shim.carried.agent import Agent
+
+
+class Inside:
+    """A context that gives an `Agent` in one thread; raises SeizeError or OSError.  No cgroup may freeze the thread."""
+
+    def __init__(self, thread: int) -> None:
+        self._thread = thread
+        self._taken = False
+
+    def __enter__(self) -> Agent:
+        try:
+            if int(procfs.status(self._thread)["TracerPid"]) != os.getpid():
+                stops.stands(self._thread)
+                ptrace.hold(self._thread)
+                self._taken = True
+                stops.arrive(self._thread)
+            self._agent = Agent(self._thread, self._thread)
+        except BaseException:
+            self._let_go()
+            raise
+        return self._agent
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            self._agent.leave()
+        finally:
+            self._let_go()
+
+    def _let_go(self) -> None:
+        if self._taken:
+            ptrace.let_go(self._thread)
+            stops.stands(self._thread)  # it runs in the kernel for a moment

@@ -1,0 +1,63 @@
+"""The memory of one process tree on its way through a dump or a restore.  `CarriedState` calls these steps."""
+
+from __future__ import annotations
+
+from omcore.linux import procfs
+from omcore.linux.ptrace import SeizeError
+from omcore.shim.carried.memory import attributes, nameless, names, stand_ins, system_v
+from omcore.shim.carried.memory.exits import Exits
+from omcore.shim.carried.memory.lookups import Lookups
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.linux.call_trap import Call
+
+
+class Memory:
+    """`rootless`: CRIU runs in a user namespace."""
+
+    def __init__(self, rootless: bool) -> None:
+        self.exits = Exits()
+        self._rootless = rootless
+        self._lookups: Lookups | None = None
+
+    def lookups(self, root: int, pids: list[int], always: bool = False) -> Callable[[Call], None] | None:
+        """What must answer CRIU's trapped calls during the dump; None for most jobs, which then pay for no trap."""
+        if self._rootless and (always or nameless.any_in(pids)):
+            self._lookups = Lookups(root)
+        return self._lookups.serve if self._lookups else None
+
+    def save(self, images: int, pids: list[int], frozen: bool) -> dict[str, Any]:
+        """Complete the images of the stopped tree, and return its entries for relay.img; raises OSError, ValueError.
+
+        `frozen`: a cgroup holds the tree, so that it cannot make calls.
+        """
+        lookups = self._lookups
+        names.correct(images, lookups.links if lookups else {}, self._rootless)
+        mappings = {pid: its for pid in pids if (its := procfs.smaps(pid))}
+        if self._rootless:
+            stand_ins.fill(images, mappings, lookups, frozen)
+        own = {}
+        for pid, its in mappings.items():
+            attributes.fix_images(images, pid, its)
+            if saved := attributes.save(images, pid, its, frozen):
+                own[str(pid)] = saved
+        self.exits.find(images, mappings)
+        segments = system_v.save(mappings if self._rootless else {})
+        return {"memory": own, "system_v": segments, **self.exits.save()}
+
+    def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
+        """Complete the restored, stopped tree; raises OSError, ValueError, KeyError or TypeError."""
+        try:
+            system_v.restore(images, saved.get("system_v") or ([], []), pids)
+        except SeizeError as error:
+            raise ValueError(f"its System V memory cannot be attached: {error}") from error
+        for pid, own in dict(saved.get("memory", {})).items():
+            if int(pid) not in pids:
+                raise ValueError("it names a process that is not the job's")
+            attributes.give(int(pid), own)
+        if "robust_lists" not in saved and not saved.get("lazy"):
+            self.exits.disarm_older(pids)
