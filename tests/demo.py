@@ -496,7 +496,9 @@ class DemoClient(Client):
     async def net(self) -> NetView:
         return NetView(1, self.shown.nodes[0].name, (), "off", 1.0, (), 0, 64, 0, 256, 0)
 
-    async def adopt(self, pid: int, to: str, files: Files | None = None, container: bool = False) -> MoveResult:
+    async def adopt(
+        self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False
+    ) -> MoveResult:
         self.calls.append(("adopt", pid, to))
         return MoveResult(JobId("ad" * 16), "node1", "node2", True, 0.3, 0.9)
 
@@ -557,6 +559,7 @@ class DemoClient(Client):
         pace: Pace = PACE,
         lazy: bool | None = None,
         park: bool = False,
+        allow_unknown: bool = False,
     ) -> MoveResult:
         choice = MoveChoice(files, tcp, lazy)
         self.calls.append(("migrate", job, to) if choice == NO_CHOICE else ("migrate", job, to, choice))
@@ -569,7 +572,9 @@ class DemoClient(Client):
         dest = NAMES[int(to) - 1] if to.isdigit() else to
         return self.result or MoveResult(job, source, dest, True, 0.61, 8.4, int(1.2 * GIB))
 
-    async def move_part(self, job: JobId, pid: int, to: str, files: Files | None = None) -> MoveResult:
+    async def move_part(
+        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
+    ) -> MoveResult:
         self.calls.append(("move_part", job, pid, to))
         return MoveResult(job, "atlas", to, ok=True, freeze_s=0.2)
 

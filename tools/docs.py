@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from omcore.checkpoint.table import GROUPS, Fate, Row
 from omcore.config import ALLOWED, Config
 from omview import commands
 from omview.cli.root import root
@@ -22,6 +23,29 @@ MADE = "`make docs` writes this page from the code."
 SETTINGS = """Settings stand in `~/.config/omview/config.toml`, and for the system engine in `/etc/omview/config.toml`.
 None is needed. An engine reads them when it starts; `omview serve --restart` applies a change.
 Keys that begin with `gossip.` should be the same on all nodes."""
+HOLDINGS = """Before a move, an adoption or a checkpoint, omview lists what each process holds and looks it up in this
+table. `omview can-move JOB` shows the result. [What moves](what-moves.md) has the programs that were tried."""
+FATES = {
+    Fate.CARRIED: ("Carried", "A test moves each of these and checks it afterwards.", ""),
+    Fate.CHANGED: ("Changed", "These differ after a move. The balancer moves such a job.", "after the move"),
+    Fate.LOST: (
+        "Lost",
+        "`can-move` answers yes with a loss. You can move such a job, and so can a drain; the balancer does not.",
+        "what `can-move` says",
+    ),
+    Fate.UNSEEN: (
+        "Lost without a warning",
+        "`can-move` does not see these. Keep a program that depends on one in its place with `omview lock`.",
+        "after the move",
+    ),
+    Fate.REFUSED: ("Refused", "The job stays where it is, untouched.", "code, and what helps"),
+    Fate.UNKNOWN: (
+        "Unknown",
+        "No test covers these. They are refused with the code `unknown`, and so is anything that this page lacks,\n"
+        "such as a feature of a newer kernel. `omview migrate --allow-unknown` overrides that for one move.",
+        "",
+    ),
+}
 
 
 def helps(ctx: click.Context) -> Iterator[tuple[str, str]]:
@@ -67,6 +91,24 @@ def keys() -> str:
     return text
 
 
+def holdings() -> str:
+    """Return the page of what a move carries, from preflight's table."""
+    text = f"# What is carried\n\n{HOLDINGS}\n\n{MADE}\n"
+    for fate, (title, lead, column) in FATES.items():
+        text += f"\n## {title}\n\n{lead}\n\n| kind | what |{column and f' {column} |'}\n|---|---|{column and '---|'}\n"
+        for group, rows in GROUPS.items():
+            for row in (row for row in rows if row.fate is fate):
+                text += f"| {group} | {row.about} |{column and f' {_outcome(row)} |'}\n"
+    return text
+
+
+def _outcome(row: Row) -> str:
+    if row.fate is Fate.LOST:
+        said = row.text.replace(" ({thing})", "").format(owner="PROGRAM", thing="…")
+        return f"`{row.code}`: {said}."
+    return f"`{row.code}`: {row.hint}" if row.fate is Fate.REFUSED else row.effect
+
+
 def roff(text: str) -> str:
     """Escape text for a man page."""
     plain = text.replace("\\", r"\e").replace("-", r"\-").replace("'", r"\(aq").replace("`", "")
@@ -94,6 +136,7 @@ def made() -> dict[str, str]:
         "settings.md": f"# Settings\n\n{SETTINGS}\n\n{MADE}\n\n"
         + "| key | default | meaning | allowed |\n|---|---|---|---|\n"
         + "".join(f"| `{key}` | `{default}` | {meaning} | {allowed} |\n" for key, default, meaning, allowed in known),
+        "what-is-carried.md": holdings(),
         "keys.md": f"# Keys of the app\n\n[The app](app.md) says how to change a key by its id. {MADE}\n{keys()}",
         "man/man1/omview.1": man("omview", 1, "use Linux machines as one", verbs_man, "omview-config(5), criu(8)"),
         "man/man5/omview-config.5": man("omview-config", 5, "the settings of omview", settings_man, "omview(1)"),

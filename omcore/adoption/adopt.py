@@ -32,6 +32,7 @@ from omcore.adoption.as_user import DUMP_S, Save, Saved, Stood, keep_as, save_as
 from omcore.adoption.deputy_program import OURS, Program, program_for
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, deputy_stands
 from omcore.adoption.rules import LOCKED, Adopter, guard
+from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.surroundings import Standing, machine_spaces
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.handoff.records import FIRST, first_journal, first_record
@@ -165,6 +166,7 @@ class Adoptions:
         asker: int = 0,
         start: int = 0,
         unasked: JobId | None = None,
+        allow_unknown: bool = False,
     ) -> MoveResult:
         """Adopt a process and move it; raises OmError, and then it runs on as if nothing had been.
 
@@ -180,7 +182,7 @@ class Adoptions:
             look = await self.look(pid, container, asker)
             if start and look.standing.start != start:
                 raise UsageError(f"Process {pid} has ended.")
-            if (fatal := look.fatal) is not None:
+            if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is not None:
                 raise NotMovable(f"{_name(look.standing)} cannot be adopted: {fatal.text}.", fatal.hint)
             check_policy(self._jobs, files or "check")
             if dest != self._context.me:
@@ -195,7 +197,9 @@ class Adoptions:
         if dest == self._context.me:
             return result
         try:
-            moved = await self._moving.migrate(home.id, to, "balancer" if unasked else "you", files=files)
+            moved = await self._moving.migrate(
+                home.id, to, "balancer" if unasked else "you", files=files, allow_unknown=allow_unknown
+            )
         except OmError as error:
             text = f"{home.meta.name} is a job now and runs on here, but did not move: {error.text}"
             raise type(error)(text, error.hint) from error

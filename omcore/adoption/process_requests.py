@@ -51,16 +51,20 @@ class ProcessRequests:
 
     async def _adopt(self, caller: Caller, request: requests.Adopt) -> object:
         """Adopt a process; one of a job's goes alone, and the job moves where its root or its deputy is meant."""
-        pid, asker = request.pid, caller.channel.pid
+        pid, asker, allow = request.pid, caller.channel.pid, request.allow_unknown
         job = await self._job_of(pid)
         if job is not None and self._is_part(pid):
-            return await self._to_home.say(requests.MovePart(job, pid, request.to, request.files), caller.actor)
+            return await self._to_home.say(requests.MovePart(job, pid, request.to, request.files, allow), caller.actor)
         if job is not None:
-            return await self._to_home.say(requests.Migrate(job, request.to, "", request.files), caller.actor)
+            return await self._to_home.say(
+                requests.Migrate(job, request.to, "", request.files, allow_unknown=allow), caller.actor
+            )
         start = now.start if (now := stat(pid)) is not None else 0
         if self._permissions.system:
             await self._permissions.may(caller.actor, Deed.ADOPT, pid, start)
-        return await self._adopting.adopt(pid, request.to, request.files, request.container, asker, start)
+        return await self._adopting.adopt(
+            pid, request.to, request.files, request.container, asker, start, allow_unknown=allow
+        )
 
     async def _plan(self, caller: Caller, request: requests.AskProcess) -> object:
         """The plan of the job that a process belongs to; of a process that is no job, what adopting it would do."""

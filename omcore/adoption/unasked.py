@@ -9,6 +9,7 @@ import os
 from collections.abc import Iterable
 
 from omcore.adoption.part_rules import shares_input
+from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.surroundings import Standing
 from omcore.config import Config
 from omcore.types import Check
@@ -20,8 +21,8 @@ _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
     """Return what keeps a process where it is, in a job or outside of one; "" if nothing does."""
-    if against := next((check.text for check in checks if check.fatal or check.loss), ""):
-        return against
+    if (against := first_obstacle(checks, unasked=True)) is not None:
+        return against.text
     if standing.stays:
         return "OMVIEW_STAY=1 is in its environment"
     if standing.traffic_bytes > MOST_BYTES_A_SECOND * max(1.0, cpu_s):

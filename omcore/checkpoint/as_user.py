@@ -33,6 +33,7 @@ class Look(msgspec.Struct, frozen=True):
     machine: Machine | None
     spaces: dict[str, str] = {}  # of process 1, which not everybody may read
     part: bool = False  # it is to leave its job alone
+    glance: bool = False  # no move depends on the answer
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -59,7 +60,7 @@ class Compare(msgspec.Struct, frozen=True):
 
 def look(question: Look) -> Seen:
     """Examine and judge a process tree; blocks for some milliseconds."""
-    findings = examine(question.pid)
+    findings = examine(question.pid, question.glance)
     findings.own_sysv = question.system_v
     return judged(findings, question)
 

@@ -7,7 +7,6 @@ import os
 import msgspec
 
 from omcore.checkpoint.priorities import Asked
-from omcore.checkpoint.refused import Refused
 from omcore.linux.sockets import Sock
 
 
@@ -56,10 +55,10 @@ class OpenFile(msgspec.Struct, frozen=True):
 
 
 class Held(msgspec.Struct, frozen=True):
-    """An obstacle to a move, and the process that holds it."""
+    """A process that holds something, and a detail for the sentence about it."""
 
     owner: str  # "blender 31290"
-    thing: str  # a path, a kind of namespace, the name of another process
+    thing: str = ""  # a path, a kind of namespace, the name of another process
 
 
 class Findings(msgspec.Struct):
@@ -79,31 +78,18 @@ class Findings(msgspec.Struct):
     files: list[OpenFile] = []
     directories: list[str] = []  # working directories
     sockets: list[Sock] = []
-    devices: list[Held] = []
-    io_uring: list[Held] = []  # rings that stand in the way
-    rings: bool = False  # it has some that its pod makes again
-    notify: list[Held] = []  # inotify of what cannot be watched again, and fanotify
-    strange: list[Held] = []  # descriptors of kinds CRIU does not know
-    namespaces: list[Held] = []  # others than the pod's
-    chroots: list[Held] = []
-    strays: list[Held] = []  # in the pod, not below the root
+    holds: dict[str, dict[Held, None]] = {}  # by key of the table: who holds that, in the order seen
     sharers: list[Held] = []  # outside, with memory of the job
-    sysv: list[Held] = []  # System V memory in the engine's own IPC namespace
     attached: set[str] = set()  # System V segments that its processes have attached
     own_sysv: tuple[int, int, int] = (0, 0, 0)  # a pod's segments, queues, semaphore sets; only its PID 1 can count
-    deleted_maps: list[Held] = []  # mappings of files without a name that a pod cannot help with
-    terminals: list[Held] = []  # /dev/tty, where that is a terminal that the job made
-    shells: list[Held] = []  # with job control, in such a terminal, but not who leads its session
-    aio: list[Held] = []  # queues of io_setup(2), which are mappings without a name
-    queues: list[Held] = []  # POSIX message queues
     locks: list[Held] = []  # files of which it holds locks
-    cgroups: list[Held] = []  # in another control group than the root
     highest_pid: int = 0  # of its processes, as they know it
     asked: list[Asked] = []  # of its machine
-    refused: list[Refused] = []  # what only few programs have
-    losses: list[Refused] = []  # what a move drops; the codes are those of `losses.SENTENCES`
     private: list[Held] = []  # files in the pod's own /run, which stays behind
-    unreadable: list[Held] = []
+
+    def hold(self, key: str, owner: str, thing: str = "") -> None:
+        """Note that a process holds what the table knows by `key`, or does not know."""
+        self.holds.setdefault(key, {})[Held(owner, thing)] = None
 
     @property
     def threads(self) -> int:

@@ -1,6 +1,6 @@
 """Finds what CRIU drops without a word, so that `can-move` can name it as a loss beforehand.
 
-Each finding has a code, and `SENTENCES` says it in words.  Nothing here changes or stops a process.
+Nothing here changes or stops a process.
 """
 
 from __future__ import annotations
@@ -11,35 +11,12 @@ import socket
 import struct
 import sys
 import termios
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 from omcore.linux import syscalls
 from omcore.linux.proc import read_bytes
 from omcore.shim.processes import MOUNTS_NOTE, borrow
-
-SENTENCES: dict[str, tuple[str, str]] = {
-    "multicast": (
-        "{owner} has joined the multicast group {thing}, and hears nothing of it after the move",
-        "Keep it here (omview lock), unless it joins again by itself.",
-    ),
-    "inotify_unread": (
-        "{owner} has not read yet which files changed (inotify), and these events are lost",
-        "Move it when it has read them.",
-    ),
-    "dnotify": (
-        "{owner} gets a signal when {thing} changes (dnotify), but no longer after the move",
-        "Keep it here (omview lock) if it depends on that.",
-    ),
-    "memory_lock": (
-        "{owner} has locked all its memory (mlockall): what it allocates after the move is not locked",
-        "Keep it here (omview lock), or move it to a node without swap.",
-    ),
-    "mount": (
-        "{owner} has mounted {thing}, which stays behind with all that is in it",
-        "Move it when it has unmounted that.",
-    ),
-}
 
 _MCAST_MSFILTER = 48
 _GROUP_FILTER = struct.Struct("I4x128s8x")  # interface, group; the kernel fills in the mode and the number of sources
@@ -68,14 +45,6 @@ def signals_changes(pid: int, fd: int) -> bool:
         return False  # opened with O_PATH
     finally:
         os.close(copy)
-
-
-def locks_all_memory(pid: int, status: Mapping[str, str]) -> bool:
-    """Whether a process has called mlockall(), judged by its first mapping: mlock() is for data, not the program."""
-    if status.get("VmLck", "0").split()[0] == "0":
-        return False
-    with open(f"/proc/{pid}/smaps", "rb") as file:
-        return b"lo" in next((line.split() for line in file if line.startswith(b"VmFlags:")), [])
 
 
 def own_mounts(pid: int, mountinfo: bytes) -> list[str]:

@@ -121,7 +121,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         highest_pid=findings.highest_pid,
         asked=tuple((clean(who, 64), name, value[:1024]) for who, name, value in findings.asked),
         run_files=len(findings.private),
-        rings=io_uring.layout() if findings.rings else (),
+        rings=io_uring.layout() if "fd io_uring" in findings.holds else (),
     )
 
 

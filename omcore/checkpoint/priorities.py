@@ -5,7 +5,6 @@ It is taken along (`omcore/shim/carried/settings.py`); what a destination has no
 
 from __future__ import annotations
 
-import contextlib
 import os
 import resource
 from collections.abc import Iterable, Iterator
@@ -18,11 +17,11 @@ from omcore.types import Check
 Asked = tuple[str, str, str]
 """Who, "blender 31290"; a name of `settings`, or `_TIME`; its value there."""
 
-_TIME = "time"
+_TIME = "time"  # only older engines send it; now the source names that loss
 _MOST = 16
 _CAP_SYS_NICE, _CAP_SYS_RESOURCE = 23, 24
 _RLIMIT_NICE, _RLIMIT_RTPRIO = 13, 14  # Python has no names for them
-_REAL_TIME, _DEADLINE, _RESET_ON_FORK = (1, 2), 6, 0x40000000
+_REAL_TIME, _RESET_ON_FORK = (1, 2), 0x40000000
 _AT_ONCE = 1  # the real-time class of I/O priorities
 
 
@@ -38,9 +37,6 @@ def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
         for name, value in settings.look(pid).items():
             if value != usual.get(name, value):
                 found.setdefault((name, value), f"{who} {pid}")
-        with contextlib.suppress(OSError, ValueError):
-            if (most := resource.prlimit(pid, resource.RLIMIT_CPU)[0]) != resource.RLIM_INFINITY:
-                found.setdefault((_TIME, str(most)), f"{who} {pid}")
     return [(who, name, value) for (name, value), who in found.items()][:_MOST]
 
 
@@ -71,8 +67,6 @@ def _lacks(name: str, value: str) -> str:
         return "is ended later than others when memory runs out, which this engine may not give"
     if name == settings.SCHEDULER:
         policy, priority, nice = map(int, value.split())
-        if policy & ~_RESET_ON_FORK == _DEADLINE:
-            return "has a deadline schedule, which cannot be taken along"
         if policy & ~_RESET_ON_FORK in _REAL_TIME and not _may(_CAP_SYS_NICE) and priority > _limit(_RLIMIT_RTPRIO):
             return "has real-time priority, which this engine may not give"
         if nice < os.getpriority(os.PRIO_PROCESS, 0) and not _may(_CAP_SYS_NICE) and nice < 20 - _limit(_RLIMIT_NICE):

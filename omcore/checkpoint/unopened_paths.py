@@ -7,7 +7,6 @@ import os
 import struct
 
 from omcore.checkpoint.job_facts import Findings
-from omcore.checkpoint.refused import Refused
 from omcore.linux.proc import read_bytes
 from omcore.shim.carried import inotify
 
@@ -17,18 +16,19 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def add_watched(found: Findings, pids: list[int]) -> None:
-    """Add the paths that the job watches with inotify; watches without a path stay in `found.notify`.
+    """Add the paths that the job watches with inotify; a watch without a path is an obstacle.
 
     CRIU without root must be told them.  Root's finds files by the handles that the kernel gives, if they are there.
     """
-    watching = [held for held in found.notify if held.thing == "inotify"]
+    watching = found.holds.get("fd inotify")
     if not watching:
         return
     root = f"/proc/{found.root_pid}/root"
     wanted = inotify.watched(pids)
     names = inotify.names(wanted, pids, root)
-    if len(names) == len(wanted) or (not found.rootless and _can_be_found(pids, wanted - names.keys())):
-        found.notify = [held for held in found.notify if held not in watching]
+    if len(names) != len(wanted) and (found.rootless or not _can_be_found(pids, wanted - names.keys())):
+        for held in watching:
+            found.hold("watch_nameless" if found.rootless else "watch_gone", held.owner, "inotify")
     for path in names.values():
         if os.path.isdir(f"{root}{path}") and path not in found.directories:
             found.directories.append(path)
@@ -85,9 +85,9 @@ def add_places_of_sockets(found: Findings) -> None:
         if not place.startswith("/"):
             pid = sock.owner.rpartition(" ")[2]
             if found.rootless and not os.path.lexists(f"/proc/{pid}/cwd/{sock.local}"):
-                found.refused.append(Refused("unix_relative", sock.owner, sock.local))
+                found.hold("unix_relative", sock.owner, sock.local)
         elif not os.path.lexists(f"/proc/{found.root_pid}/root{sock.local}"):
             if found.rootless:
-                found.refused.append(Refused("unix_deleted", sock.owner, sock.local))
+                found.hold("unix_deleted", sock.owner, sock.local)
         elif place not in found.directories and not f"{place}/".startswith(_OF_EACH_POD):
             found.directories.append(place)

@@ -196,22 +196,25 @@ class Client:
         pace: Pace = PACE,
         lazy: bool | None = None,
         park: bool = False,
+        allow_unknown: bool = False,
     ) -> MoveResult:
         """Move a job to a node (name, number or "home") and wait for the end, good or bad.
 
         `tcp`: what open connections do this time, "refuse" or "close"; "": as the job was started.  `files`: where it
         finds its files there; None: as it was started.  `pace`: how its memory travels;
         `lazy`: it follows after the job runs again, None: as it was started.  `park`: where it holds file locks, home
-        has its images on disk while no copy of it lives.
+        has its images on disk while no copy of it lives.  `allow_unknown`: it may hold what omview does not know.
         """
-        return await self._one(requests.Migrate(job, to, tcp, files, pace, lazy, park), MoveResult)
+        return await self._one(requests.Migrate(job, to, tcp, files, pace, lazy, park, allow_unknown), MoveResult)
 
-    async def move_part(self, job: JobId, pid: int, to: str, files: Files | None = None) -> MoveResult:
+    async def move_part(
+        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
+    ) -> MoveResult:
         """Move one process of a job, with all below it; its deputy keeps its PID there.
 
         `pid`: its number as the job itself sees it, or on the node that runs the job.
         """
-        return await self._one(requests.MovePart(job, pid, to, files), MoveResult)
+        return await self._one(requests.MovePart(job, pid, to, files, allow_unknown), MoveResult)
 
     async def plan_part(self, job: JobId, pid: int) -> MovePlan:
         """What `move_part` would do; touches nothing."""
@@ -234,9 +237,11 @@ class Client:
         """The stopped copies of this node, then those of all others, as they answer."""
         return self._items(requests.AskStopped(), StoppedView)
 
-    async def adopt(self, pid: int, to: str, files: Files | None = None, container: bool = False) -> MoveResult:
+    async def adopt(
+        self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False
+    ) -> MoveResult:
         """Make a process of this machine a job, with a deputy in its place, and move it to a node (or "home")."""
-        return await self._one(requests.Adopt(pid, to, files, container), MoveResult)
+        return await self._one(requests.Adopt(pid, to, files, container, allow_unknown), MoveResult)
 
     async def plan_process(self, pid: int, container: bool = False) -> MovePlan:
         """The same for a process of this machine: that of its job, or what adopting it would do.

@@ -21,7 +21,7 @@ _GROUPS_SAVED = 4  # bytes of the mask: 32 groups
 
 
 def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int]) -> str:
-    """What of this socket's state keeps it from being saved, as a key of `omcore.checkpoint.refused`; "": nothing.
+    """What of this socket's state keeps it from being saved, as a key of `omcore.checkpoint.table`; "": nothing.
 
     `inodes`: of the job's sockets.  Nothing is read from the socket.  What a kernel cannot tell counts as nothing.
     """

@@ -24,6 +24,11 @@ _TCP_ESTABLISHED, _TCP_CLOSE, _TCP_LISTEN = 1, 7, 10
 _UNIX_CONNECTED = "03"
 _IPPROTO_MPTCP = 262
 _SO_TYPE, _SO_PROTOCOL, _SO_DOMAIN = 3, 38, 39
+_TCP_ULP = 31
+_PHASES = dict(
+    enumerate("established syn_sent syn_recv fin_wait1 fin_wait2 time_wait close close_wait last_ack".split(), 1)
+) | {10: "listen", 11: "closing"}
+_FAMILIES = {15: "key", 16: "netlink", 21: "rds", 31: "bluetooth", 44: "xdp"}  # Python has no name for them, or two
 _UNACKED = slice(24, 28)  # in struct tcp_info: for a listener the length of its queue
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -44,6 +49,9 @@ class Sock(msgspec.Struct, frozen=True):
     waiting: int = 0  # of a listener: connections that it has not accepted yet
     trouble: str = ""  # what of its state CRIU cannot save, see `socket_state`
     renewable: bool = False  # tcp: open in both directions, on loopback, with little unread
+    sort: str = ""  # family, type and protocol, as far as they differ in kind: "inet/stream/6", "unix/dgram", "netlink"
+    phase: str = ""  # tcp: the kernel's name of its state
+    layer: str = ""  # tcp: the protocol that the kernel speaks on top of it, such as "tls"
 
 
 class SocketReader:
@@ -69,7 +77,8 @@ class SocketReader:
             else:
                 with borrowed:
                     sock = self._ask(borrowed, inode, owner, own_net)
-                    sock = replace(sock, trouble=socket_state.trouble(borrowed, inode, own_net, self._inodes))
+                    trouble = socket_state.trouble(borrowed, inode, own_net, self._inodes)
+                    sock = replace(sock, trouble=trouble, sort=_sort(borrowed))
             found.append(sock)
         return _paired(found)
 
@@ -178,9 +187,26 @@ def _tcp(sock: socket.socket, owner: str, own_net: bool) -> Sock:
     waiting = int.from_bytes(info[_UNACKED], sys.byteorder) if port else 0
     near = tcp_queues.is_loopback(local[0].removeprefix("::ffff:"))
     renewable = near and info[0] == _TCP_ESTABLISHED and not tcp_queues.congested(sock.fileno())
-    return Sock(
+    found = Sock(
         owner, "tcp", state, _address(local), peer, port=port, own_net=own_net, waiting=waiting, renewable=renewable
     )
+    return replace(found, phase=_PHASES.get(info[0], str(info[0])), layer=_layer(sock))
+
+
+def _sort(sock: socket.socket) -> str:
+    family, kind = (
+        getattr(value, "name", "").partition("_")[2].lower() or str(value) for value in (sock.family, sock.type)
+    )
+    if family in ("inet", "inet6"):
+        return "inet/raw" if kind == "raw" else f"inet/{kind}/{sock.proto}"
+    return f"unix/{kind}" if family == "unix" else _FAMILIES.get(sock.family, family)
+
+
+def _layer(sock: socket.socket) -> str:
+    try:
+        return sock.getsockopt(socket.IPPROTO_TCP, _TCP_ULP, 16).rstrip(b"\0").decode(errors="replace")
+    except OSError:
+        return ""
 
 
 def _tcp_state(number: int) -> str:

@@ -27,7 +27,7 @@ class Parts(Protocol):
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """What would happen."""
 
-    async def part(self, job: JobId, pid: int, to: str, files: Files | None) -> MoveResult:
+    async def part(self, job: JobId, pid: int, to: str, files: Files | None, *, allow_unknown: bool) -> MoveResult:
         """Move one."""
 
     async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
@@ -77,11 +77,14 @@ class AtHome:
                     pace=message.pace,
                     lazy=message.lazy,
                     park=message.park,
+                    allow_unknown=message.allow_unknown,
                 )
                 gathers = message.to == "home" and len(self._jobs.family(message.job)) > 1
                 return await (self._parts.gather(message.job, move) if gathers else move(message.job))
             case requests.MovePart():
-                return await self._parts.part(message.job, message.pid, message.to, message.files)
+                return await self._parts.part(
+                    message.job, message.pid, message.to, message.files, allow_unknown=message.allow_unknown
+                )
             case requests.AskPart():
                 return await self._parts.plan(message.job, message.pid)
             case requests.CancelMove():

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from omcore.checkpoint.needs import Needs, still
+from omcore.checkpoint.obstacles import first_obstacle
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
@@ -251,12 +252,14 @@ class Migrator:
         lazy: bool | None = None,
         park: bool = False,
         max_freeze_s: float = 0.0,
+        allow_unknown: bool = False,
     ) -> MoveResult:
         """Move a job; returns when it ended well, raises `MigrationError` or `UsageError` when it did not.
 
         `tcp`: what open connections do this time; `files`: where it finds its files there; `lazy`: its memory follows;
         "" and None: as it was started.  `park`: see `parked_images.py`.
         `max_freeze_s`: for how long it may stand still; 0: as was forecast, and then some.
+        `allow_unknown`: a person takes the risk of what preflight does not know.
         """
         home = self._jobs.home_of(job)
         ties = home.meta.ties
@@ -265,13 +268,20 @@ class Migrator:
         terms = MoveTerms(ties, checked_tcp(tcp or ties.tcp), pace=checked_pace(pace), lazy=lazy, user=user, park=park)
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
         return await with_retries(
-            lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s),
+            lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s, allow_unknown),
             files or home.meta.files,
             terms.pace,
         )
 
     async def _move(
-        self, home: HomeJob, dest: NodeId, by: str, terms: MoveTerms, files: Files | None, max_freeze_s: float
+        self,
+        home: HomeJob,
+        dest: NodeId,
+        by: str,
+        terms: MoveTerms,
+        files: Files | None,
+        max_freeze_s: float,
+        allow_unknown: bool,
     ) -> MoveResult:
         """One try."""
         job, lazy, park = home.id, terms.lazy, terms.park
@@ -295,7 +305,7 @@ class Migrator:
                 policy = self._home_files.policy(home, dest, files)
                 if lazy and policy == "home":
                     raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
-                examined, answer, parcel, taken = await self._checked(home, dest, terms, policy, track)
+                examined, answer, parcel, taken = await self._checked(home, dest, terms, policy, track, allow_unknown)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not track.running:  # cancelled
                     track.done.result()
@@ -399,14 +409,15 @@ class Migrator:
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
     async def _checked(
-        self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track
+        self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track, allow_unknown: bool
     ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
         """Preflight on both sides, before anything is touched; what must go along goes now, while the job runs."""
         name, ties = self._context.cluster.name(dest), terms.ties
+        unasked = track.by in BY_ITSELF
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = _steady(await self._examine(home, terms.tcp, terms.lazy), before)
-            fatal = next((check for check in examined.checks if check.fatal), None)
+            fatal = first_obstacle(examined.checks, allow_unknown, unasked)
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
             places = await self._places(examined)
@@ -418,7 +429,7 @@ class Migrator:
                 self._closed_home(dest, files, ties, home.owner if terms.park else None),
             )
             checks = (*closed, *answer.checks, *_stays(examined, answer, name, self._parted(home), ties))
-            fatal = next((check for check in checks if check.fatal), None)
+            fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None or fatal.code not in PASSING:
                 break  # else: it may have been renamed or deleted between the looks
         if fatal is not None:

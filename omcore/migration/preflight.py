@@ -11,6 +11,7 @@ import msgspec
 
 from omcore.checkpoint.as_user import Compare, Look, Seen, compare_as, look_as
 from omcore.checkpoint.needs import Needs
+from omcore.checkpoint.obstacles import STAYS
 from omcore.errors import NotMovable, PodError, Refused
 from omcore.files import scratch
 from omcore.files.as_user import as_owner
@@ -34,6 +35,8 @@ from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId,
 
 SYSTEM_V_S = 2.0
 EXAMINE_AGAIN_S = 10.0
+HELD_BACK_S = 60.0
+"""So often a job that balancing must leave alone is looked at again: a socket may have been closed."""
 LOOK_LATEST_S = 5.0
 """Whether a job that came can move is looked up when no other is on its way, but not later than this."""
 
@@ -86,7 +89,10 @@ class Preflight:
             self._quiet = now
         elif now - self._quiet < LOOK_LATEST_S:
             return  # those that are on their way would wait for it; it can move whatever this says
-        self._look_again(self._jobs.measuring.jobs())
+        jobs = self._jobs.measuring.jobs()
+        self._look_again(jobs)
+        held_back = [job for job in jobs if job in self._looked and self._looked[job].movable in STAYS]
+        self._look_again(held_back, HELD_BACK_S)
 
     def measure(self, job: JobId, now: float) -> None:
         """Take the figures of one job here."""
@@ -112,7 +118,7 @@ class Preflight:
         self._paths.pop(job, None)
         self._beside.pop(job, None)
 
-    async def _look(self, job: JobId, tcp: str = "") -> Looked:
+    async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> Looked:
         held = self._jobs.held.get(job)
         if held is not None:
             await held.checkpointed()  # meanwhile it looks traced
@@ -126,10 +132,10 @@ class Preflight:
             else:
                 ties = self._jobs.records.ties(job)
                 tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
-                looked = await self.look(pid, await self._system_v(held), tcp_fate, owner)
+                looked = await self.look(pid, await self._system_v(held), tcp_fate, owner, glance)
             if job in self._jobs.held:
                 self._paths[job] = {file.path for file in looked.needs.files}
-                if not tcp:
+                if tcp in ("", self._jobs.records.ties(job).tcp):
                     self._looked[job] = looked
             return looked
         finally:
@@ -141,9 +147,10 @@ class Preflight:
         system_v: tuple[int, int, int] = (0, 0, 0),
         tcp: str = "refuse",
         account: Account | None = None,
+        glance: bool = False,
     ) -> Looked:
         """Look at the tree of any process of this machine, as this user: can it move, what does it need elsewhere?"""
-        question = await self.question(pid, system_v, tcp)
+        question = replace(await self.question(pid, system_v, tcp), glance=glance)
         return self.answered(await asyncio.to_thread(look_as, self._jobs.permissions.looker, account, question))
 
     async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
@@ -192,7 +199,7 @@ class Preflight:
 
     async def _look_quietly(self, job: JobId) -> None:
         with contextlib.suppress(NotMovable):
-            await self._look(job)
+            await self._look(job, glance=True)
 
     async def examine(self, question: Examine, asker: NodeId) -> Examined:
         """Tell a job's home whether the job can leave, and what it needs; raises `NotMovable`."""
@@ -200,7 +207,7 @@ class Preflight:
         held = self._jobs.held.get(job)
         if held is None or held.record is None or held.record.authority != asker:
             raise NotMovable("The job does not run here.")
-        looked = await self._look(job, checked_tcp(tcp) if tcp else "")
+        looked = await self._look(job, checked_tcp(tcp) if tcp else "", glance=bool(question.since))
         load = self._jobs.host.runnable(held.root_pid()) / self._context.sample.cores
         rate = self._context.config.move_rate
         needs = pack(looked.needs)

@@ -94,7 +94,14 @@ class Parts:
         )
 
     async def part(
-        self, job: JobId, pid: int, to: str, files: Files | None = None, by: str = "you", name: JobId | None = None
+        self,
+        job: JobId,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        by: str = "you",
+        name: JobId | None = None,
+        allow_unknown: bool = False,
     ) -> MoveResult:
         """Move a process of a job, with all below it; raises OmError, and then it runs on on its node.
 
@@ -111,7 +118,7 @@ class Parts:
             raise UsageError("That part cannot be begun twice.")
         part, token = self._write_down(whole, name, files)
         # Who asked may hang up at any moment; half a part would be in nobody's hands.
-        work = asyncio.create_task(self._part(whole, part, BeginPart(job, pid, name, token), to, by))
+        work = asyncio.create_task(self._part(whole, part, BeginPart(job, pid, name, token, allow_unknown), to, by))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)
 
@@ -148,7 +155,7 @@ class Parts:
     async def _part(self, whole: HomeJob, part: HomeJob, order: BeginPart, to: str, by: str) -> MoveResult:
         try:
             await self._begin(whole, part, order)
-            result = await self._migrator.migrate(part.id, to, by=by)
+            result = await self._migrator.migrate(part.id, to, by=by, allow_unknown=order.allow_unknown)
         except OmError:
             self.watch.leaving.discard(part.id)
             await self.watch.ask(whole.id)  # so that it can be tried again at once

@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 
 from omcore.adoption.as_user import Stood, stand_as
 from omcore.checkpoint.as_user import Look
+from omcore.checkpoint.obstacles import first_obstacle
 from omcore.errors import NotMovable, PodError, Refused, UsageError
 from omcore.handoff.records import FIRST, first_record
 from omcore.jobs.info import About, checked_about
@@ -95,9 +96,8 @@ class PartRunner:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
         stood = await self.look(order.job, pid)
         standing, question = stood.standing, await self._question(pid)
-        for check in stood.checks:
-            if check.fatal:
-                raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
+        if (check := first_obstacle(stood.checks, order.allow_unknown)) is not None:
+            raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
         about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))
         async with self._turn(order.job):
             pod = self._pod(order.job, sender)

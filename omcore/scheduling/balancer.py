@@ -31,6 +31,7 @@ from omcore.balance import (
     Output,
     Refusal,
 )
+from omcore.checkpoint.obstacles import STAYS
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState
 from omcore.jobs.guests import guests_most
@@ -46,7 +47,7 @@ from omcore.runtime.handlers import Handlers
 from omcore.scheduling.busy_processes import BusyProcesses, Process
 from omcore.scheduling.node_settings import NodeSettingsStore
 from omcore.scheduling.seen_nodes import seen_nodes
-from omcore.types import Actor, DecisionView, JobId, Movable, NodeId, Step, replace
+from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +60,6 @@ CANCEL_S = 5.0
 REFUSALS = {refusal.value: refusal for refusal in Refusal}
 BESIDES = ("drain", "expel", "isolate")
 """For what else a node asks to have its jobs moved."""
-STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED)
 
 
 class Kept(msgspec.Struct):

@@ -8,18 +8,18 @@ from collections.abc import Container, Iterable, Sequence
 
 from omcore.balance import BalanceConfig, Candidate
 from omcore.balance.rebalance import Step, Whole, evenness, rebalance
+from omcore.checkpoint.obstacles import STAYS
 from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import numbers
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
-from omcore.types import JobId, JobState, JobView, Movable, NodeState, NodeView, ProposedMove, RebalanceView
+from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
 
 MOST_MOVES = 200
 MOST_PAIRS = 10_000  # jobs times nodes: beyond, the best move is not looked for with every view (at most 8 ms each)
 AGAIN_S = 2.0
-STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED)
 
 
 class Rebalancing:

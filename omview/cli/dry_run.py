@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from omcore.client import Client
-from omcore.types import ClusterView, MoveChoice, MovePlan, Verdict
+from omcore.types import ClusterView, MoveChoice, MovePlan, Verdict, replace
 from omview import format as fmt
 from omview.cli.can_move import check_line, plan_fields, whole_verdict
 from omview.cli.connect import first_view, with_client
@@ -18,7 +18,9 @@ def is_process(view: ClusterView, word: str) -> bool:
     return word.isdecimal() and len(word) < SHORT_ID and all(job.name != word for job in view.jobs)
 
 
-def foretell(what: str, node: str, choice: MoveChoice, container: bool, as_json: bool) -> int:
+def foretell(
+    what: str, node: str, choice: MoveChoice, container: bool, as_json: bool, allow_unknown: bool = False
+) -> int:
     """Print what `migrate` would do; 1 where it would refuse."""
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int]:
@@ -33,6 +35,9 @@ def foretell(what: str, node: str, choice: MoveChoice, container: bool, as_json:
         return view, plan, home if node == "home" else find_node(view, node).number
 
     view, plan, dest = with_client(ask)
+    if allow_unknown:
+        checks = tuple(replace(one, fatal=False, hint="") if one.code == "unknown" else one for one in plan.checks)
+        plan = replace(plan, checks=checks)
     targets = [target for target in plan.targets if target.node == dest]
     stays = dest == plan.source
     answer = whole_verdict(plan, [] if stays else targets)

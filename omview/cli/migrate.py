@@ -68,6 +68,11 @@ Say = Callable[[str], None]
     is_flag=True,
     help="For a job that holds file locks: its home keeps its memory on disk, encrypted, while no copy of it lives.",
 )
+@click.option(
+    "--allow-unknown",
+    is_flag=True,
+    help="Move it although it holds something of which omview does not know whether it survives a move.",
+)
 @click.option("--container", is_flag=True, help="PID may be a member of a container.")
 @click.option("--dry-run", is_flag=True, help="Say all that would happen, and do nothing.")
 @click.option("--cancel", is_flag=True, help="Take the running move of JOB back: it goes on where it was.")
@@ -83,6 +88,7 @@ def migrate(
     freeze_s: float | None,
     no_ahead: bool,
     park: bool,
+    allow_unknown: bool,
     container: bool,
     dry_run: bool,
     cancel: bool,
@@ -100,14 +106,14 @@ def migrate(
     if cancel == bool(node):
         raise click.UsageError("Name a NODE, or --cancel." if not node else "--cancel takes no NODE.")
     paced = limit is not None or compress or freeze_s is not None or no_ahead
-    if cancel and (tcp or files or paced or lazy is not None or park or container or dry_run):
+    if cancel and (tcp or files or paced or lazy is not None or park or allow_unknown or container or dry_run):
         raise click.UsageError("--cancel takes a running move back; it goes with no other option.")
     if cancel:
         click.echo(with_client(lambda client: _cancel(client, job)))
         return 0
     pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0)
     if dry_run:
-        return foretell(job, node, MoveChoice(files, tcp or "", lazy), container, as_json)
+        return foretell(job, node, MoveChoice(files, tcp or "", lazy), container, as_json, allow_unknown)
     watched = sys.stdout.isatty() and not as_json
     name = job
     told: list[str] = []  # steps on the line that is not ended yet
@@ -131,15 +137,15 @@ def migrate(
                     "Move it without them." if part else "omview migrate PID home, first",
                 )
             if part is None:
-                return await _adopt(client, view, job, node, files, container)
-            return job, await client.move_part(part[0].id, part[1], node, files)
+                return await _adopt(client, view, job, node, files, container, allow_unknown)
+            return job, await client.move_part(part[0].id, part[1], node, files, allow_unknown)
         found = find_job(view, job)
         name = found.name or found.id[:SHORT_ID]
         to = "home" if node == "home" else find_node(view, node).name
         source = node_name(view, found.node)
         try:
             say = None if as_json else tell if watched else _quiet
-            order = requests.Migrate(found.id, to, tcp or "", files, pace, lazy, park)
+            order = requests.Migrate(found.id, to, tcp or "", files, pace, lazy, park, allow_unknown)
             result = await _move(client, order, say, found.note)
         except OmError as error:
             goal = node_name(view, found.home) if to == "home" else to
@@ -171,13 +177,13 @@ def migrate(
 
 
 async def _adopt(
-    client: Client, view: ClusterView, pid: str, node: str, files: Files | None, container: bool
+    client: Client, view: ClusterView, pid: str, node: str, files: Files | None, container: bool, allow_unknown: bool
 ) -> tuple[str, MoveResult]:
     """Adopt a process that nobody started as a job."""
     to = "home" if node == "home" else find_node(view, node).name
     here = node_name(view, view.number)
     try:
-        result = await client.adopt(int(pid), to, files, container)
+        result = await client.adopt(int(pid), to, files, container, allow_unknown)
     except OmError as error:
         goal = here if to == "home" else to
         result = MoveResult(JobId(""), here, goal, ok=False, error=error.text, hint=error.hint)
@@ -222,11 +228,12 @@ def _rate(text: str | None) -> int:
 
 
 async def _move(client: Client, order: requests.Migrate, say: Say | None, old_note: str) -> MoveResult:
+    terms = order.tcp, order.files, order.pace, order.lazy, order.park, order.allow_unknown
     if say is None:
-        return await client.migrate(order.job, order.to, order.tcp, order.files, order.pace, order.lazy, order.park)
+        return await client.migrate(order.job, order.to, *terms)
     watcher = asyncio.create_task(_watch(client, order.job, say, old_note))
     try:
-        return await client.migrate(order.job, order.to, order.tcp, order.files, order.pace, order.lazy, order.park)
+        return await client.migrate(order.job, order.to, *terms)
     finally:
         watcher.cancel()
         with contextlib.suppress(asyncio.CancelledError, OmError):

@@ -194,7 +194,9 @@ class FakeClient(Client):
     async def start(self, spec: RunSpec) -> Attached:
         raise NotImplementedError
 
-    async def adopt(self, pid: int, to: str, files: Files | None = None, container: bool = False) -> MoveResult:
+    async def adopt(
+        self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False
+    ) -> MoveResult:
         self.told.append(("adopt", pid, to, files, container))
         if isinstance(self.result, OmError):
             raise self.result
@@ -212,6 +214,7 @@ class FakeClient(Client):
         pace: Pace = PACE,
         lazy: bool | None = None,
         park: bool = False,
+        allow_unknown: bool = False,
     ) -> MoveResult:
         told = ("migrate", job, to, files) if files else ("migrate", job, to)
         self.told.append(told if pace == PACE else (*told, pace))
@@ -219,7 +222,9 @@ class FakeClient(Client):
             raise self.result
         return self.result
 
-    async def move_part(self, job: JobId, pid: int, to: str, files: Files | None = None) -> MoveResult:
+    async def move_part(
+        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
+    ) -> MoveResult:
         self.told.append(("part", job, pid, to))
         return MoveResult(job, "ash", to, ok=True, freeze_s=0.2, total_s=0.4)
 

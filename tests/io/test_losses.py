@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.losses import SENTENCES
 from omcore.checkpoint.preflight import examine, judge
 from omcore.types import Movable
 from tests.io.podkit import CRIU, PYTHON, home
@@ -15,7 +14,7 @@ from tests.io.podkit import CRIU, PYTHON, home
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None or os.geteuid() != 0, reason="takes CRIU and root")]
 
 PROGRAM = """
-import ctypes, fcntl, os, socket, struct, sys
+import ctypes, fcntl, mmap, os, socket, struct, sys
 libc = ctypes.CDLL(None)
 os.chdir(sys.argv[1])
 os.mkdir("place")
@@ -24,6 +23,7 @@ libc.inotify_add_watch(watch, b".", 0x100)
 four = socket.socket(type=socket.SOCK_DGRAM)
 secret = ctypes.create_string_buffer(9999)
 assert libc.mlock(secret, 9999) == 0
+page = ctypes.byref(ctypes.c_char.from_buffer(memory := mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)))
 print("before", flush=True)
 input()
 try:
@@ -44,21 +44,31 @@ CASES = [
     ("dnotify", "/place", "fcntl.fcntl(directory, fcntl.F_NOTIFY, fcntl.DN_CREATE)"),
     ("memory_lock", "mlockall", "if libc.mlockall(3): raise OSError('mlockall')"),
     ("mount", "/place", "assert libc.mount(b'own', b'place', b'tmpfs', 0, None) == 0"),
+    ("asked", "ulimit -t", "import resource; resource.setrlimit(resource.RLIMIT_CPU, (999, 999))"),
+    ("speculation", "speculative", "if libc.prctl(53, 0, 4, 0, 0): raise OSError('no such switch')"),
+    ("landlock", "Landlock", "assert libc.prctl(38, 1, 0, 0, 0) == 0"),
+    ("fanotify", "fanotify", "if libc.fanotify_init(0, 0) < 0: raise OSError('fanotify')"),
+    ("sealed", "mseal", "if libc.syscall(462, page, 4096, 0): raise OSError('mseal')"),
+    (
+        "protection_key",
+        "key",
+        "if libc.pkey_mprotect(page, 4096, 3, libc.pkey_alloc(0, 0) % 999): raise OSError('key')",
+    ),
 ]
 
 
-@pytest.mark.parametrize(("code", "word", "deed"), CASES, ids=[f"{code} {word}" for code, word, _ in CASES])
+@pytest.mark.parametrize(("code", "word", "deed"), CASES, ids=[code + "6" * ("::" in word) for code, word, _ in CASES])
 async def test_a_loss_is_named_from_the_moment_it_threatens(code: str, word: str, deed: str, tmp_path: Path) -> None:
     async with home(own_net=True) as here:
         job = await here.start([PYTHON, "-c", PROGRAM, str(tmp_path), deed])
         await job.sink.until(lambda: b"before" in job.sink.out())
-        assert examine(job.pod.root_pid).losses == []
+        assert {check.code for check in judge(examine(job.pod.root_pid))[1] if check.loss} == {"datagrams"}
         job.type(b"\n")
         await job.sink.until(lambda: b"after" in job.sink.out() or job.sink.ended)
         if job.sink.ended:
             assert b"Traceback" not in job.sink.out("err")
             pytest.skip(f"not on this machine: {job.sink.out('err').decode()}")
         answer, checks = judge(examine(job.pod.root_pid))
-        (named,) = (check for check in checks if check.code in SENTENCES)
+        (named,) = (check for check in checks if check.loss and check.code != "datagrams")
         assert (answer, named.code, named.loss) == (Movable.LOSS, code, True)
         assert word in named.text

@@ -16,9 +16,10 @@ import pytest
 
 from omcore.checkpoint import findings
 from omcore.checkpoint.findings import read_sockets
-from omcore.checkpoint.job_facts import Held, Task
+from omcore.checkpoint.job_facts import Task
 from omcore.checkpoint.needs import NeededFile, still
 from omcore.checkpoint.preflight import Findings, Needs, check_needs, examine, fate_of_connections, judge, needs_of
+from omcore.checkpoint.table import row_of
 from omcore.linux.proc import tree
 from omcore.types import Movable, replace
 
@@ -364,7 +365,8 @@ def test_a_device_is_named(start: Start) -> None:
 
 def test_names_and_paths_of_others_are_cleaned() -> None:
     task = Task(7, "a\x1b[31mb", 1, 7, (1000, 0, 0, 0), 1000, tracer="gdb\n 9")
-    found = Findings(7, name="a\x1b[31mb", alive=True, tasks=[task], devices=[Held("x\u202ey 7", "/dev/\x07")])
+    found = Findings(7, name="a\x1b[31mb", alive=True, tasks=[task])
+    found.hold("device", "x\u202ey 7", "/dev/\x07")
     answer, checks = judge(found)
     assert answer is Movable.NO
     assert {check.code for check in checks} == {"setuid", "traced", "device"}
@@ -373,8 +375,10 @@ def test_names_and_paths_of_others_are_cleaned() -> None:
 
 def test_many_of_a_kind_are_counted_and_reasons_come_before_notes() -> None:
     task = Task(7, "a", 1, 7, (0, 0, 0, 0), 0)
-    found = Findings(7, alive=True, tasks=[task], devices=[Held("a 7", f"/dev/x{i}") for i in range(9)])
-    found.cgroups = [Held("a 7", "/other")]
+    found = Findings(7, alive=True, tasks=[task])
+    found.hold("cgroup", "a 7", "/other")
+    for number in range(9):
+        found.hold("device", "a 7", f"/dev/x{number}")
     answer, checks = judge(found)
     assert answer is Movable.FIX
     assert [check.code for check in checks] == ["device"] * 5 + ["cgroup"]
@@ -460,16 +464,7 @@ def test_needs_are_bounded(start: Start) -> None:
     assert needs.files[0].build_id  # programs and libraries come first
 
 
-def test_every_reason_against_a_move_says_what_helps(needs: Needs, tmp_path: Path) -> None:
-    task = Task(7, "a", 1, 7, (1000, 0, 0, 0), 1000, tracer="gdb 9", seccomp=True)
-    thing = [Held("a 7", "thing")]
-    found = Findings(7, alive=True, rootless=True, tasks=[task], devices=thing, io_uring=thing, notify=thing)
-    found.strange = found.namespaces = found.chroots = found.strays = found.sharers = found.sysv = thing
-    found.unreadable = found.deleted_maps = found.cgroups = found.private = thing
-    found.own_sysv = (0, 1, 0)
-    checks = judge(found)[1]
-    assert len({check.code for check in checks if check.fatal}) >= 14
-    assert [check.code for check in checks if check.fatal and not check.hint] == []
+def test_every_reason_of_a_destination_says_what_helps(needs: Needs, tmp_path: Path) -> None:
     wanting = replace(needs, directories=(str(tmp_path / "no"),), arch="s390x", uid=4_000_000_000, criu=(9, 0))
     (tmp_path / "data").unlink()
     checks = check_needs(wanting, criu=(4, 2), mem_free_bytes=1, image_dir="/nowhere")
@@ -508,7 +503,7 @@ def test_a_program_that_just_ends_says_nothing_of_the_job() -> None:
             looks = [examine(storm.pid) for _ in range(150)]
         finally:
             storm.kill()
-    assert [held for found in looks for held in (*found.cgroups, *found.unreadable)] == []
+    assert [key for found in looks for key in found.holds if row_of(key).text] == []
 
 
 def test_a_busy_program_is_told_that_its_cpu_clock_begins_anew(start: Start) -> None:

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from omcore.checkpoint.preflight import examine, judge
-from omcore.checkpoint.refused import SENTENCES
-from omcore.linux.proc import read_bytes, tree
+from omcore.linux import procfs
+from omcore.linux.proc import tree
 
 BEGIN = """
 import ctypes, os, signal, socket, struct, sys, threading, time
@@ -61,6 +61,19 @@ s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('
 s = socket.socket(type=2); s.connect(('127.0.0.1', 9)); s.setsockopt(17, 1, 1); s.send(b'x')""",
     "socket_kind": "s = socket.socket(40, 1)",
     "strange_fd": "f = libc.syscall({userfaultfd}, 1); assert f >= 0",
+    "thread_apart": """
+apart = threading.Event()
+threading.Thread(target=lambda: (libc.unshare(0x200), apart.set(), signal.pause())).start(); apart.wait()""",
+    "thread_descriptor": "f = os.pidfd_open(os.getpid(), os.O_EXCL)",
+    "secret_memory": """
+f = libc.syscall(447, 0); os.ftruncate(f, 4096); assert libc.mmap(None, 4096, 3, 1, f, 0) != -1; os.close(f)""",
+    "on_demand": """
+import fcntl, mmap
+f = libc.syscall({userfaultfd}, 1); fcntl.ioctl(f, 0xC018AA3F, struct.pack("3Q", 0xAA, 0, 0))
+m = mmap.mmap(-1, 1 << 16, 2)
+fcntl.ioctl(f, 0xC020AA00, struct.pack("4Q", ctypes.addressof(ctypes.c_char.from_buffer(m)), len(m), 1, 0))
+a, b = socket.socketpair(); socket.send_fds(a, [b"x"], [f]); os.close(f)""",
+    "tcp_waiting": "s = socket.create_server(('127.0.0.1', 0)); socket.create_connection(s.getsockname()).close()",
     "inotify": "i = libc.inotify_init(); assert libc.inotify_add_watch(i, b'/proc/self/mounts', 2) >= 0",
 }
 SAVED = {
@@ -114,14 +127,14 @@ def test_what_looks_alike_and_can_be_saved_is_no_reason(thing: str, tmp_path: Pa
 
 def test_a_file_that_is_closed_during_the_look_is_not_called_foreign(monkeypatch: pytest.MonkeyPatch) -> None:
     with open(__file__, "rb") as file:
-        info = f"/proc/{os.getpid()}/fdinfo/{file.fileno()}"
+        info, read = f"fdinfo/{file.fileno()}", procfs.read
 
-        def closing(path: str, size: int) -> bytes | None:
-            if path == info:
+        def closing(pid: int, name: str) -> bytes:
+            if name == info:
                 file.close()
-            return read_bytes(path, size)
+            return read(pid, name)
 
-        monkeypatch.setattr("omcore.checkpoint.findings.read_bytes", closing)
+        monkeypatch.setattr(procfs, "read", closing)
         found = examine(os.getpid())
         assert file.closed
     assert __file__ not in [one.path for one in found.files]
@@ -130,15 +143,16 @@ def test_a_file_that_is_closed_during_the_look_is_not_called_foreign(monkeypatch
 def test_a_watched_file_that_is_closed_during_the_look_is_no_obstacle(monkeypatch: pytest.MonkeyPatch) -> None:
     with select.epoll() as waits, socket.socket() as caller:
         waits.register(caller)
+        read = procfs.read
 
-        def closing(path: str, size: int) -> bytes | None:
-            info = read_bytes(path, size)
-            if path == f"/proc/{os.getpid()}/fdinfo/{waits.fileno()}":
+        def closing(pid: int, name: str) -> bytes:
+            info = read(pid, name)
+            if name == f"fdinfo/{waits.fileno()}":
                 caller.close()
             return info
 
-        monkeypatch.setattr("omcore.checkpoint.findings.read_bytes", closing)
-        assert "epoll_lost" not in [one.code for one in examine(os.getpid()).refused]
+        monkeypatch.setattr(procfs, "read", closing)
+        assert "epoll_lost" not in examine(os.getpid()).holds
         assert caller.fileno() == -1
 
 
@@ -158,11 +172,10 @@ def test_a_process_that_is_exiting_has_not_ended_just_its_main_thread() -> None:
         assert select.select([process.stdout], [], [], 30)[0]
         until = time.monotonic() + 30
         while process.poll() is None:
-            assert "main_thread" not in [one.code for one in examine(process.pid).refused]
+            assert "main_thread" not in examine(process.pid).holds
             assert time.monotonic() < until
 
 
-def test_each_reason_is_a_sentence_about_who_and_says_what_helps() -> None:
-    for text, hint in SENTENCES.values():
-        assert text.startswith("{owner} ")
-        assert hint.endswith(".")
+def test_the_directory_of_a_process_that_has_ended_is_told_beforehand(tmp_path: Path) -> None:
+    code = "p = child(lambda: 0); os.chdir(f'/proc/{p}'); os.kill(p, 9); os.wait()"
+    assert reasons(code, tmp_path) == {"process_directory"}

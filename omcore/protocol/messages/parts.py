@@ -35,6 +35,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     pid: int
     part: JobId
     token: bytes
+    allow_unknown: bool = False  # it may hold what preflight does not know
 
 
 class PartBegun(msgspec.Struct, frozen=True):

@@ -34,6 +34,7 @@ class Migrate(msgspec.Struct, frozen=True):
     pace: Pace = Pace()
     lazy: bool | None = None
     park: bool = False  # home's disk keeps its images while no copy of it lives
+    allow_unknown: bool = False  # it may hold what preflight does not know
 
 
 class Adopt(msgspec.Struct, frozen=True):
@@ -46,6 +47,7 @@ class Adopt(msgspec.Struct, frozen=True):
     to: str
     files: Files | None = None
     container: bool = False
+    allow_unknown: bool = False  # it may hold what preflight does not know
 
 
 class MovePart(msgspec.Struct, frozen=True):
@@ -58,6 +60,7 @@ class MovePart(msgspec.Struct, frozen=True):
     pid: int
     to: str
     files: Files | None = None
+    allow_unknown: bool = False  # it may hold what preflight does not know
 
 
 class AskPart(msgspec.Struct, frozen=True):

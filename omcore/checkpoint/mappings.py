@@ -1,0 +1,103 @@
+"""Lists the memory of a job's processes by the keys of the table, and the files that it is made of."""
+
+from __future__ import annotations
+
+import os
+import re
+
+from omcore.checkpoint.descriptors import HELPED, SECRET, device_name, object_kind
+from omcore.checkpoint.elf import build_id
+from omcore.checkpoint.job_facts import Findings, MappedFile
+from omcore.checkpoint.shared_memory import Key, memory_key
+from omcore.linux import io_uring, procfs
+from omcore.linux.procfs import DELETED, Mapping
+
+_NO_DEVICES = re.compile(r"/dev/(null|zero|full|random|urandom|tty|console|ptmx|pts/.*|shm/.*)$", re.DOTALL)
+_OF_THE_PROGRAM = ("[heap]", "[stack]")
+
+
+class Mappings:
+    """Notes the mappings of one process after the other in `found`."""
+
+    def __init__(self, found: Findings) -> None:
+        self._found = found
+        self._files: dict[str, tuple[int, str, bool]] = {}  # by device and inode: a PID, the path, whether it is code
+        self.shared: dict[Key, str] = {}  # what a process outside may have too
+        self.rings: dict[tuple[int, int], str] = {}  # of io_uring, by PID and inode
+
+    def add(self, pid: int, who: str, flags: bool) -> None:
+        """Note the mappings of a process, with their `flags` or without; raises OSError."""
+        mappings = procfs.smaps(pid) if flags else procfs.maps(pid)
+        kinds: set[str] = set()
+        words: dict[str, str] = {}  # each line of flags, with a mapping that has it
+        for one in mappings:
+            if kind := self._kind(pid, who, one):
+                kinds.add(kind)
+            if kind in ("anonymous", "named", "file", "nameless", "sysv", *_OF_THE_PROGRAM):  # the kernel's have theirs
+                words.setdefault(one.flags, one.path)
+                if one.key and one.permissions[:3] != "--x":  # code that cannot be read gets one from the kernel
+                    self._found.hold("protection_key", who)
+        for kind in sorted(kinds):
+            self._found.hold(f"map {kind}", who)
+        for word, path in {word: path for line, path in words.items() for word in line.split()}.items():
+            self._found.hold(f"vm {word}", who, path)
+        if mappings and "lo" in mappings[0].flags.split():  # mlock() is for data, and this is the program
+            self._found.hold("memory_lock", who)
+
+    def _kind(self, pid: int, who: str, one: Mapping) -> str:
+        """The kind of a mapping; "" if it has been noted as something else."""
+        found, path = self._found, one.path
+        if not path:
+            return "anonymous"
+        if path.startswith("["):
+            return "named" if path.startswith(("[anon:", "[anon_shmem:")) else path
+        if "\n" in path and found.rootless:
+            found.hold("newline_mapped", who, path)
+        if path == io_uring.LINK:
+            self.rings[pid, one.inode] = who
+        elif path.startswith("socket:"):
+            return "socket"
+        elif path.startswith("/[aio]"):
+            found.hold("aio" if found.rootless else "map aio", who)
+        elif path == SECRET:
+            found.hold("secret_memory", who)
+        elif kind := object_kind(path):
+            found.hold(f"fd {kind}", who, kind)
+        elif not one.deleted and path.startswith("/dev/") and not _NO_DEVICES.match(path):
+            found.hold("device", who, device_name(path))
+        else:
+            return self._file(pid, who, one)
+        return ""
+
+    def _file(self, pid: int, who: str, one: Mapping) -> str:
+        found, path, deleted, key = self._found, one.path, one.deleted, f"{one.device} {one.inode}"
+        if one.shared and (deleted or "w" in one.permissions or path.startswith(("/dev/shm/", "/memfd:"))):
+            self.shared.setdefault(memory_key(pid, key, path), path)
+        if path.startswith("/SYSV"):
+            found.attached.add(key)
+            if os.readlink(f"/proc/{pid}/ns/ipc") == os.readlink("/proc/self/ns/ipc"):
+                found.hold("sysv", who, path.removesuffix(DELETED))
+            return "sysv"
+        if deleted:
+            if found.rootless and not HELPED and not path.startswith(("/memfd:", "/dev/zero")):
+                found.hold("deleted_mapping", who, path.removesuffix(DELETED))
+            return "nameless"
+        if not path.startswith(("/dev/", "/memfd:")):
+            old = self._files.get(key)
+            self._files[key] = (pid, path, "x" in one.permissions or (old is not None and old[2]))
+        return "file"
+
+    def files(self) -> list[MappedFile]:
+        """The mapped files that have names, each once."""
+        found = []
+        for key, (pid, path, code) in self._files.items():
+            inside = f"/proc/{pid}/root{path}"
+            try:
+                s = os.stat(inside)
+            except OSError:
+                found.append(MappedFile(path, -1, 0, key))
+                continue
+            found.append(
+                MappedFile(path, s.st_size, s.st_mode, key, build_id(inside, s) if code else "", s.st_mtime_ns)
+            )
+        return found

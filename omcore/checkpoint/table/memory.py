@@ -1,0 +1,163 @@
+"""The rows for memory: kinds of mappings, and the words of VmFlags in /proc/PID/smaps."""
+
+from __future__ import annotations
+
+from omcore.checkpoint.table.descriptors import WITHOUT_QUEUES
+from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, kind, loss, refusal, scene
+from omcore.checkpoint.table.row import (
+    AS_ROOT,
+    WITHOUT,
+    carried,
+    changed,
+    lost,
+    refused,
+    unknown,
+    unseen,
+    words,
+)
+from omcore.errors import IN_A_MOMENT
+
+ROWS = (
+    carried(
+        words("map", "anonymous file [heap] [stack] [vdso] [vvar]"),
+        "heap, stacks, anonymous memory, mapped files and the vDSO",
+        HELD,
+    ),
+    changed(
+        words("map", "[vvar_vclock] [vsyscall] [uprobes] [sigpage] [vectors]"),
+        "other pages that the kernel maps into a process",
+        "The new kernel gives its own.",
+        HELD,
+    ),
+    carried(
+        "map nameless",
+        "memory shared inside the job, mapped memory files and deleted files, POSIX semaphores",
+        scene("sharing"),
+    ),
+    carried("map sysv", "System V memory; in a job of root also queues and semaphores", kind("system-v")),
+    carried("map aio", "asynchronous I/O of the kernel (`io_setup`) in a job of root", kind("aio")),
+    carried(
+        words("vm", "rd wr ex sh mr mw me ms gd nr"),
+        "access rights, sharing, `MAP_GROWSDOWN` and `MAP_NORESERVE`",
+        HELD,
+    ),
+    carried(words("vm", "sr rr dc dd wf hg nh mg"), "advice given by `madvise()`", HELD),
+    carried("vm lo", "memory locked by `mlock()`", HELD),
+    carried("vm gu", "guard pages (`MADV_GUARD_INSTALL`)", HELD),
+    changed(
+        words("vm", "ac sd de dw mm ar uw"),
+        "the kernel's bookkeeping, and the write protection by which omview copies ahead",
+        "The new kernel keeps its own.",
+        HELD,
+    ),
+    changed("vm lf", "memory locked by `MLOCK_ONFAULT`", "It is locked at once.", HELD),
+    changed(
+        "vm dp",
+        "droppable memory, as `getrandom()` of glibc uses",
+        "It is empty, as the kernel may make it at any time.",
+        HELD,
+    ),
+    changed("vm bt", "branch target identification on aarch64", "Mapped code may run without that check.", HELD),
+    changed(
+        "map named", "names of anonymous memory (`PR_SET_VMA`)", "The content comes along; the name may not.", HELD
+    ),
+    refused(
+        "shared_memory",
+        "memory shared with a process outside the job",
+        "{owner} is outside the job and shares memory with it: {thing}",
+        "Run both as one job, or end the other.",
+        kind("memory-outside"),
+    ),
+    refused(
+        "sysv",
+        "System V memory of the machine, in a process that is no job",
+        "{owner} uses System V shared memory of the whole machine",
+        "Run it as a job of its own.",
+        WORDS_ONLY,
+    ),
+    refused(
+        "sysv_unattached",
+        "System V queues, semaphores and unattached memory in an ordinary user's job",
+        "{owner} has System V objects ({thing}), which only root can make again on another node",
+        AS_ROOT,
+        kind("system-v", user=True),
+        code="sysv",
+    ),
+    refused(
+        "aio",
+        "asynchronous I/O of the kernel in an ordinary user's job",
+        "{owner} uses asynchronous input and output (io_setup), not saved without root",
+        AS_ROOT,
+        WORDS_ONLY,
+        hints=WITHOUT_QUEUES,
+    ),
+    refused(
+        "deleted_mapping",
+        "mapped deleted files in an ordinary user's job, on processors other than x86-64 and aarch64",
+        "{owner} has {thing} mapped, which was deleted, and that is not saved without root",
+        AS_ROOT,
+        WORDS_ONLY,
+    ),
+    refused(
+        "newline_mapped",
+        "a mapped file with a line break in its name, in an ordinary user's job",
+        "{owner} has a file mapped whose name holds a line break ({thing}), which cannot be saved without root",
+        "Give the file another name.",
+        WORDS_ONLY,
+    ),
+    refused(
+        "secret_memory",
+        "secret memory (`memfd_secret`)",
+        "{owner} has secret memory (memfd_secret), which nobody else can read",
+        WITHOUT,
+        refusal("secret_memory"),
+        never=True,
+    ),
+    refused(
+        words("vm", "io pf sf"),
+        "memory of a device",
+        "{owner} has memory of a device mapped ({thing})",
+        "It can when it runs without that device.",
+        WORDS_ONLY,
+        code="device",
+    ),
+    refused(
+        words("vm", "um ui"),
+        "memory that is filled through userfaultfd, as during a lazy move",
+        "{owner} has memory that another process fills on demand (userfaultfd)",
+        IN_A_MOMENT,
+        refusal("on_demand"),
+        code="on_demand",
+    ),
+    lost(
+        "memory_lock",
+        "`mlockall()`",
+        "{owner} has locked all its memory (mlockall): what it allocates after the move is not locked",
+        "Keep it here (omview lock), or move it to a node without swap.",
+        loss("memory_lock"),
+    ),
+    lost(
+        "vm sl",
+        "sealed memory (`mseal`)",
+        "{owner} has sealed memory (mseal), which is no longer sealed after the move",
+        "Keep it here (omview lock) if it depends on that.",
+        loss("sealed"),
+        code="sealed",
+    ),
+    lost(
+        "protection_key",
+        "protection keys",
+        "{owner} guards memory with a protection key, and no longer after the move",
+        "Keep it here (omview lock) if it depends on that.",
+        loss("protection_key"),
+    ),
+    unknown("vm ht", "explicit huge pages (hugetlbfs)"),
+    unknown("vm ss", "a shadow stack"),
+    unknown("vm mt", "tagged memory (MTE)"),
+    unknown("map socket", "a mapped socket"),
+    unseen("`mlockall()` with `MCL_FUTURE` alone", "New memory is not locked."),
+    unseen(
+        "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",
+        "The new node places the memory as it likes.",
+    ),
+)

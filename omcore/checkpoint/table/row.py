@@ -1,0 +1,93 @@
+"""A row of the table, and short ways to write one."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+UNKNOWN = "unknown"
+"""The code of the one refusal that a person may override."""
+WITHOUT = "It can when it runs without that."
+AS_ROOT = "A job that root starts can move with it."
+CLOSED = "It can when it has closed that."
+ENDED = "It can when that process has ended."
+
+Keys = str | tuple[str, ...]
+
+
+class Fate(StrEnum):
+    """What a move does with a thing."""
+
+    CARRIED = "carried"  # the copy has it, and a test shows that
+    CHANGED = "changed"  # the copy differs, but not so that a program goes wrong; the balancer moves it
+    LOST = "lost"  # a program may notice; only a person moves it
+    REFUSED = "refused"
+    UNKNOWN = "unknown"  # no test shows what happens; refused unless a person overrides that
+    UNSEEN = "unseen"  # lost, and the kernel does not show it, so nobody can warn
+
+
+class Row(msgspec.Struct, frozen=True):
+    """One thing that a process can hold."""
+
+    keys: tuple[str, ...]
+    fate: Fate
+    about: str  # its name in the manual
+    test: str = ""  # as pytest names it
+    text: str = ""  # what the user is told, with {owner} and {thing}; "": nothing
+    hint: str = ""  # the next step
+    code: str = ""  # of the check
+    effect: str = ""  # for the manual, where there is no text
+    never: bool = False  # neither waiting nor an option helps
+    hints: dict[str, str] = {}  # better next steps, by the name of the program
+
+
+def words(kind: str, names: str) -> tuple[str, ...]:
+    """Keys for several of the kernel's words."""
+    return tuple(f"{kind} {name}" for name in names.split())
+
+
+def carried(keys: Keys, about: str, test: str) -> Row:
+    """Something that the copy has; `test` moves it and checks it."""
+    return Row(_all(keys), Fate.CARRIED, about, test)
+
+
+def changed(keys: Keys, about: str, effect: str, test: str, note: str = "", hint: str = "") -> Row:
+    """Something that differs in the copy without harm; the user is told only if there is a `note`."""
+    return Row(_all(keys), Fate.CHANGED, about, test, note, hint, _all(keys)[0], effect)
+
+
+def lost(keys: Keys, about: str, text: str, hint: str, test: str, code: str = "") -> Row:
+    """Something that does not come along."""
+    return Row(_all(keys), Fate.LOST, about, test, text, hint, code or _all(keys)[0])
+
+
+def refused(
+    keys: Keys,
+    about: str,
+    text: str,
+    hint: str,
+    test: str,
+    code: str = "",
+    never: bool = False,
+    hints: dict[str, str] | None = None,
+) -> Row:
+    """Something that keeps a job where it is."""
+    return Row(_all(keys), Fate.REFUSED, about, test, text, hint, code or _all(keys)[0], "", never, hints or {})
+
+
+def unknown(keys: Keys, about: str) -> Row:
+    """Something of which no test shows what a move does with it."""
+    name = about.replace("{", "{{").replace("}", "}}")
+    text = f"{{owner}} has {name}, and omview does not know whether that survives a move"
+    hint = f"{WITHOUT} To try one move at your own risk: omview migrate --allow-unknown"
+    return Row(_all(keys), Fate.UNKNOWN, about, "", text, hint, UNKNOWN)
+
+
+def unseen(about: str, effect: str) -> Row:
+    """Something that is lost without a warning; only the manual can name it."""
+    return Row((), Fate.UNSEEN, about, effect=effect)
+
+
+def _all(keys: Keys) -> tuple[str, ...]:
+    return (keys,) if isinstance(keys, str) else keys

@@ -1,0 +1,23 @@
+"""Whether two tasks share a resource of the kernel, by kcmp(2)."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+
+VM, FILES, FS = 1, 2, 3
+_EPOLL_TFD = 7
+_KCMP = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, 0)
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def shared(one: int, other: int, what: int) -> bool | None:
+    """Whether two tasks have the same memory, descriptor table or working directory; None if we may not ask."""
+    order = _libc.syscall(_KCMP, one, other, what, 0, 0) if _KCMP else -1
+    return None if order < 0 else order == 0
+
+
+def is_watched(pid: int, fd: int, epoll: int, number: int) -> bool:
+    """Whether this descriptor is the very file that the epoll knows by that number."""
+    slot = (ctypes.c_uint32 * 3)(epoll, number, 0)
+    return not _KCMP or _libc.syscall(_KCMP, pid, pid, _EPOLL_TFD, fd, ctypes.byref(slot)) == 0

@@ -1,0 +1,98 @@
+"""What preflight's table calls carried is there after real moves, and its unknowns and losses stop the right moves."""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import partial
+
+import pytest
+
+from omcore.checkpoint import table
+from omcore.checkpoint.inventory import inventory
+from omcore.checkpoint.preflight import examine, judge
+from omcore.errors import NotMovable
+from omcore.linux.proc import tree
+from omcore.protocol import messages
+from omcore.types import Movable
+from tests.io import holdings
+from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
+from tests.io.podkit import CRIU, home
+from tests.io.test_pod_rootless import AS_USER, run_as_user
+
+__all__ = ["ash", "birch", "root"]
+
+pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+
+
+@pytest.mark.parametrize("who", ["this user", pytest.param("an ordinary user", marks=AS_USER)])
+async def test_what_the_table_lets_move_is_there_after_moves(who):
+    if who == "this user":
+        await holdings.held()
+    else:
+        run_as_user("holdings", "held")
+
+
+HALF_CLOSED = """
+import socket, sys
+server = socket.create_server(("127.0.0.1", 0))
+near, (far, _) = socket.create_connection(server.getsockname()), server.accept()
+near.send(b"last")
+near.shutdown(socket.SHUT_WR)
+while far.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) != bytes([8]):
+    pass
+print("up", flush=True)
+input()
+far.send(b"answer")
+print(far.recv(9), far.recv(9), near.recv(9))
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network of its own")
+async def test_half_closed_connections_go_along_in_a_network_of_its_own():
+    async with home(own_net=True) as here:
+        job = await here.start([sys.executable, "-c", HALF_CLOSED])
+        await job.sink.more("out", 3)
+        found = examine(job.pod.root_pid)
+        assert "tcp close_wait" in inventory(found)
+        assert not any(check.fatal for check in judge(found)[1])
+        await job.hop("keep")
+        job.type(b"\n")
+        assert (await job.sink.status(), job.sink.out()) == (0, b"up\nb'last' b'' b'answer'\n")
+
+
+def holder(place, code):
+    """The words of a program that runs `code` when a file appears in `place`, and then makes the file "done"."""
+    wait = f"import os, signal, socket, time\nos.chdir({str(place)!r})\nwhile not os.listdir(): time.sleep(0.02)"
+    return sys.executable, "-c", f"{wait}\nheld = {code}\nopen('done', 'w').close()\nsignal.pause()"
+
+
+@pytest.mark.parametrize("alone", [False, True], ids=["job", "part"])
+async def test_an_unknown_stops_each_move_but_the_one_that_a_person_allows(ash, birch, tmp_path, monkeypatch, alone):
+    monkeypatch.delitem(table._BY_KEY, "fd eventfd")  # as if it were of next year's kernel
+    await pair(ash, birch)
+    (tmp_path / "now").touch()
+    job = await attached(
+        ash.client.run(spec("sh", "-c", '"$@"; :', "sh", *holder(tmp_path, "os.eventfd(0)"), detach=True))
+    )
+    await until((tmp_path / "done").exists)
+    child = tree(ash.node.jobs.jobs.held[job].root_pid())[1]
+    move = partial(ash.client.move_part, job, child) if alone else partial(ash.client.migrate, job)
+    with pytest.raises(NotMovable, match="a descriptor of the kind eventfd, and omview does not know"):
+        await move("birch")
+    assert (await move("birch", allow_unknown=True)).ok
+    if not alone:
+        with pytest.raises(NotMovable, match="does not know"):
+            await move("home")
+
+
+async def test_balancing_leaves_a_job_that_would_lose_something(ash, birch, tmp_path):
+    await pair(ash, birch)
+    job = await attached(ash.client.run(spec(*holder(tmp_path, "socket.socket(type=socket.SOCK_DGRAM)"), detach=True)))
+    await ash.until(lambda view: any(one.id == job and one.movable is Movable.YES for one in view.jobs))
+    (tmp_path / "now").touch()  # the balancer's last look is out of date from here on
+    await until((tmp_path / "done").exists)
+    with pytest.raises(NotMovable, match="Datagrams"):
+        await ash.node.balancer._move_from_here(ash.node.me, messages.AskMove(job, "birch"))
+    await until(lambda: any("Datagrams" in one.pinned for one in ash.node.balancer._candidates(ash.node.context.now())))
+    assert (await ash.client.migrate(job, "birch")).ok
