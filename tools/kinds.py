@@ -26,7 +26,7 @@ from tests.kinds.pair import Unable, Who, pair, user_words
 from tests.kinds.programs import PROGRAMS, Program
 from tests.kinds.results import Results
 from tests.kinds.table import IMPOSSIBLE, KINDS, Kind
-from tests.kinds.trial import LIBRARIES, Trial
+from tests.kinds.trial import CONDA, LIBRARIES, Trial
 
 ELSEWHERE = "distribution"
 """What to name for just the moves to another distribution."""
@@ -66,6 +66,18 @@ def install(packages: Iterable[str], libraries: Iterable[str]) -> set[str]:
         if subprocess.run(words, check=False).returncode:
             missing += wanted
     return {package for package in missing if package in wanted or not _there(package)}
+
+
+def install_from_conda(packages: Iterable[str]) -> set[str]:
+    """Get what is missing from conda-forge, if micromamba is here; returns what is missing still."""
+
+    def missing() -> set[str]:
+        return {name for name in packages if not any(CONDA.glob(f"conda-meta/{name}-[0-9]*.json"))}
+
+    if missing() and os.geteuid() == 0 and shutil.which("micromamba"):
+        verb = "install" if CONDA.exists() else "create"
+        subprocess.run(["micromamba", verb, "-qy", "-p", str(CONDA), "-c", "conda-forge", *missing()], check=False)
+    return missing()
 
 
 def _there(package: str) -> bool:
@@ -182,8 +194,9 @@ def main(words: Sequence[str]) -> int:
     missing = install(
         [*packages, *(["debootstrap"] if travellers else []), *(["python3-venv"] if libraries else [])], libraries
     )
+    missing |= install_from_conda({package for program in programs for package in program.conda.split()})
     kinds = [kind for kind in kinds if not missing & set(kind.packages)]
-    programs = [one for one in programs if not missing & {*one.packages.split(), *one.pypi.split()}]
+    programs = [one for one in programs if not missing & {*one.packages.split(), *one.pypi.split(), *one.conda.split()}]
     weak, found = root_is_weak(), results.load()
     wrong: list[str] = []
     whos: tuple[Who, ...] = ("root", "user") if os.geteuid() == 0 else ("user",)

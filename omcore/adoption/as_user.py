@@ -19,6 +19,7 @@ from omcore.adoption.part_rules import may_leave
 from omcore.adoption.rules import replaceable
 from omcore.checkpoint.as_user import Look, Seen, answered, ask_as, judged
 from omcore.checkpoint.criu import Criu, explain, last_errors
+from omcore.checkpoint.descriptors import READS_KEYS
 from omcore.checkpoint.findings import examine
 from omcore.checkpoint.surroundings import End, Standing, has_ended, look_at
 from omcore.errors import CheckpointFailed
@@ -62,6 +63,10 @@ def stand(question: Look) -> Stood:
     if question.part and has_ended(question.pid):  # its copy has one that has ended, too
         standing.outside.pop(standing.ends[0].inode, None)
         standing.ends = (End("null"), *standing.ends[1:])
+    if 0 not in standing.tty_fds:
+        for held in findings.holds.get("fd tty", ()):
+            if held.thing == READS_KEYS:
+                findings.hold("tty_keys", held.owner)
     rules = may_leave(standing, findings, os.uname().machine) if question.part else replaceable(standing, findings)
     checks = tuple(rules) if findings.alive else ()
     return Stood(standing, checks, judged(findings, question))

@@ -19,6 +19,8 @@ from omcore.shim.scratch_files import place_of
 HELPED = os.uname().machine in ptrace.MACHINES
 """Whether a pod can make calls in a process here, and so free it of what CRIU cannot save."""
 SECRET = "/secretmem (deleted)"
+READS_KEYS = "reads"
+"""The detail of "fd tty" for a process that can read from the job's own terminal that way."""
 
 _PLAIN_DEVICES = {(1, 3), (1, 5), (1, 7), (1, 8), (1, 9)}  # CRIU opens these numbers again, whatever their names
 _TERMINAL_DEVICES = {(5, 0), (5, 1), (5, 2)}
@@ -133,7 +135,10 @@ class Descriptors:
     def _file(self, pid: int, who: str, fd: int, path: str) -> None:
         found, entry = self._found, f"/proc/{pid}/fd/{fd}"
         s = os.stat(entry)
-        key = self._key(pid, path, s)
+        key = self._key(path, s)
+        if path == "/dev/tty" and key == "fd terminal":
+            reads = int(procfs.fdinfo(pid, fd).get("flags", "0"), 8) & os.O_ACCMODE != os.O_WRONLY
+            found.hold("fd tty", who, READS_KEYS if reads and procfs.stat(pid).sid == self.session else "")
         found.hold(key, who, device_name(path) if key == "device" else "" if key.startswith("fd ") else path)
         if not key.startswith("fd ") or (key == "fd terminal" and path.startswith(_TERMINALS)):
             return  # the shim hands terminals over, wherever they were opened
@@ -167,12 +172,10 @@ class Descriptors:
         name = path.removesuffix(DELETED) if deleted else path
         found.files.append(OpenFile(who, name, flags, s.st_size, s.st_mode, deleted, foreign, s.st_ino, s.st_mtime_ns))
 
-    def _key(self, pid: int, path: str, s: os.stat_result) -> str:
+    def _key(self, path: str, s: os.stat_result) -> str:
         """The key of something that is open under a path."""
         if st.S_ISCHR(s.st_mode):
             number = os.major(s.st_rdev), os.minor(s.st_rdev)
-            if path == "/dev/tty" and procfs.stat(pid).sid != self.session:
-                return "inner_terminal"
             if number in _TERMINAL_DEVICES or number[0] in _PSEUDOTERMINALS:
                 return "fd terminal"
             return "fd device" if number in _PLAIN_DEVICES else "device"

@@ -54,6 +54,10 @@ def _tasks(findings: Findings) -> _Holds:
     if not (findings.rootless and findings.in_pod):  # there every process has it
         for held in findings.holds.get("status NoNewPrivs", ()):
             yield "landlock", held.owner, ""  # Landlock requires that switch, and shows no other sign
+    with_alias = {held.owner for held in findings.holds.get("fd tty", ())}
+    for held in findings.holds.get("inner_shell", ()):
+        if held.owner in with_alias:
+            yield "inner_terminal", held.owner, "/dev/tty"
     if findings.cpu_s >= _NOTED_CPU_S:
         yield "cpu_clock", named(findings), ""
 

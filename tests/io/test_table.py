@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from functools import partial
 
 import pytest
 
+from omcore.adoption.as_user import stand
 from omcore.checkpoint import table
+from omcore.checkpoint.as_user import Look
 from omcore.checkpoint.inventory import inventory
 from omcore.checkpoint.preflight import examine, judge
 from omcore.errors import NotMovable
@@ -96,3 +99,19 @@ async def test_balancing_leaves_a_job_that_would_lose_something(ash, birch, tmp_
         await ash.node.balancer._move_from_here(ash.node.me, messages.AskMove(job, "birch"))
     await until(lambda: any("Datagrams" in one.pinned for one in ash.node.balancer._candidates(ash.node.context.now())))
     assert (await ash.client.migrate(job, "birch")).ok
+
+
+def test_a_pager_cannot_leave_its_pipeline():
+    code = "import os, signal; os.open(os.ttyname(1), os.O_RDWR); os.open('/dev/tty', 0); print(); signal.pause()"
+    master, slave = os.openpty()
+    words = [sys.executable, "-uc", code]
+    for stdin, refused in ((subprocess.PIPE, True), (slave, False)):
+        with subprocess.Popen(words, stdin=stdin, stdout=slave, start_new_session=True) as pager:
+            try:
+                os.read(master, 9)
+                seen = stand(Look(pager.pid, "refuse", (0, 0, 0), "/dev/shm", (4, 2), None)).seen
+                assert ("tty_keys" in {check.code for check in seen.checks}) == refused
+            finally:
+                pager.kill()
+    os.close(master)
+    os.close(slave)

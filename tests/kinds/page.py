@@ -29,7 +29,8 @@ WORDS = 170
 
 HEAD = """# What moves
 
-Written by `make test-kinds`. `omview can-move JOB` says it of your programs.
+Written by `make test-kinds`. `omview can-move JOB` says it of your programs, and
+[What is carried](what-is-carried.md) lists all that a process can hold.
 
 ## Programs
 

@@ -19,6 +19,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     alive: tuple[str, ...]  # programs of it, by name, that must be the same processes after each move
     packages: str = ""  # of Debian
     pypi: str = ""  # from PyPI
+    conda: str = ""  # from conda-forge, for what Debian lacks
     prepare: str = ""  # for bash: makes what the program works with
     compare: str = (
         ""  # for bash, when it has ended: prints what must be the same of its files (/tmp is $HOST/tmp); "": all
@@ -474,6 +475,26 @@ read go; etcdctl put b 2; etcdctl get a; etcdctl get b; kill %1; wait %1; true""
         compare="ls d",
     ),
     Program(
+        name="lmdb",
+        about="LMDB in a transaction, while a second writer waits",
+        packages="python3-lmdb",
+        alive=("python3",),
+        prepare="""cat >add.py <<'END'
+import lmdb, subprocess, sys
+first = len(sys.argv) == 1
+with lmdb.open("db").begin(write=True) as step:
+    count = int(step.get(b"count", b"0"))
+    if first:
+        second = subprocess.Popen([sys.executable, "add.py", "second"]); open("begun", "w"); input()
+    step.put(b"count", b"%d" % (count + 1))
+if first: sys.exit(second.wait())
+print(count + 1)
+END""",
+        command="/usr/bin/python3 add.py",
+        ready="begun",
+        compare="""/usr/bin/python3 -c 'import lmdb; print(lmdb.open("db").begin().get(b"count"))'""",
+    ),
+    Program(
         name="duckdb",
         about="DuckDB",
         pypi="duckdb",
@@ -643,6 +664,13 @@ END""",
     ),
 )
 
+JULIA = """cat >w.jl <<'END'
+work() = sum(fetch.([Threads.@spawn(sum(n -> n % (k + 2), 1:1000000)) for k in 1:4]))
+first = work(); told = @async readline(); touch("begun")
+while !istaskdone(told); work() == first || println("differs"); sleep(0.02); end
+println(first)
+END"""
+
 LANGUAGES = (
     Program(
         name="java",
@@ -714,6 +742,69 @@ with multiprocessing.get_context("fork").Pool(3) as pool:
     while not select.select([0], [], [], 0.01)[0]: assert sum(pool.imap_unordered(square, range(100))) == 328350
 print("same")'""",
         light=True,
+    ),
+    Program(
+        name="java-child",
+        about="Java that ends its child",
+        packages="default-jdk-headless",
+        alive=("java", "sleep"),
+        prepare="""cat >K.java <<'END'
+public class K { public static void main(String[] a) throws Exception { var child = new ProcessBuilder("sleep", "60").start();
+  var handle = child.toHandle(); var began = handle.info().startInstant(); System.in.read();
+  System.out.println(handle.isAlive() + " " + began.equals(handle.info().startInstant()) + " " + handle.destroy());
+  System.out.println(child.waitFor()); } }
+END
+javac K.java""",
+        command="java K",
+    ),
+    Program(
+        name="psutil",
+        about="psutil that watches and ends its children",
+        packages="python3-psutil",
+        alive=("python3", "sleep"),
+        command="""/usr/bin/python3 -c '
+import psutil, select
+own = [psutil.Popen(["sleep", "60"]) for _ in range(3)]; seen = set()
+while not select.select([0], [], [], 0.05)[0]: seen.add((set(psutil.Process().children()) == set(own), all(one.is_running() for one in own)))
+[one.terminate() for one in own]; print(seen, [int(one.wait()) for one in own])'""",
+    ),
+    Program(
+        name="dotnet",
+        about=".NET with tasks, compiling as it goes",
+        conda="dotnet-sdk dotnet-runtime",
+        alive=("dotnet",),
+        prepare="""cat >w.cs <<'END'
+using System; using System.Linq; using System.Text.RegularExpressions; using System.Threading.Tasks;
+var told = Task.Run(() => Console.ReadLine()); int wrong = 0;
+for (int n = 1; !told.IsCompleted; n++) { var word = new Regex($"^(a{{{n % 50 + 1}}})+$", RegexOptions.Compiled);
+  var found = await Task.WhenAll(Enumerable.Range(1, 4).Select(k => Task.Run(() => word.IsMatch(new string('a', k * (n % 50 + 1))))));
+  wrong += found.Count(one => !one); await Task.Delay(30); }
+Console.WriteLine(System.Text.Json.JsonSerializer.Serialize(new { wrong }));
+END
+top=$(dirname $(readlink -f $(command -v dotnet))); own=$(ls -d $top/shared/Microsoft.NETCore.App/* | tail -1)
+export DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=1
+dotnet $(ls $top/sdk/*/Roslyn/bincore/csc.dll | tail -1) -nologo -out:w.dll w.cs $(printf -- '-r:%s ' $top/packs/Microsoft.NETCore.App.Ref/*/ref/*/*.dll)
+echo '{"runtimeOptions": {"framework": {"name": "Microsoft.NETCore.App", "version": "'${own##*/}'"}}}' >w.runtimeconfig.json""",
+        command="DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=1 dotnet w.dll",
+    ),
+    Program(
+        name="julia",
+        about="Julia",
+        conda="julia",
+        alive=("julia",),
+        prepare=JULIA,
+        command="HOME=$PWD julia -t 2 w.jl",
+        ready="begun",
+        truth="io_uring",
+    ),
+    Program(
+        name="julia-plain",
+        about="Julia without io_uring",
+        conda="julia",
+        alive=("julia",),
+        prepare=JULIA,
+        command="UV_USE_IO_URING=0 HOME=$PWD julia -t 2 w.jl",
+        ready="begun",
     ),
     Program(
         name="ruby",
@@ -948,6 +1039,27 @@ TERMINALS = (
         terminal=True,
         typed=("one ", "two\x0f\r\x18"),
         command="nano -I text",
+    ),
+    Program(
+        name="emacs",
+        about="Emacs",
+        packages="emacs-nox",
+        alive=("emacs",),
+        terminal=True,
+        typed=("", "two\x18\x13\x18\x03"),
+        command="""HOME=$PWD emacs -nw -Q text --eval '(progn (insert "one ") (write-region "" nil "begun"))'""",
+        ready="begun",
+        compare="cat text",
+    ),
+    Program(
+        name="mc",
+        about="Midnight Commander with its shell",
+        packages="mc",
+        alive=("mc", "bash"),
+        terminal=True,
+        typed=("", "echo kept >a; exit\r"),
+        command="HOME=$PWD SHELL=/bin/bash mc; echo $? >status",
+        compare="cat a status",
     ),
     Program(
         name="less",

@@ -603,6 +603,20 @@ while b"ready" not in text: text += os.read(master, 100)
 up(); os.write(master, b"exit 3\\n"); print(os.waitpid(pid, 0)[1] >> 8)
 """,
         "3\n",
+    ),
+    python(
+        "terminal-dash-nested",
+        "dash started in another shell, in a terminal that the job made",
+        """
+import pty
+pid, master = pty.fork()
+if pid == 0:
+    os.execvpe("sh", ["sh", "-c", "dash -i; exit $?"], {"PS1": "ready"})
+text = b""
+while b"ready" not in text: text += os.read(master, 100)
+up(); os.write(master, b"exit 3\\n"); print(os.waitpid(pid, 0)[1] >> 8)
+""",
+        "3\n",
         root="inner_terminal",
         user="inner_terminal",
     ),

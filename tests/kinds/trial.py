@@ -37,7 +37,9 @@ WORK_S = 0.2
 """So long a program works between two moves."""
 LIBRARIES = Path("/var/cache/omview-kinds/python")
 """Where `tools/kinds.py` puts what comes from PyPI."""
-PATH = f"{LIBRARIES}/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin:/usr/games"
+CONDA = LIBRARIES.with_name("conda")
+"""And what comes from conda-forge.  It is last in PATH, because it brings its own copies of common programs."""
+PATH = f"{LIBRARIES}/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin:/usr/games:{CONDA}/bin:{CONDA}/lib/dotnet"
 
 
 class Trial(msgspec.Struct):

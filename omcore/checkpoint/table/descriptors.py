@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene
+from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene, state
 from omcore.checkpoint.table.row import (
     AS_ROOT,
     CLOSED,
@@ -35,8 +35,10 @@ ROWS = (
     carried("fd pipe", "pipes with their unread bytes", kind("bash-pipeline")),
     carried("fd fifo", "named pipes with their unread bytes", kind("named-pipe")),
     carried("fd terminal", "terminals, also those that the job made", scene("terminals")),
+    carried("fd tty", "`/dev/tty`", state("terminal_files")),
     carried("fd device", "`/dev/null`, `zero`, `full`, `random` and `urandom`", HELD),
     carried(words("fd", "eventfd eventpoll"), "eventfd and epoll", kind("epoll-eventfd")),
+    carried((), "one-shot, edge-triggered and exclusive entries of epoll", state("epoll")),
     carried("fd timerfd", "timerfd", scene("timers")),
     carried("fd signalfd", "signalfd", kind("signals")),
     carried("fd pidfd", "a pidfd of one of the job's processes", kind("pidfd")),
@@ -53,6 +55,12 @@ ROWS = (
         HELD,
     ),
     changed("fd kernel", "open files of `/proc` and `/sys`", "They are opened again, and show the new node.", HELD),
+    changed(
+        (),
+        "an epoll event that was reported, and whose file is still ready",
+        "It may be reported once more for a listener, a UDP socket, a timer, a terminal or a full socket.",
+        state("epoll"),
+    ),
     refused(
         "io_uring",
         "any other io_uring",
@@ -84,10 +92,17 @@ ROWS = (
     ),
     refused(
         "inner_terminal",
-        "`/dev/tty` in a terminal that the job made",
+        "`/dev/tty` in a shell inside another shell, in a terminal that the job made",
         "{owner} has {thing} open in a terminal that the job made, which cannot be saved",
         "It can when that program has ended; bash does without, dash does not.",
-        kind("terminal-dash"),
+        kind("terminal-dash-nested"),
+    ),
+    refused(
+        "tty_keys",
+        "`/dev/tty` in an adopted process or a part whose standard input is not the terminal",
+        "{owner} reads keys from /dev/tty, and only its standard input would reach it",
+        "Run the whole pipeline as a job: omview run -- sh -c 'A | B'",
+        io("table", "a_pager_cannot_leave_its_pipeline"),
     ),
     refused(
         "device",

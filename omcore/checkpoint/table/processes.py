@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene
+from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene, state
 from omcore.checkpoint.table.row import (
     AS_ROOT,
     ENDED,
@@ -23,6 +23,12 @@ ROWS = (
     carried("process", "processes with their numbers, parents, groups and sessions", kind("shell-background")),
     carried("threads", "threads", kind("python-threads")),
     carried(("stopped", "zombie"), "children that are stopped, or have ended and were not waited for", kind("states")),
+    carried((), "the signal that stopped a process, and whether its parent has heard of that", state("stops")),
+    carried(
+        (),
+        "start times in `/proc/PID/stat`, for Java, .NET, psutil, and jobs with `OMVIEW_START_TIMES=1`",
+        state("start_times"),
+    ),
     carried("signals", "signal handlers, blocked and pending signals, interval timers", kind("signals")),
     carried(words("clock", "0 1 7 11 cpu"), "POSIX timers on the real-time, monotonic, boot, TAI and CPU clocks", HELD),
     carried(
@@ -227,6 +233,10 @@ ROWS = (
     unseen(
         "Landlock rules in an ordinary user's job, where every process has `no_new_privs`",
         "**The program is no longer confined.**",
+    ),
+    unseen(
+        "start times in other jobs",
+        "They are the time of the move. If a program knows its children by them, start it with `OMVIEW_START_TIMES=1`.",
     ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),

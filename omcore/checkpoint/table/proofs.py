@@ -31,3 +31,8 @@ def loss(name: str) -> str:
 def io(file: str, name: str) -> str:
     """Any test of tests/io."""
     return f"tests/io/test_{file}.py::test_{name}"
+
+
+def state(name: str) -> str:
+    """A program that compares the state of its processes and descriptors before and after moves."""
+    return f"tests/io/test_process_state.py::test_it_is_the_same[{name}]"

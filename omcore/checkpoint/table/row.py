@@ -54,7 +54,7 @@ def carried(keys: Keys, about: str, test: str) -> Row:
 
 def changed(keys: Keys, about: str, effect: str, test: str, note: str = "", hint: str = "") -> Row:
     """Something that differs in the copy without harm; the user is told only if there is a `note`."""
-    return Row(_all(keys), Fate.CHANGED, about, test, note, hint, _all(keys)[0], effect)
+    return Row(_all(keys), Fate.CHANGED, about, test, note, hint, _all(keys)[0] if note else "", effect)
 
 
 def lost(keys: Keys, about: str, text: str, hint: str, test: str, code: str = "") -> Row:
