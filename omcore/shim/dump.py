@@ -40,7 +40,7 @@ class Dumping(JobCopy):
     """Stops the job for a dump, and resumes it if the move fails."""
 
     quick = -1  # the directory for the next dump that names none
-    has_failed = False  # perhaps over a nameless file that the job mapped after we had looked for them
+    has_failed = False  # perhaps over a mapping that the job made after we had looked
 
     def _quick_images(self, call: dict[str, Any]) -> None:
         """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
@@ -77,6 +77,8 @@ class Dumping(JobCopy):
         if self.hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
             raise Refused(text, "A job that root starts can move with it.")
+        self.carried = CarriedState(self.root, self.hardening.userns, frozen=call["lazy"])
+        lookups = self.carried.memory.lookups(self.root, found, thorough=self.has_failed)
         began = time.monotonic()  # the job stands still for this, too
         pids, clock = [task.pid for task in found], self._clock()
         waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting())
@@ -84,15 +86,12 @@ class Dumping(JobCopy):
         skipping = Skipping(self.rounds.watches) if call.get("ahead") and not memory.filtered(found) else None
         if call["lazy"]:
             waits.use_remainders()
-        self.carried = CarriedState(self.root, self.hardening.userns, frozen=call["lazy"])
         self.carried.collect(found, waits, self.usual)
         self.missing.add(self.carried.settings)
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY) if call["images"] else self._take_quick()
         self._fetch_kdat()
         self.carried.prepare_images(images, found, frozen=call["lazy"])
         more = self.pages.ends() if call["lazy"] else None
-
-        lookups = self.carried.memory.lookups(self.root, pids, always=self.has_failed)
 
         def start(first: Callable[[], None] | None) -> int:
             argv = [*self._argv(call), *terminal_files.criu_words(self.root)]

@@ -216,7 +216,7 @@ class Departure:
             criu = self.criu_calls.start(
                 lambda first: exec.start_criu(argv, images, None, more=more, first=first),
                 None,
-                self.carried.memory.lookups(self.root, [], always=True),
+                self.carried.memory.lookups(self.root, found, thorough=True),
             )
             if self._read(criu, said, call["timeout"]):
                 began = time.monotonic()

@@ -182,21 +182,33 @@ for kind in ("private", "shared", "file"):
     call("mprotect", start := fresh(kind), P, R)
     if not call("syscall", 462, start, P, 0):
         checks[f"{kind} seal"] = lambda start=start: (byte(start), call("mprotect", start, P, RW)) == (5, -errno.EPERM)
+def sealed_away(name, start):
+    put(start + P, 8), call("mprotect", start, 3 * P, NONE)
+    before = seen(start, start + P, start + 2 * P)
+    if not call("syscall", 462, start, 3 * P, 0):
+        keep(f"flags of {name}", start)
+        checks[name] = lambda: seen(start, start + P, start + 2 * P) == before
+sealed_away("unreadable memory", fresh("private", 3))
+for name, fd in (("named", os.open("named", os.O_RDWR | os.O_CREAT)), ("deleted", deleted())):
+    start = mapped(numbered(fd, 4), 4, how=PRIVATE)
+    sealed_away(f"unreadable {name} file", start), put(start + 3 * P, 9), os.close(fd)
+    checks[f"page after the {name} file"] = lambda start=start: byte(start + 3 * P) == 9
 if (start := call("mmap", 0, P, RW, 8 | ANONYMOUS, -1, 0)) > 0:
     keep("droppable", start)
 if not call("prctl", 0x53564D41, 0, named := fresh("private"), P, b"my heap"):
     checks["name"] = lambda: "[anon:my heap]" in block(named)["line"]
 
-keys = [call("pkey_alloc", 0, rights) for rights in (1, 1, 2, 0)]
-if keys == [1, 2, 3, 4]:
+keys = [call("pkey_alloc", 0, rights) for rights in (1, 1, 2, 0, 1)]
+if keys == [1, 2, 3, 4, 5]:
     call("pkey_free", 2)
-    for key in (3, 4):
+    for key in (3, 4, 5):
         call("pkey_mprotect", start := fresh("private"), P, RW, key)
         keep(f"key {key}", start)
+        checks[f"bytes of key {key}"] = lambda start=start: byte(start) == 5
     def allocated(key):
         return call("pkey_mprotect", 1 << 60, P, RW, key) != -errno.EINVAL
-    checks["allocated keys"] = lambda: [key for key in range(1, 16) if allocated(key)] == [1, 3, 4]
-    checks["rights of keys"] = lambda: [call("pkey_get", key) for key in (1, 3, 4)] == [1, 2, 0]
+    checks["allocated keys"] = lambda: [key for key in range(1, 16) if allocated(key)] == [1, 3, 4, 5]
+    checks["rights of keys"] = lambda: [call("pkey_get", key) for key in (1, 3, 4, 5)] == [1, 2, 0, 1]
 serve()
 """
 

@@ -111,7 +111,10 @@ class CarriedState:
             "starts": start_times.look(self.root, pids),
             **self.memory.save(images, pids, self.frozen),
         }
-        podimages.write_relay(images, state | own)
+        state |= own
+        if state["unreadable"]:
+            state["version"] = 4  # an older pod would leave these pages empty
+        podimages.write_relay(images, state)
         return podimages.sum_of_images(images)
 
     # -- at the destination

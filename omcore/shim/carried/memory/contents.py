@@ -61,7 +61,7 @@ class View:
         found: spans.Spans = []
         for at in range(0, 0 if self.shared else size, _VECTOR * PAGE):
             for page, entry in enumerate(self._entries(at, min(_VECTOR * PAGE, size - at))):
-                if entry & (_PRESENT | _SWAPPED) and not entry & _OF_FILE:
+                if entry & (_PRESENT | _SWAPPED) and not entry & (_OF_FILE | _GUARD):
                     found.append((self.offset + at + page * PAGE, self.offset + at + (page + 1) * PAGE))
         return spans.joined(found)
 

@@ -6,7 +6,8 @@ wrong for nameless files.  So the call is trapped (`criu_calls.py`) and CRIU get
     the file itself    if a process of the job has it open, or if it has another name.  CRIU saves it as root's would
     an empty memfd     otherwise.  `contents.py` puts the size and the bytes into the images afterwards
 
-CRIU holds all processes by then, so nothing changes under our hands, and nothing is done to the job.
+CRIU holds all processes by then, so nothing changes under our hands, and nothing is done to the job.  It also gets an
+edited /proc/PID/smaps where it would fail over the true one; see `system_v.py` and `unreadable.py`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import sys
 
 from omcore.linux import procfs
 from omcore.shim import processes
-from omcore.shim.carried.memory import nameless
+from omcore.shim.carried.memory import nameless, unreadable
 from omcore.shim.carried.memory.system_v import MARK
 
 TYPE_CHECKING = False
@@ -26,15 +27,18 @@ if TYPE_CHECKING:
     from omcore.linux.call_trap import Call
 
 _LONGEST_PATH, _LONGEST_MEMFD_NAME = 4096, 249
-_OWN_INODES = 1 << 62  # added to the number of a segment, which may equal the inode of a memfd
+_OWN_INODES = 1 << 62  # for edited lines: CRIU takes over the kind of the mapping before if that has the same inode
 
 
 class Lookups:
-    """The answers to one dump of the tree below `root`."""
+    """The answers to one dump of the tree below `root`; for `every_key` see `unreadable.find`."""
 
-    def __init__(self, root: int) -> None:
-        self._root = root
-        self._files: dict[nameless.Key, nameless.NamelessFile] | None = None
+    def __init__(self, root: int, rootless: bool, every_key: bool) -> None:
+        self._root, self._rootless, self._every_key = root, rootless, every_key
+        self._tree: list[int] = []
+        self._disguised_files: dict[tuple[int, int], str] = {}
+        self.disguised: dict[int, set[int]] = {}  # the starts of unreadable mappings, by process
+        self._files: dict[nameless.Key, nameless.NamelessFile] = {}
         self._by_address: dict[tuple[int, int], nameless.Key] = {}
         self._stand_ins: dict[nameless.Key, BinaryIO] = {}  # closed with this object
         self.answered: set[nameless.Key] = set()
@@ -53,33 +57,32 @@ class Lookups:
         except (OSError, ValueError) as error:
             print(f"a lookup is left to CRIU: {error}", file=sys.stderr, flush=True)
 
-    def _survey(self, pid: int) -> dict[nameless.Key, nameless.NamelessFile]:
-        """The tree's files; none if CRIU asks about another process, as it does before it has stopped the tree."""
-        if self._files is None:
+    def _is_ours(self, process: str) -> bool:
+        """Whether CRIU asks about the tree, which it has stopped by then; the first such question makes us look."""
+        if not process.isdigit():
+            return False
+        if not self._tree:
             tree = [self._root]
             for one in tree:  # grows
                 tree += procfs.children(one)
-            if pid not in tree:
-                return {}
-            self._files = nameless.find({one: procfs.maps(one) for one in tree})
+            if int(process) not in tree:
+                return False
+            self._files = nameless.find({one: procfs.maps(one) for one in tree if self._rootless})
             for key, file in self._files.items():
                 self._by_address |= {(one, mapping.start): key for one, mapping in file.mappings}
-        return self._files
+            self._tree = tree
+        return int(process) in self._tree
 
     def _map_file(self, call: Call, name: str) -> None:
         *_, process, directory = f"/{_directory(call)}".split("/")
-        if directory != "map_files":
+        if directory != "map_files" or not self._rootless or not self._is_ours(process):
             return
-        files = self._survey(int(process))
-        key = self._by_address.get((int(process), int(name.partition("-")[0], 16)))
-        if key is None:
-            return
-        fd = self._open(key, files[key])
-        try:
-            call.answer_with(fd)
-        finally:
-            os.close(fd)
-        self.answered.add(key)
+        place = int(process), int(name.partition("-")[0], 16)
+        if key := self._by_address.get(place):
+            _hand_over(call, self._open(key, self._files[key]))
+            self.answered.add(key)
+        elif place in self._disguised_files:
+            _hand_over(call, os.open(self._disguised_files[place], os.O_RDONLY | os.O_CLOEXEC))
 
     def _open(self, key: nameless.Key, file: nameless.NamelessFile) -> int:
         if file.name:
@@ -93,18 +96,32 @@ class Lookups:
         return os.dup(self._stand_ins[key].fileno())
 
     def _smaps(self, call: Call) -> None:
-        """Show System V segments as memfds, because CRIU refuses what has their name."""
-        process = _directory(call).rpartition("/")[2]
-        if not process.isdigit() or not any(file.system_v for file in self._survey(int(process)).values()):
+        if not self._is_ours(process := _directory(call).rpartition("/")[2]):
             return
-        lines = procfs.read(process, "smaps").split(b"\n")
-        for at, line in enumerate(lines):
-            if nameless.SYSTEM_V.encode() in line and nameless.key(mapping := procfs.Mapping(line))[2]:
-                lines[at] = b" ".join([*line.split()[:4], b"%d" % (_OWN_INODES + mapping.inode), MARK.encode()])
+        pid, data = int(process), procfs.read(process, "smaps")
+        starts = unreadable.find(data, self._every_key)
+        if not starts and not any(file.system_v for file in self._files.values()):
+            return
+        lines = [line if line[:1].isupper() else self._shown(pid, line, starts) for line in data.split(b"\n") if line]
         with open(os.memfd_create("smaps"), "w+b") as file:
-            file.write(b"\n".join(lines))
+            file.write(b"\n".join([*lines, b""]))
             file.seek(0)
             call.answer_with(file.fileno())
+        self.disguised[pid] = starts
+
+    def _shown(self, pid: int, line: bytes, unreadable_starts: set[int]) -> bytes:
+        """The first line of a mapping in smaps, as CRIU shall see it."""
+        mapping = procfs.Mapping(line)
+        if mapping.start in unreadable_starts:
+            name = unreadable.DISGUISE
+            if mapping.path.startswith("/"):
+                self._disguised_files[pid, mapping.start] = mapping.path
+        elif self._rootless and nameless.key(mapping)[2]:
+            name = MARK.encode()
+        else:
+            return line
+        inode = _OWN_INODES + mapping.start if mapping.device != "00:00" else 0
+        return b" ".join([*line.split()[:4], b"%d" % inode, name])
 
     def _link(self, call: Call) -> None:
         """Spare CRIU the link to an open file that has another name; `names.py` puts that name into the images."""
@@ -112,6 +129,13 @@ class Lookups:
         if name := nameless.other_name(os.stat(opened).st_ino, [os.path.dirname(os.readlink(opened))]):
             self.links[_text(call, 3).removeprefix(".")] = name
             call.answer(0)
+
+
+def _hand_over(call: Call, fd: int) -> None:
+    try:
+        call.answer_with(fd)
+    finally:
+        os.close(fd)
 
 
 def _borrow(pid: int, fd: int) -> int:

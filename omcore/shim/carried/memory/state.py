@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
-from omcore.shim.carried.memory import attributes, nameless, names, stand_ins, system_v
+from omcore.shim import processes
+from omcore.shim.ahead.memory import filtered
+from omcore.shim.carried.memory import attributes, nameless, names, stand_ins, system_v, unreadable
 from omcore.shim.carried.memory.exits import Exits
 from omcore.shim.carried.memory.lookups import Lookups
 
@@ -24,10 +26,15 @@ class Memory:
         self._rootless = rootless
         self._lookups: Lookups | None = None
 
-    def lookups(self, root: int, pids: list[int], always: bool = False) -> Callable[[Call], None] | None:
-        """What must answer CRIU's trapped calls during the dump; None for most jobs, which then pay for no trap."""
-        if self._rootless and (always or nameless.any_in(pids)):
-            self._lookups = Lookups(root)
+    def lookups(self, root: int, found: list[processes.Task], thorough: bool) -> Callable[[Call], None] | None:
+        """What must answer CRIU's trapped calls during the dump; None for most jobs, which then pay for no trap.
+
+        `thorough`: do not rely on a look at the running tree, which may change before CRIU stops it.
+        """
+        pids = [task.pid for task in found]
+        needed = self._rootless and (thorough or nameless.any_in(pids))
+        if needed or (unreadable.any_in(pids, thorough) and not filtered(found)):
+            self._lookups = Lookups(root, self._rootless, thorough)
         return self._lookups.serve if self._lookups else None
 
     def save(self, images: int, pids: list[int], frozen: bool) -> dict[str, Any]:
@@ -40,6 +47,9 @@ class Memory:
         mappings = {pid: its for pid in pids if (its := procfs.smaps(pid))}
         if self._rootless:
             stand_ins.fill(images, mappings, lookups, frozen)
+        runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)
+        if runs and frozen:
+            raise ValueError("it has memory that it cannot read itself, which only a plain move carries")
         own = {}
         for pid, its in mappings.items():
             attributes.fix_images(images, pid, its)
@@ -47,7 +57,7 @@ class Memory:
                 own[str(pid)] = saved
         self.exits.find(images, mappings)
         segments = system_v.save(mappings if self._rootless else {})
-        return {"memory": own, "system_v": segments, **self.exits.save()}
+        return {"memory": own, "system_v": segments, "unreadable": runs, **self.exits.save()}
 
     def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
         """Complete the restored, stopped tree; raises OSError, ValueError, KeyError or TypeError."""
@@ -55,6 +65,7 @@ class Memory:
             system_v.restore(images, saved.get("system_v") or ([], []), pids)
         except SeizeError as error:
             raise ValueError(f"its System V memory cannot be attached: {error}") from error
+        unreadable.restore(images, saved.get("unreadable", []), pids)
         for pid, own in dict(saved.get("memory", {})).items():
             if int(pid) not in pids:
                 raise ValueError("it names a process that is not the job's")
