@@ -17,8 +17,9 @@ from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
 from omcore.shim import outsider, processes
-from omcore.shim.carried import clocks, interrupted_calls, settings, terminal_files
-from omcore.shim.carried.state import CarriedState
+from omcore.shim.carried import clocks, interrupted_calls, settings
+from omcore.shim.carried.descriptors import terminal_files
+from omcore.shim.carried.state import CarriedState, criu_words
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
@@ -34,7 +35,7 @@ def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> lis
     argv += ["-D", str(images), "-o", "dump.log", "--freeze-cgroup", str(cgroup)]
     for key in sorted({end.key for end in standing.ends if end.kind == "tty"}):
         argv += ["--external", f"tty[{key}]"]
-    return argv + terminal_files.criu_words(standing.pid)
+    return argv + criu_words(procfs.stats(standing.pids), standing.pid)
 
 
 def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:

@@ -22,10 +22,10 @@ from omcore.shim.carried import (
     round_trips,
     stops,
     tcp,
-    terminal_files,
 )
+from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory import stand_ins, system_v
-from omcore.shim.carried.state import CarriedState
+from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
 from omcore.shim.scratch_files import Wanted
@@ -90,11 +90,11 @@ class Dumping(JobCopy):
         self.missing.add(self.carried.settings)
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY) if call["images"] else self._take_quick()
         self._fetch_kdat()
-        self.carried.prepare_images(images, found, frozen=call["lazy"])
+        self.carried.prepare_images(images, found)
         more = self.pages.ends() if call["lazy"] else None
 
         def start(first: Callable[[], None] | None) -> int:
-            argv = [*self._argv(call), *terminal_files.criu_words(self.root)]
+            argv = [*self._argv(call), *criu_words(found, self.root, call["tcp"])]
             return exec.start_criu(argv, images, None, own_ipc, more, first)
 
         terminals = bool(inner_terminals.masters(pids))

@@ -21,16 +21,9 @@ from omcore.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import (
-    clocks,
-    inner_terminals,
-    interrupted_calls,
-    settings,
-    stops,
-    terminal_files,
-    waking,
-)
-from omcore.shim.carried.state import CarriedState
+from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, settings, stops, waking
+from omcore.shim.carried.descriptors import terminal_files
+from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.criu_calls import CriuCalls
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch import Scratch
@@ -212,7 +205,7 @@ class Departure:
         above, began, patience = ThreadHold(), 0.0, call.get("patience", 1)
         try:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
-            argv = [*call["argv"], *terminal_files.criu_words(self.root), "--action-script", script]
+            argv = [*call["argv"], *criu_words(found, self.root), "--action-script", script]
             criu = self.criu_calls.start(
                 lambda first: exec.start_criu(argv, images, None, more=more, first=first),
                 None,

@@ -9,15 +9,8 @@ from omcore import faults
 from omcore.linux import ptrace
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import (
-    both_ends,
-    clocks,
-    inner_terminals,
-    loopback,
-    round_trips,
-    start_times,
-    tcp,
-)
+from omcore.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
+from omcore.shim.carried.descriptors import proc_files
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -34,6 +27,7 @@ class Restoring(JobCopy):
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
     told: list[str]  # of its files, when they were put in their places
+    stand_ins = proc_files.StandIns()
     resets = -1  # the descriptor that holds TCP resets back while CRIU restores
 
     def _restore(self, call: dict[str, Any]) -> None:
@@ -41,6 +35,8 @@ class Restoring(JobCopy):
         try:
             saved = podimages.read_relay(images)
             self._fetch_kdat()
+            self.stand_ins.end()  # of a restore that did not begin
+            self.stand_ins.begin(images, saved["pids"])
             processes.keep_clear_of(saved["pids"])
             self.told = self.scratch.load(images)
             self.hardening.old_libraries.lay_out(images)
@@ -123,6 +119,7 @@ class Restoring(JobCopy):
 
     def _restored(self, work: CriuRun, failed: bool, took: float) -> None:
         relay, saved = self.relay, work.saved
+        self.stand_ins.end()
         self._let_resets_pass()
         if self.hardening.own_net:
             network.narrow(False)

@@ -10,6 +10,7 @@ import asyncio
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from tests.io.podkit import Job, home
 
@@ -26,12 +27,20 @@ while True:
 WAYS = ("stay", "roll back", "move", "move twice")
 
 
-async def go(job: Job, way: str, tcp: str = "") -> None:
+async def go(job: Job, way: str, tcp: str = "", kill_first: bool = False) -> None:
+    """`kill_first`: the old copy ends before the restore, as it must where it holds locks or ports of this host."""
     if way == "roll back":
         await job.pod.dump(job.home.images(), 20, tcp)
         await job.pod.undo()
     for _ in range({"move": 1, "move twice": 2}.get(way, 0)):
-        await job.hop(tcp)
+        if not kill_first:
+            await job.hop(tcp)
+            continue
+        images, other = job.home.images(), await job.home.pod(job.sink)
+        await job.pod.dump(images, 20, tcp)
+        await job.pod.retire()
+        await other.restore(images, 20)
+        await job.go_on(other)
 
 
 async def lines(job: Job, start: str, count: int, stream: str = "out") -> list[str]:
@@ -46,14 +55,14 @@ async def lines(job: Job, start: str, count: int, stream: str = "out") -> list[s
     return said()
 
 
-async def same_every_way(program: str, expected: object, *words: str, tty: tuple[int, ...] = (), tcp: str = "") -> None:
+async def same_every_way(program: str, expected: object, *words: str, tty: tuple[int, ...] = (), **how: Any) -> None:
     """The first round has no move, so it shows that `expected` is what Linux does."""
     stream = "tty" if 1 in tty else "out"
     async with home() as here:
         job = await here.start([*words, sys.executable, "-c", program + ROUNDS], tty=tty)
         for count, way in enumerate(WAYS, 1):
             await lines(job, "up", count, stream)
-            await go(job, way, tcp)
+            await go(job, way, **how)
             job.type(b"\n")
             found = (await lines(job, "found", count, stream))[-1]
             assert found == f"found {expected}", f"{way}:\n{found}\nfound {expected}"
@@ -293,6 +302,110 @@ async def java() -> None:
                 await go(job, way)
                 job.type(b"\n")
                 assert (await lines(job, "found", count))[-1] == "found true 137", way
+
+
+LEASES = """
+import fcntl, os, signal
+from fcntl import F_RDLCK, F_WRLCK
+SIGNALS = {signal.SIGIO, signal.SIGRTMIN}
+signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+def leased(name, kind, number, breaker, holders=1):
+    open(path := f"{os.environ['PLACE']}/{name}", "w").close()
+    files = [os.open(path, os.O_RDWR if kind == F_WRLCK else os.O_RDONLY) for _ in range(holders)]
+    for fd in files:
+        fcntl.fcntl(fd, fcntl.F_SETSIG, number)
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, kind)
+    try:
+        os.close(os.open(path, breaker | os.O_NONBLOCK))
+    except BlockingIOError:
+        pass
+    return files
+def signals():
+    return [info.si_signo for info in iter(lambda: signal.sigtimedwait(SIGNALS, 0), None)]
+def scene():
+    files = leased("shared", F_RDLCK, signal.SIGRTMIN, os.O_WRONLY, 2) + leased("reduced", F_WRLCK, 0, os.O_RDONLY)
+    files += leased("whole", F_RDLCK, 0, os.O_RDONLY)
+    signals()
+    files += leased("unheard", F_WRLCK, signal.SIGRTMIN, os.O_WRONLY)
+    yield
+    found = signals(), [fcntl.fcntl(fd, fcntl.F_GETLEASE) for fd in files]
+    owned = all(fcntl.fcntl(fd, fcntl.F_GETOWN) == os.getpid() for fd in files)
+    [os.close(fd) for fd in files]
+    yield *found, owned
+"""
+
+
+async def leases() -> None:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
+        await same_every_way(LEASES, ([34], [2, 2, 0, 0, 2], True), "env", f"PLACE={place}", kill_first=True)
+
+
+SHUT_DOWN = """
+import os, select, socket
+def connection(*closing):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        ends = [socket.create_connection(listener.getsockname()), listener.accept()[0]]
+    for number, end in enumerate(ends):
+        end.send(b"from %d" % number)
+    for number in closing:
+        ends[number].shutdown(socket.SHUT_WR)
+        watcher = select.poll()
+        watcher.register(ends[1 - number], select.POLLRDHUP)
+        watcher.poll()
+    return ends
+def tried(call, *arguments):
+    try:
+        return call(*arguments)
+    except OSError as error:
+        return error.errno
+def scene():
+    ends = connection(0, 1) + (connection(0) if "HALF" in os.environ else [])
+    names = [end.getsockname() for end in ends[1:]]  # on one host, TIME_WAIT still holds the port of the first
+    yield
+    found = [names == [end.getsockname() for end in ends[1:]]]
+    found += [[tried(end.recv, 9, socket.MSG_DONTWAIT) for _ in range(2)] for end in ends]
+    found += [tried(end.send, b"!") for end in ends] + [end.recv(9) for end in ends[2:3]]
+    [end.close() for end in ends]
+    yield found
+"""
+
+
+async def finished_connection() -> None:
+    await same_every_way(SHUT_DOWN, [True, [b"from 1", b""], [b"from 0", b""], 32, 32])
+
+
+async def half_closed_connection() -> None:
+    read = [[b"from 1", b""], [b"from 0", b""], [b"from 1", 11], [b"from 0", b""]]
+    expected = [True, *read, 32, 32, 32, 1, b"!"]
+    await same_every_way(SHUT_DOWN, expected, "env", "HALF=1", tcp="inner", kill_first=True)
+
+
+PROCESS_DIRECTORIES = """
+import os, subprocess
+def scene():
+    ended, living = (subprocess.Popen(["sleep", "999"]) for _ in range(2))
+    os.chdir(f"/proc/{ended.pid}")
+    gone, there = (os.open(f"/proc/{child.pid}", os.O_RDONLY) for child in (ended, living))
+    status = os.open("status", os.O_RDONLY)
+    inside = subprocess.Popen(["sleep", "999"], cwd=f"/proc/{living.pid}")
+    ended.kill()
+    ended.wait()
+    yield
+    found = [os.readlink("/proc/self/cwd") == f"/proc/{ended.pid} (deleted)", os.path.exists(f"/proc/{ended.pid}")]
+    found += [os.access("comm", os.R_OK, dir_fd=fd) for fd in (gone, there)]
+    found.append(os.readlink(f"/proc/{inside.pid}/cwd") == f"/proc/{living.pid}")
+    try:
+        os.read(status, 1)
+    except ProcessLookupError:
+        found.append("ended")
+    [os.close(fd) for fd in (gone, there, status)]
+    [(child.kill(), child.wait()) for child in (inside, living)]
+    yield found
+"""
+
+
+async def process_directories() -> None:
+    await same_every_way(PROCESS_DIRECTORIES, [True, False, False, True, True, "ended"])
 
 
 if __name__ == "__main__":

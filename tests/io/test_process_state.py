@@ -17,6 +17,10 @@ SCENES = {
     "epoll": [],
     "stops": [],
     "start_times": [],
+    "leases": [],
+    "finished_connection": [],
+    "half_closed_connection": [LONG],
+    "process_directories": [],
     "java": [LONG, pytest.mark.skipif(not shutil.which("javac"), reason="no Java")],
 }
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]

@@ -2,6 +2,8 @@
 
 CRIU restores their sockets closed.  The shim binds each pair to its old addresses, connects the two with each other,
 and sends again what was unread.  They stay the same open files, so descriptors and epoll sets need no change.
+
+A connection that is over may still hold unread data.  It needs no peer, so one of the shim's own sends that and leaves.
 """
 
 from __future__ import annotations
@@ -25,12 +27,14 @@ if TYPE_CHECKING:
 
     from omcore.shim.processes import Task
 
-_ESTABLISHED, _LISTEN = 1, 10
+_ESTABLISHED, _FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 1, 5, 8, 10
+_NO_READING, _NO_WRITING = 1, 2  # what an end has shut down; one more than the argument of shutdown()
 _MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
 NEVER_MET = 255
 """As the least time to live: no usual packet has that much."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
 _SETTLES_S = 1.0
+_CHANGING = "a TCP connection of it is just opening or closing"
 _FULL = "a TCP connection inside it has too much unread data"
 
 
@@ -69,27 +73,57 @@ class Borrowed:
 
 
 def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
-    """Each connection of a dumped job as its two ends.  Raises ValueError if one cannot be carried, or OSError."""
-    ends = {}
-    for one in tcp.connections(tasks):
-        if one.state != _ESTABLISHED or one.ends is None:
-            raise InFlux("a TCP connection of it is just opening or closing")
-        ends[one.ends] = one, borrowed.take(one.pid, one.fd)
+    """Each connection of a dumped job: its two ends and, if there is any, what each has shut down.
+
+    Raises ValueError if one cannot be carried, or OSError.
+    """
+    found = tcp.connections(tasks)
+    if any(one.ends is None for one in found):
+        raise InFlux(_CHANGING)
+    ends = {one.ends: (one, borrowed.take(one.pid, one.fd)) for one in found if one.ends}
     if not all(is_loopback(near[0]) and (far, near) in ends and near != far for near, far in ends):
         raise ValueError("a TCP connection of it leads out of the job")
     _settle([sock for _, sock in ends.values()])
-    rows = {}
+    rows, shut = {}, {}
     for (near, far), (one, sock) in ends.items():
+        state = syscalls.get_option(sock.fileno(), _socket.IPPROTO_TCP, _socket.TCP_INFO) & 0xFF
+        if state not in (_ESTABLISHED, _FIN_WAIT2, _CLOSE_WAIT):
+            raise InFlux(_CHANGING)
+        deaf = state != _CLOSE_WAIT and _events(sock, select.POLLRDHUP)
+        shut[near, far] = _NO_READING * bool(deaf) | _NO_WRITING * (state == _FIN_WAIT2)
         rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]
         borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
-    return [[row, rows[far, near]] for (near, far), row in rows.items() if near < far]
+    pairs = []
+    for near, far in (pair for pair in rows if pair[0] < pair[1]):
+        both = [shut[near, far], shut[far, near]]
+        pairs.append([rows[near, far], rows[far, near], *([both] if any(both) else [])])  # an older pod refuses a third
+    return pairs
+
+
+def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
+    """Each connection that is over as its one end; raises ValueError or OSError."""
+    borrowed, rows = Borrowed(), []
+    try:
+        for one in found:
+            sock = borrowed.take(one.pid, one.fd)
+            if _events(sock, select.POLLERR):  # only reading it would show which, and that clears it
+                raise InFlux("it has not read yet why one of its TCP connections broke")
+            name = tcp.plain(sock.getsockname())
+            rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]])
+    finally:
+        borrowed.give_back()
+    return rows
+
+
+def _events(sock: _socket.socket, wanted: int) -> int:
+    watcher = select.poll()
+    watcher.register(sock, wanted)
+    return sum(events for _, events in watcher.poll(0)) & wanted
 
 
 def _peek(sock: _socket.socket) -> bytes:
-    urgent = select.poll()
-    urgent.register(sock, select.POLLPRI | select.POLLRDHUP)
-    if urgent.poll(0):
-        raise ValueError("a TCP connection inside it has urgent data, or is half closed")
+    if _events(sock, select.POLLPRI):
+        raise ValueError("a TCP connection inside it has urgent data")
     size = unread(sock.fileno())
     data = sock.recv(MOST_UNREAD, _socket.MSG_PEEK | _socket.MSG_DONTWAIT) if size else b""
     if len(data) != size:
@@ -122,13 +156,46 @@ def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
     try:
         for one in tcp.connections(tasks, (_LISTEN,)):  # accepted connections have the ports of these
             _deafen(borrowed.take(one.pid, one.fd), borrowed)
-        for first, second in pairs:
+        for first, *rest in pairs:
+            if not rest:
+                _finish(borrowed, *first)
+                continue
+            second, shut = rest[0], rest[1] if rest[1:] else (0, 0)
             near, far = _bound(borrowed, *first[:-1]), _bound(borrowed, *second[:-1])
             _join(near, far)
             _send(near, second[-1])
             _send(far, first[-1])
+            for sock, what in zip((near, far), shut, strict=True):
+                if what:
+                    sock.shutdown(what - 1)
+            if any(shut):
+                _settle([near, far])
     finally:
         borrowed.give_back()
+
+
+def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, data: bytes) -> None:
+    """Give a socket a connection that brings this data and is over.  It keeps its address if that is free here."""
+    here = host if is_loopback(host) else "::1" if ":" in host else "127.0.0.1"
+    try:
+        sock = _bound(borrowed, pid, fd, here, port, shares, reuses)
+    except ValueError:
+        sock = borrowed.take(pid, fd)
+    peer = _socket.socket(_socket.AF_INET6 if ":" in here else _socket.AF_INET)
+    try:
+        if tcp.plain(sock.getsockname()) != (here, port):
+            sock.bind(_address(sock, here, 0))
+        peer.setblocking(False)
+        peer.setsockopt(*_REUSEPORT, 1)
+        peer.bind(_address(peer, here, 0))
+        _join(sock, peer)
+        _send(peer, data)
+        peer.shutdown(_socket.SHUT_WR)
+        _until(lambda: bool(_events(sock, select.POLLRDHUP)), _FULL)
+        sock.shutdown(_socket.SHUT_WR)  # last, so that TIME_WAIT keeps our port and not the job's
+        _settle([sock])
+    finally:
+        peer.close()
 
 
 def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int) -> _socket.socket:

@@ -14,18 +14,20 @@ from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
-    epoll_sets,
     inotify,
     interrupted_calls,
     labels,
     listings,
+    loopback,
     settings,
     start_times,
     stop_reports,
     stops,
+    tcp,
     timers,
     waking,
 )
+from omcore.shim.carried.descriptors import epoll_sets, leases, proc_files, terminal_files
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.state import Memory
 
@@ -34,6 +36,12 @@ if TYPE_CHECKING:
     from typing import Any
 
     from omcore.shim.carried.clocks import Clock
+
+
+def criu_words(found: list[processes.Task], root: int, connections: str = "") -> list[str]:
+    """What a dump of this tree needs on CRIU's command line; `connections`: what is done with those of TCP."""
+    closing = not connections and tcp.finished(found)
+    return terminal_files.criu_words(root) + (["--tcp-close"] if closing else [])
 
 
 class CarriedState:
@@ -57,6 +65,7 @@ class CarriedState:
         self._timers: list[timers.Timer] = []
         self._listings: list[listings.Listing] = []
         self._epolls: list[epoll_sets.Row] = []
+        self._leases: list[leases.Lease] = []
         self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose interrupted call has a deadline
 
@@ -71,10 +80,10 @@ class CarriedState:
         self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
         self.reports.collect(found)
 
-    def prepare_images(self, images: int, found: list[processes.Task], frozen: bool = False) -> None:
-        """Write what CRIU must find among the images when it starts.  `frozen`: a cgroup holds the tree."""
+    def prepare_images(self, images: int, found: list[processes.Task]) -> None:
+        """Write what CRIU must find among the images when it starts."""
         pids = [task.pid for task in found]
-        stop_reports.make_plain([] if frozen else self.asleep)
+        stop_reports.make_plain([] if self.frozen else self.asleep)
         if self.rootless and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
 
@@ -90,6 +99,7 @@ class CarriedState:
         `own` has the caller's entries: at least "relay" and "last".  The defaults are those of a tree without a pod.
         """
         pids = [task.pid for task in found]
+        proc_files.correct_names(images, pids)
         state = {
             "version": 1,
             "root": self.root,
@@ -106,12 +116,14 @@ class CarriedState:
             "settings": {str(thread): values for thread, values in self.settings.items()},
             "timers": timers.look(self._timer_fds, clock),
             "listings": listings.look(pids),
+            "leases": leases.take_out(images),
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
             **self.memory.save(images, pids, self.frozen),
         }
         state |= own
+        state |= _finished_connections(found, state)
         if state["unreadable"]:
             state["version"] = 4  # an older pod would leave these pages empty
         podimages.write_relay(images, state)
@@ -129,12 +141,14 @@ class CarriedState:
         self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
         self.reports.load(saved.get("reports", {}))
         self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
+        self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
         self._starts = saved.get("starts")
 
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
         listings.go_on(self._listings)
         self.reports.give()
+        leases.break_again(self._leases)
         epoll_sets.give(self._epolls)
         start_times.give(self._starts)
         for thread, wanted in self.settings.items():
@@ -144,6 +158,16 @@ class CarriedState:
         """Start what depends on the time, at the last moment."""
         timers.set_again(self._timers, clock)
         start_times.before_resume(self._starts)
+
+
+def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:
+    """The entries by which the next pod restores TCP connections that are over; no engine counts those as open."""
+    if state["tcp"] not in ("", "inner") or not (finished := tcp.finished(found)):
+        return {}
+    tcp.mend(found, finished)  # one may have ended after `criu_words`
+    if not state["tcp"] and tcp.connections(found):
+        raise loopback.InFlux("it has just opened a TCP connection")
+    return {"tcp": "inner", "loopback": [*state.get("loopback", []), *loopback.save_finished(finished)]}
 
 
 def _beside(root: int) -> list[int]:

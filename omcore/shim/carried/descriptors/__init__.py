@@ -1,0 +1,1 @@
+"""What CRIU changes of open files, or cannot save."""

@@ -1,0 +1,90 @@
+"""Carries open files and working directories in /proc/PID.
+
+CRIU 4.2 saves the directory of a living process with stray bytes after its name.  For a process that has ended it forks
+a stand-in during the restore, which often fails to join a process group that does not exist yet.  So the pod corrects
+the name, and makes the stand-ins itself.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.linux import procfs, syscalls
+from omcore.shim import images as podimages
+from omcore.shim import processes
+
+_FILES, _REMAPS = "files.img", "remap-fpath.img"
+_AS_REGULAR, _NAME = 3, 6  # fields of CRIU's file_entry and reg_file_entry
+_REMAP_ID, _REMAP_KIND, _OF_PROCESS = 2, 3, 2  # images/remap-file-path.proto
+_KILL = 9
+
+
+def correct_names(images: int, pids: list[int]) -> None:
+    """Correct the image of these stopped processes; raises OSError or ValueError."""
+    links = {target for _, _, target in procfs.descriptors(pids)}
+    for pid in pids:
+        try:
+            links.add(os.readlink(f"/proc/{pid}/cwd"))
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # a zombie
+    if not any(link.startswith("/proc/") and link[6:].isdigit() for link in links):
+        return
+    true = {os.fsencode(link.removesuffix(" (deleted)")) for link in links}
+
+    def corrected(field: int, value: int | bytes) -> int | bytes:
+        if field != _NAME or not isinstance(value, bytes) or value in true:
+            return value
+        directory = b"/".join(value.split(b"/")[:3])
+        return directory if value.startswith(b"/proc/") and directory in true else value
+
+    def in_file(field: int, value: int | bytes) -> int | bytes:
+        if field != _AS_REGULAR:
+            return value
+        return podimages.message((one, corrected(one, data)) for one, data in podimages.fields(value))
+
+    podimages.rewrite(images, _FILES, in_file)
+
+
+class StandIns:
+    """Processes that have the PIDs of ended ones while CRIU opens files in their directories."""
+
+    def __init__(self) -> None:
+        self._pids: list[int] = []
+
+    def begin(self, images: int, used: list[int]) -> None:
+        """Call in an empty pod; `used`: the numbers that the restore needs.  Raises OSError or ValueError."""
+        try:
+            remaps = [dict(entry) for entry in podimages.messages(images, _REMAPS)]
+        except FileNotFoundError:
+            return
+        for pid in {int(one[_REMAP_ID]) for one in remaps if one.get(_REMAP_KIND) == _OF_PROCESS}.difference(used):
+            processes.count_from(pid - 1)
+            self._pids.append(_fork_idle())
+        left = [one for one in remaps if one.get(_REMAP_KIND) != _OF_PROCESS or one[_REMAP_ID] not in self._pids]
+        if len(left) < len(remaps):
+            podimages.write_entries(images, _REMAPS, [podimages.message(one.items()) for one in left])
+
+    def end(self) -> None:
+        """Remove them; the job's files then belong to ended processes again."""
+        pids, self._pids = self._pids, []
+        for pid in pids:
+            try:
+                os.kill(pid, _KILL)
+                os.waitpid(pid, 0)
+            except (ProcessLookupError, ChildProcessError):
+                continue  # a failed restore has emptied the pod
+
+
+def _fork_idle() -> int:
+    ready, tell = os.pipe2(os.O_CLOEXEC)
+    if (pid := os.fork()) == 0:
+        try:
+            syscalls.set_dumpable()  # or its files would be root's; nothing of the job runs while it lives
+            os.closerange(0, os.sysconf("SC_OPEN_MAX"))
+            os.read(os.pipe()[0], 1)
+        finally:
+            os._exit(0)
+    os.close(tell)
+    os.read(ready, 1)
+    os.close(ready)
+    return pid
