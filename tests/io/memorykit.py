@@ -137,6 +137,12 @@ locked = numbered(deleted(), 1)
 fcntl.flock(locked, fcntl.LOCK_EX)
 mapped(locked, 1)
 checks["lock"] = lambda: "FLOCK" in open(f"/proc/self/fdinfo/{locked}").read()
+index = numbered(os.open("index", os.O_RDWR | os.O_CREAT), 1)
+fcntl.lockf(index, fcntl.LOCK_SH, 1, 128), fcntl.lockf(index, fcntl.LOCK_EX, 0, 200), mapped(index, 1)
+def records():
+    rows = [line.split() for line in open(f"/proc/self/fdinfo/{index}") if "POSIX" in line]
+    return sorted([row[4], *row[7:]] for row in rows)
+checks["record locks"] = lambda: records() == [["READ", "128", "128"], ["WRITE", "200", "EOF"]]
 serve()
 """
 

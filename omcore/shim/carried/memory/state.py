@@ -6,7 +6,7 @@ from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
 from omcore.shim.ahead.memory import filtered
-from omcore.shim.carried.memory import attributes, nameless, names, stand_ins, system_v, unreadable
+from omcore.shim.carried.memory import attributes, nameless, names, record_locks, stand_ins, system_v, unreadable
 from omcore.shim.carried.memory.exits import Exits
 from omcore.shim.carried.memory.lookups import Lookups
 
@@ -62,9 +62,10 @@ class Memory:
     def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
         """Complete the restored, stopped tree; raises OSError, ValueError, KeyError or TypeError."""
         try:
+            record_locks.take_again(images, pids)
             system_v.restore(images, saved.get("system_v") or ([], []), pids)
         except SeizeError as error:
-            raise ValueError(f"its System V memory cannot be attached: {error}") from error
+            raise ValueError(f"its locks or System V segments cannot be restored: {error}") from error
         unreadable.restore(images, saved.get("unreadable", []), pids)
         for pid, own in dict(saved.get("memory", {})).items():
             if int(pid) not in pids:
