@@ -15,7 +15,7 @@ from omcore.checkpoint.as_user import answered, ask_as
 from omcore.checkpoint.needs import Needs
 from omcore.files.missing import find_lacking
 from omcore.files.placement import Places, losses, place
-from omcore.files.scratch import Question, measure, settle
+from omcore.files.scratch import Keeping, Question, keep, measure, settle, spool, unspool
 from omcore.files.store import FileStore, in_place
 from omcore.protocol.codec import pack, unpack
 from omcore.types import Account, Check, ShippedFile
@@ -25,6 +25,8 @@ Q = TypeVar("Q")
 A = TypeVar("A")
 PATIENCE_S = 65.0
 """Reading and hashing two gigabytes from a slow disk."""
+LONG_S = 3600.0
+"""Writing all that a job had in /tmp."""
 
 
 class Shelf(msgspec.Struct, frozen=True):
@@ -116,15 +118,25 @@ _DEEDS: tuple[tuple[Callable[[Any], object], type], ...] = (
     (find_lacking, Needs),
     (measure, Question),
     (settle, str),
+    (keep, Keeping),
+    (spool, bool),
+    (unspool, str),
 )
 """With what each is asked."""
 
 
-def as_owner(helper: Helper | None, account: Account | None, deed: Callable[[Q], A], question: Q, kind: Any) -> A:
+def as_owner(
+    helper: Helper | None,
+    account: Account | None,
+    deed: Callable[[Q], A],
+    question: Q,
+    kind: Any,
+    within_s: float = PATIENCE_S,
+) -> A:
     """Do one of these as this user (None: as ourselves); blocking.  `kind`: what it returns; raises as it does."""
     if helper is None or account is None:
         return deed(question)
-    answer: A = unpack(ask_as(helper, account, deed.__name__, pack(question), PATIENCE_S), kind)
+    answer: A = unpack(ask_as(helper, account, deed.__name__, pack(question), within_s), kind)
     return answer
 
 

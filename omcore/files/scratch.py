@@ -5,7 +5,10 @@ What is done with a job's files there is done as its owner, see `as_user.py`; wh
 
 from __future__ import annotations
 
+import contextlib
 import os
+import pwd
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -13,8 +16,9 @@ import msgspec
 from omcore.checkpoint.needs import Needs
 from omcore.errors import Refused
 from omcore.linux.proc import tree, visible_pids
-from omcore.shim.scratch import bring
+from omcore.shim import scratch
 from omcore.shim.scratch_files import PLACES, Wanted, place_of, survey, tmpdirs_of, used_by
+from omcore.shim.scratch_image import FILE
 from omcore.types import replace
 
 MOST_OTHERS = 2000
@@ -34,6 +38,14 @@ class Measured(msgspec.Struct, frozen=True):
 
     size: int = 0
     others: tuple[str, ...] = ()
+
+
+class Keeping(msgspec.Struct, frozen=True):
+    """Keep the files of the image in this directory; `anywhere`: also where a reboot deletes them."""
+
+    images: str
+    anywhere: bool
+    spooled: bool = False  # the directory is from `spool`, and is removed afterwards
 
 
 def places() -> dict[str, str]:
@@ -79,16 +91,54 @@ def measure(question: Question) -> Measured:
 
 
 def settle(directory: str) -> tuple[str, ...]:
-    """Put what a job brought home at its end into its places; returns what people must hear.  Raises `Refused`."""
+    """Put what a job brought home at its end into its places; returns what the user must hear.  Raises `Refused`."""
+    with _images(directory, "they can be neither placed nor kept at home: ") as images:
+        return tuple(scratch.bring(images))
+
+
+def keep(order: Keeping) -> str:
+    """Keep the files of an ended job on this node; returns where, or "" if it has none.  Raises `Refused`."""
+    try:
+        with _images(order.images) as images:
+            return scratch.keep(images, _keeping(order.anywhere))
+    finally:
+        if order.spooled:
+            unspool(order.images)
+
+
+def spool(anywhere: bool) -> str:
+    """Make a directory for an image that does not fit into memory, and return its path.  Raises `Refused`."""
+    for place in _keeping(anywhere):
+        with contextlib.suppress(OSError):
+            return scratch.new_directory(place)
+    raise Refused("no directory can be made in /var/tmp")
+
+
+def unspool(directory: str) -> None:
+    """Remove a directory from `spool`."""
+    with contextlib.suppress(OSError):
+        Path(directory, FILE).unlink(missing_ok=True)
+        os.rmdir(directory)
+
+
+def _keeping(anywhere: bool) -> list[str]:
+    lasting, *passing = scratch.KEEPING
+    try:
+        home = [os.path.realpath(pwd.getpwuid(os.geteuid()).pw_dir)]
+    except KeyError:
+        home = []
+    return [os.path.realpath(lasting), *home, *(passing if anywhere else ())]
+
+
+@contextlib.contextmanager
+def _images(directory: str, failure: str = "") -> Iterator[int]:
     try:
         images = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            return tuple(bring(images))
+            yield images
         finally:
             os.close(images)
     except OSError as error:
-        raise Refused(
-            f"its files cannot be put in their places: {error.strerror} {error.filename or ''}".strip()
-        ) from error
-    except (ValueError, KeyError, TypeError) as error:
+        raise Refused(f"{failure}{error.strerror} {error.filename or ''}".strip()) from error
+    except (ValueError, KeyError, TypeError, OverflowError) as error:
         raise Refused(f"its files came damaged: {error}") from error

@@ -32,7 +32,9 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
     running = [held for held in jobs.held.values() if _runs(held)]
     for held in running:
         held.farewell = farewells.get(held.id, "")
-        if held.pod is not None:
+        if held.ending.waits:
+            held.ending.hurry.set()  # its files go to the disk, unless they are home in a moment
+        elif held.pod is not None:
             taken = held.pod.counters.signals_taken
             held.pod.signal(taken + 1, SIGTERM)
             held.pod.signal(taken + 2, SIGCONT)  # one that its user stopped has to hear it, too

@@ -8,38 +8,36 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from pathlib import Path
 
 from omcore.config import move_ports
-from omcore.errors import NotMovable, OmError, Refused
+from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
 from omcore.files import scratch
-from omcore.files.as_user import as_owner
+from omcore.files.as_user import LONG_S, as_owner
 from omcore.handoff.records import Epoch
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import GONE, valid_job_id
+from omcore.migration.scratch_sender import ASK_S, MOVING, ScratchSender
 from omcore.protocol import requests
 from omcore.protocol.messages import BringFiles, ParkDoor
 from omcore.runtime.handlers import Handlers
-from omcore.shim.scratch_image import FILE
 from omcore.text import clean
-from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket, reserve_bytes
+from omcore.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
 from omcore.trust.tokens import join_address
 from omcore.types import Account, Actor, JobId, NodeId
 
-log = logging.getLogger(__name__)
-
-ASK_S = 20.0
 WAIT_S = 5.0
 """How long home's answer waits for its disk before it says "not yet"."""
 MOST_TOLD = 40
-AGAIN_S, MOVING_S = 2.0, 0.2
+MOVING_S = 0.2
+FORGET_S = 300.0
+"""How long an outcome waits for its sender, which may have given up."""
 
 
 class ScratchHome:
-    """Both ends of that way."""
+    """The receiving end of that way; `scratch_sender.py` is the other."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -52,45 +50,8 @@ class ScratchHome:
     # -- where it ended
 
     async def bring(self, held: LocalCopy, epoch: Epoch) -> None:
-        """Bring home what an ended job left in its own places; tried until home has it, or nobody is asked any more."""
-        said = ""
-        while (home := held.home()) is not None and (pod := held.pods.get(epoch)) is not None:
-            try:
-                images = await held.pod_options.images(epoch)
-                size = await pod.bring(images)
-                await self._send(held, images, size, home)
-                if (gone := self._jobs.records.put_away_images(held.id, epoch)) is not None:
-                    self._jobs.image_cleanup.remove(gone)
-                return
-            except (OmError, OSError) as error:
-                text = error.text if isinstance(error, OmError) else str(error.strerror)
-            if text != said:
-                said = text
-                log.warning("files of an ended job wait job=%s error=%s", held.id[:8], text)
-                self._context.cluster.event(
-                    "error", self._name(held.id), f"has ended; its files wait here for its home: {text}"
-                )
-            await asyncio.sleep(AGAIN_S)
-
-    async def _send(self, held: LocalCopy, images: Path, size: int, home: NodeId) -> None:
-        account = self._jobs.records.owner(held.id)
-        while True:
-            door = await self._context.ask(home, BringFiles(held.id, size), ParkDoor, ASK_S)
-            if door.done:
-                return
-            if not door.address:
-                continue
-            ticket = Ticket(door.key[:16], door.key[16:])
-            way = self._jobs.ways.to(home)
-            fork_server = self._jobs.fork_server
-            stream = BulkSender(images, door.address, ticket, fork_server=fork_server, account=account, way=way)
-            try:
-                await stream.start()
-                await stream.go([FILE])
-                await stream.seal()
-                await stream.delivered()
-            finally:
-                await stream.close()
+        """Bring home what an ended job left in its own places, or keep it here."""
+        await ScratchSender(self._jobs, held, epoch, self._name(held.id)).run()
 
     # -- home
 
@@ -111,18 +72,21 @@ class ScratchHome:
         elif whole.moving:
             await asyncio.sleep(MOVING_S)
             return ParkDoor()
-        else:
+        else:  # sooner than the sender gives up, so that it learns which node is silent
             door = await self._context.ask(
-                whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S
+                whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S / 2
             )
-        self.tell(self._jobs.ancestry(home)[-1].id, _few(door.told))
+        self.tell(home.id, _few(door.told))
         return door
 
     async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
         key = question.job, question.into
         task = self._taking.get(key)
         if task is None:
-            return await self._open(question, source, account)
+            try:
+                return await self._open(question, source, account)
+            except OSError as error:
+                raise Refused(f"{self._context.info.name} cannot receive them: {error.strerror}.") from error
         await asyncio.wait({task}, timeout=WAIT_S)
         if not task.done():
             return ParkDoor()
@@ -158,7 +122,13 @@ class ScratchHome:
         taking = asyncio.create_task(self._take(question, receiver, directory, account))
         self._taking[question.job, question.into] = taking
         self._context.tasks.keep(taking)
+        later = asyncio.get_running_loop().call_later
+        taking.add_done_callback(lambda _: later(FORGET_S, self._forget, (question.job, question.into), taking))
         return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
+
+    def _forget(self, key: tuple[JobId, JobId], taking: asyncio.Task[tuple[str, ...]]) -> None:
+        if self._taking.get(key) is taking:
+            del self._taking[key]
 
     async def _take(
         self, question: BringFiles, receiver: BulkReceiver, directory: Path, account: Account | None
@@ -176,10 +146,17 @@ class ScratchHome:
         """Put the files in their places: on this machine, or in the pod of the job `into`."""
         if not into:
             looker = self._jobs.permissions.looker
-            return await asyncio.to_thread(as_owner, looker, account, scratch.settle, str(directory), tuple[str, ...])
+            return await asyncio.to_thread(
+                as_owner, looker, account, scratch.settle, str(directory), tuple[str, ...], LONG_S
+            )
+        if (held := self._jobs.held.get(into)) is not None:
+            await held.checkpointed()
         if (pod := self._jobs.running_pod(into)) is None:
-            raise Refused("its job is moving")
-        return await pod.merge(directory)
+            raise Refused(MOVING)
+        try:
+            return await pod.merge(directory)
+        except CheckpointFailed as error:
+            raise Refused(error.text if pod.phase == "running" else MOVING) from error
 
     def _put_away(self, directory: Path) -> None:
         """Out of sight at once, for the next attempt takes the same name."""
@@ -193,15 +170,17 @@ class ScratchHome:
         return home.meta.name if home else self._jobs.records.about(job).name or job[:8]
 
     def tell(self, job: JobId, told: tuple[str, ...]) -> None:
-        """Say of which files there are two now: to who looks at the cluster, and on the job's own terminal."""
+        """Say what became of a job's files: in the events, and on its terminal or on that of the job that it left."""
+        home = self._jobs.homes.get(job)
+        whole = self._jobs.ancestry(home)[-1] if home else None
         for sentence in told:
-            self._context.cluster.event("kept", self._name(job), sentence)
-            if (home := self._jobs.homes.get(job)) is not None:
-                home.terminal.tell(requests.Notice(sentence))
+            self._context.cluster.event("kept", self._name(whole.id if whole else job), sentence)
+            if whole is not None:
+                whole.terminal.tell(requests.Notice(sentence))
 
 
 def _few(told: tuple[str, ...]) -> tuple[str, ...]:
     """Return these sentences as harmless text that fits a message."""
     if len(told) > MOST_TOLD:
-        told = (*told[: MOST_TOLD - 1], f"of {len(told) - MOST_TOLD + 1} more files there are two now")
+        told = (*told[: MOST_TOLD - 1], f"and likewise for {len(told) - MOST_TOLD + 1} more files")
     return tuple(clean(sentence, 600) for sentence in told)

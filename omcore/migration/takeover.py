@@ -62,6 +62,8 @@ class Takeovers:
         home, me = cluster.name(record.authority), self._context.info.name
         ended = record.state is CopyState.ENDED
         text = f"its home {home} is not heard of; it {'has ended' if ended else 'goes on'} on {me}"
+        if held.ending.waits:
+            text = f"its home {home} is not heard of; it has ended on {me}, where its files in /tmp wait"
         meaning = f"{me} becomes its home for good: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,

@@ -154,6 +154,8 @@ class Draining:
         if what == "plan":
             going = self._plan.leaving("drain")
             await self._plan.find_places(going)
+            for one in self._plan.hold_for_files(going):
+                one.stays(one.why, one.hint)
             return self._view_of("drain", going, running=False)
         if what not in BEGINS:
             raise RemoteProtocolError("that is nothing to do with a node")
@@ -244,6 +246,8 @@ class Draining:
             self._limit = asyncio.timeout(deadline_s or None)
             async with self._limit:
                 await (self._leave_for_good() if what == "shutdown" else self._go_round(what))
+                if what == "drain":
+                    await self._plan.await_files(self._going.values())
         except TimeoutError:
             self._late = True
             await self._take_back("the deadline passed")

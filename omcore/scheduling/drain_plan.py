@@ -25,6 +25,7 @@ from omcore.types import Actor, JobId, Leaving, MovePlan
 
 PLAN_S = 15.0
 PLANS_AT_ONCE = 8
+FILES_S = 0.3
 MOVED_SINCE = "it has been moved since"
 EMPTIES = ("drain", "shutdown")
 """Both send all jobs away; a drain lasts until it is taken back, "shutdown" until the machine is up again."""
@@ -97,6 +98,31 @@ class DrainPlan:
             if not one.silent and (sent := departed.sent.pop(one.job, None)) and one.plan is not None:
                 departed.jobs[one.job] = sent
 
+    def hold_for_files(self, going: Iterable[Going]) -> list[Going]:
+        """Return the jobs that have ended here but whose files in /tmp have not left; until then they wait."""
+        waiting = []
+        for one in going:
+            held = self._jobs.held.get(one.job)
+            if held is None or held.record is None or held.record.state is not CopyState.RUNNING:
+                continue
+            if held.ending.waits or (one.state is Leaving.ENDED and self._jobs.records.files(one.job).apart):
+                one.state, one.dest = Leaving.WAITS, None
+                one.why = f"it {held.ending.note or 'has ended; its output and its files in /tmp have not left yet'}"
+                one.hint = f"To keep the files on this node's disk: omview kill -s KILL {one.name}"
+                waiting.append(one)
+        return waiting
+
+    async def await_files(self, going: Iterable[Going]) -> None:
+        """Wait until no ended job has files that exist only in this node's memory, unless its home is silent."""
+        waiting = self.hold_for_files(going)
+        while waiting:
+            await asyncio.sleep(FILES_S)
+            for one in waiting:
+                one.state, one.why, one.hint = Leaving.ENDED, "", ""
+            waiting = self.hold_for_files(waiting)
+            if not any(self._context.is_up(one.home) for one in waiting):
+                return
+
     def _bound(self, home: HomeJob) -> bool:
         """Whether a job whose home is here hangs when this machine is off, also on another node."""
         return home.meta.files == "home" or self._home_files.rooted(home)
@@ -106,7 +132,8 @@ class DrainPlan:
         return None if account is None else self._jobs.permissions.actor(account.uid)
 
     def _name(self, job: JobId) -> str:
-        return next((view.name for view in self._overview.jobs() if view.id == job), job[:8])
+        listed = next((view.name for view in self._overview.jobs() if view.id == job), "")
+        return listed or self._jobs.records.about(job).name or job[:8]
 
     # -- where to
 

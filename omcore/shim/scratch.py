@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.shim.scratch_files import PLACES, RUN, Entry, Wanted, place_of, survey
 from omcore.shim.scratch_image import FILE, History, add, read, write_list
 from omcore.shim.scratch_merge import Merge
@@ -27,6 +27,7 @@ MOST_ENTRIES = 200_000
 """Of a job that moves.  One that has ended is not frozen, and brings all of its files home."""
 KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
 """Where files are kept that cannot be placed, best first."""
+UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
 _MOST_STATES = 32
 
 
@@ -35,10 +36,9 @@ def give(apart: list[str], kept: list[str]) -> None:
 
     What is mounted below them stays, and directories that are `kept`.
     """
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        mounts = [line.split()[4] for line in file if " omview-mask " not in line]
+    mounts = [mount.point for mount in procfs.mounts() if mount.source != "omview-mask"]
     for place in apart:
-        inner = [path for path in (*mounts, *kept) if path.startswith(place + "/") and "\\" not in path]
+        inner = [path for path in (*mounts, *kept) if path.startswith(place + "/")]
         inner = [path for path in inner if not any(path.startswith(other + "/") for other in inner)]
         held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in dict.fromkeys(inner) if _may_see(path)]
         syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
@@ -192,16 +192,20 @@ def bring(images: int) -> list[str]:
             return merge.told
         kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)
         problems = dict.fromkeys(problem for _, problem in merge.failed)
-        return [f"{one.strerror}. The job's is kept as {kept}{one.path}" for one in problems] + merge.told
+        return [f"{UNPLACED} {kept}", *(f"{one.path}: {one.why}" for one in problems), *merge.told]
     finally:
         os.close(fd)
 
 
 def keep(images: int, places: Iterable[str]) -> str:
-    """Keep the files of an ended job that cannot go home in a new directory in one of these; returns its path."""
+    """Keep the files of an ended job that cannot go home in a new directory in one of these.
+
+    Returns its path, or "" if the job has no files.  Raises OSError, ValueError.
+    """
     fd = _open(images)
     try:
-        return _keep(fd, [entry for entry in read(fd)[0] if place_of(entry.path) in PLACES], places)
+        entries = [entry for entry in read(fd)[0] if place_of(entry.path) in PLACES]
+        return _keep(fd, entries, places) if entries else ""
     finally:
         os.close(fd)
 

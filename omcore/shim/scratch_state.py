@@ -20,7 +20,7 @@ _CARRIED = ("user.", "trusted.", *ACLS)
 """Extended attributes that belong to the file.  Those in security.* belong to the machine, or grant privileges."""
 _ACL_ENTRY = struct.Struct("<HHI")
 _NAMED_IN_ACL, _NO_ID, _NO_GROUP = (2, 8), 0xFFFFFFFF, 65534
-_TYPES = (int, int, int, int, int, int, (str, type(None)), dict)
+_TYPES: tuple[type | tuple[type, ...], ...] = (int, int, int, int, int, int, (str, type(None)), dict)
 
 
 class State:

@@ -128,6 +128,11 @@ class JobView(msgspec.Struct, frozen=True):
     home_ports: tuple[int, ...] = ()  # services of home's 127.0.0.1 that it may use
     checkpoints: Protection | None = None  # None: it was started without
 
+    @property
+    def files_note(self) -> str:
+        """Its note, if that says that its files in /tmp wait or are not where the job put them."""
+        return self.note if "its files in /tmp" in self.note else ""
+
 
 class StoppedCopy(msgspec.Struct, frozen=True):
     """A copy of a job that a node holds stopped, or the images of one: it waits for a word."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import stat
 import subprocess
@@ -158,10 +157,9 @@ def test_what_cannot_be_placed_is_kept_and_the_rest_is_placed(trip):
     trip.leave("mkdir -m 777 closed open")
     trip.run(trip.home, "chmod 755 closed")
     trip.run(trip.away, "mkdir closed/dir; echo one > closed/dir/file; echo two > open/file")
-    (told,) = trip.end_as(OWNER)
-    said = re.fullmatch(f"{trip.home}/closed/dir cannot .*: Permission denied. The job's is kept as (.*)", told)
-    assert said, told
-    assert Path(said[1], "file").read_text() == "one\n"
+    where, why = trip.end_as(OWNER)
+    assert why == f"{trip.home}/closed/dir: Permission denied"
+    assert Path(f"{where.split()[-1]}{trip.home}/closed/dir/file").read_text() == "one\n"
     assert trip.names() == ["closed", "open", "open/file"]
 
 

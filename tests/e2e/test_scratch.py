@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -65,3 +69,79 @@ def finish_with_a_line(job: subprocess.Popen[bytes]) -> tuple[int, bytes, bytes]
     job.stdin.write(b"\n")
     job.stdin.flush()
     return finish(job)
+
+
+def started(cluster, name, script):
+    """Start a script, and return it with the first line that it prints."""
+    job = cluster.start("node1", "--name", name, "--", "bash", "-c", script, stdin=subprocess.PIPE)
+    return job, job.stdout.readline().decode().strip()
+
+
+def kept_in(err):
+    """Return the names and contents in the directory that a message names, and delete it: all hosts share /var/tmp."""
+    kept = Path(re.search(r"/\S*/omview-kept-\w+", err.decode())[0])
+    try:
+        return {f"/{path.relative_to(kept)}": path.read_text() for path in kept.rglob("*") if path.is_file()}
+    finally:
+        shutil.rmtree(kept)
+
+
+def test_what_a_part_changes_reaches_its_parent_on_another_node(cluster):
+    script = """
+        cd $(mktemp -d); echo 1 >same; touch -d @1 same file key; cd - >/dev/null
+        (echo $BASHPID; read; cd -; echo 2 >same; touch -d @1 same; chmod 600 key; rm file; mkdir -m 500 file) >&1
+        cd -; cat same; stat -c '%n %A' file key
+    """
+    job, pid = started(cluster, "changes", script)
+    cluster.migrate(f"changes/{pid}", "node2")
+    cluster.migrate("changes", "node3")
+    status, out, err = finish_with_a_line(job)
+    assert (status, out.splitlines()[2:], err) == (0, [b"2", b"file dr-x------", b"key -rw-------"], b"")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it mounts a file system")
+def test_a_job_ends_although_home_has_no_room_for_one_of_its_files(cluster):
+    script = "echo up; read; mkdir /tmp/small; seq 9999 >/tmp/small/big; echo fits >/tmp/out-fits; exit 7"
+    job, _ = started(cluster, "room", script)
+    cluster.migrate("room", "node2")
+    assert (
+        cluster.on("node1", "sh", "-c", "mkdir /tmp/small && mount -t tmpfs -o size=4k none /tmp/small").returncode == 0
+    )
+    try:
+        status, _, err = finish_with_a_line(job)
+        assert cluster.on("node1", "ls", "-A", "/tmp/small").stdout == ""
+    finally:
+        cluster.on("node1", "umount", "/tmp/small")
+    assert status == 7
+    assert b"/tmp/small/big: No space left on device" in err
+    assert kept_in(err) == {"/tmp/small/big": "".join(f"{n}\n" for n in range(1, 10000))}
+    assert cluster.on("node1", "cat", "/tmp/out-fits").stdout == "fits\n"
+    assert "omview-kept-" in cluster.omview("node1", "jobs", "--all").stdout
+
+
+@pytest.mark.long
+def test_files_that_wait_are_shown_hold_up_a_drain_and_are_kept_after_kill(cluster):
+    """They are a part's, and the engine of the node where its parent runs is down."""
+    go = cluster.shared / "go-waits"
+    script = f"(echo $BASHPID; until [ -e {go} ]; do sleep 0.1; done; echo result >/tmp/waits; exit 5); echo status $?"
+    job, pid = started(cluster, "waits", script)
+    part = f"waits/{pid}"
+    cluster.migrate(part, "node2")
+    cluster.migrate("waits", "node3")
+    cluster.on("node3", "kill", "-9", *cluster.engine("node3"))
+    try:
+        go.touch()
+        while b"its files in /tmp wait on node2" not in (line := job.stderr.readline()):
+            assert line
+        assert f"! {part}: has ended; its files in /tmp wait on node2" in cluster.omview("node1", "jobs").stdout
+        drain = cluster.omview("node1", "drain", "node2", "--deadline", "1s")
+        assert (drain.returncode, "safe to reboot" in drain.stdout) == (1, False)
+        assert f"{part} stays: it has ended; its files in /tmp wait on node2: node3" in drain.stderr
+        assert cluster.omview("node1", "kill", "-s", "KILL", part).returncode == 0
+        assert "safe to reboot" in cluster.omview("node1", "drain", "node2").stdout
+    finally:
+        cluster.restart("node3")
+        cluster.omview("node1", "undrain", "node2")
+    status, out, err = finish(job)
+    assert (status, out) == (0, b"status 5\n")
+    assert kept_in(err) == {"/tmp/waits": "result\n"}

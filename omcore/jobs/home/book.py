@@ -76,6 +76,7 @@ class HomeBook(ABC):
                 self.write_down(replace(meta, ended=time.time()))
         self.launching = False
         self.note = journal.end.text if journal.end else ""
+        self._told_of_files = ""
         self.doubt: outputs.Doubt | None = None
         self.parked = self._find_parked()  # the move whose images are on this disk
         self.checkpoints: Checkpoints | None = None
@@ -138,6 +139,15 @@ class HomeBook(ABC):
         book = self.machine.book
         if sender != self.owner and (sender, epoch) == (book.owner, book.epoch):
             self.owner_is(sender, epoch)
+
+    def files_are(self, note: str, notice: str) -> None:
+        """Show what its runner says of the files in /tmp of a job that has ended there."""
+        if note and note != self.note and self.end is None:
+            self.note = note
+            self.context.changed()
+        if notice and notice != self._told_of_files:
+            self._told_of_files = notice
+            self._jobs.events.kept_both(self.id, (notice,))
 
     def tell_wishes(self) -> None:
         """Send the job's settings to its runner."""

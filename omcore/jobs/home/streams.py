@@ -22,6 +22,7 @@ from omcore.protocol.messages import (
     StreamSignal,
     Welcome,
 )
+from omcore.text import clean
 from omcore.types import NodeId, replace
 
 SYNC_S = 0.2
@@ -108,6 +109,7 @@ class HomeStreams:
         self.terminal.took_signals(message.sig_taken)
         self.older_runner = message.wanted is None
         self.terminal.want(*message.wanted or (0, 0))
+        self._home.files_are(clean(message.note, 600), clean(message.notice, 900))
         if message.stopped != self.stopped:
             self.stopped = message.stopped
             if message.stopped:

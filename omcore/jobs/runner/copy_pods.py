@@ -14,6 +14,7 @@ from omcore.handoff.participant import Participant
 from omcore.handoff.records import CopyState, Epoch, Record
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
+from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.linux import freezer
@@ -60,6 +61,7 @@ class CopyPods(ABC):
         self.cgroup: Path | None = None  # in which it was frozen for a lazy move
         self.part: Part | None = None  # it has not left the pod of another job yet
         self.checkpoint: asyncio.Task[Any] | None = None  # it stands still for one until this is done
+        self.ending = Ending()
         self.farewell = ""  # why it is ended here, where that is not its own doing
 
     @abstractmethod

@@ -364,7 +364,9 @@ class LocalCopy(CopyPods):
                 pass
 
     async def _bring_home(self, epoch: Epoch, event: Ended) -> None:
+        self.ending.waits = True
         await self._jobs.events.bring_home(self.id, epoch)
+        self.ending.waits = False
         self.feed(inputs.JobExited(epoch, self._end(event)))
 
     def _end(self, event: Ended) -> End:

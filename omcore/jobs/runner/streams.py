@@ -87,12 +87,12 @@ class RunnerStreams:
         if record.state not in (CopyState.RUNNING, CopyState.ENDED) and not self._copies_ahead():
             return
         generation, number = record.epoch
-        taken, signals = pod.counters.taken, pod.counters.signals_taken
+        ending = self._held.ending
+        taken, signals = pod.counters.taken, max(pod.counters.signals_taken, ending.signals)
         began = pod.counters.began
         cut = (began.get("out", 0), began.get("err", 0), began.get("tty", 0))
-        said = Owner(
-            self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, pod.counters.wanted
-        )
+        last = pod.counters.wanted, ending.note, ending.notice
+        said = Owner(self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
         self._context.post(record.authority, said)
 
     def say_hello(self) -> None:
@@ -120,6 +120,8 @@ class RunnerStreams:
                     pod.feed(message.offset, message.data)
                 if message.eof:
                     pod.feed_eof(message.offset + len(message.data))
+            case StreamSignal() if self._held.ending.signalled(message.seq, message.signum, pod.counters.signals_taken):
+                self.say_owner()
             case StreamSignal():
                 if message.seq <= pod.counters.signals_taken:
                     self.say_owner()

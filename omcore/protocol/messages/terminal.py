@@ -72,6 +72,8 @@ class Owner(msgspec.Struct, frozen=True):
     acked: tuple[int, int, int] = (0, 0, 0)  # with hello: output before this I have forgotten, for you had it
     began: tuple[int, int, int] = (0, 0, 0)  # with hello: where the streams stood when this copy began to run
     wanted: tuple[int, int] | None = None  # offset and size of the input that a part waits for; None: an older engine
+    note: str = ""  # of a job that has ended: where its files in /tmp are, to be shown beside it
+    notice: str = ""  # the same for its terminal, if the user must hear it
 
 
 class Welcome(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 
+from omcore.linux import procfs
 from omcore.shim import images as podimages
 
 TYPE_CHECKING = False
@@ -86,13 +87,11 @@ def _places(wanted: set[Key], pids: list[int]) -> Iterator[str]:
                 seen.add(path)
                 yield path
     devices = {device for device, _ in wanted}
-    with open(f"/proc/{pids[0]}/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file.read().splitlines():
-            fields = line.split()
-            major, _, minor = fields[2].partition(":")
-            if int(major) << 20 | int(minor) in devices and fields[4] not in seen:
-                seen.add(fields[4])
-                yield fields[4]
+    for mount in procfs.mounts(pids[0]):
+        major, _, minor = mount.device.partition(":")
+        if int(major) << 20 | int(minor) in devices and mount.point not in seen:
+            seen.add(mount.point)
+            yield mount.point
 
 
 def _used(pid: int) -> list[str]:
