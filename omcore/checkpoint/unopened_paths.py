@@ -7,6 +7,7 @@ import os
 import struct
 
 from omcore.checkpoint.job_facts import Findings
+from omcore.linux import procfs
 from omcore.linux.proc import read_bytes
 from omcore.shim.carried import inotify
 
@@ -55,13 +56,13 @@ def _can_be_found(pids: list[int], numbers: set[tuple[int, int]]) -> bool:
 def _is_there(pid: int, device: int, fields: dict[bytes, bytes]) -> bool:
     data = bytes.fromhex(fields[b"f_handle"].decode())
     handle = struct.pack("=Ii", len(data), int(fields[b"fhandle-type"], 16)) + data
-    numbers = f"{device >> 20}:{device & 0xFFFFF}".encode()
-    for line in (read_bytes(f"/proc/{pid}/mountinfo", 1 << 20) or b"").splitlines():
-        words = line.split()
-        if words[2] != numbers:
-            continue
+    try:
+        mounts = procfs.mounts(pid)
+    except OSError:
+        return False
+    for point in (one.point for one in mounts if one.device == f"{device >> 20}:{device & 0xFFFFF}"):
         try:
-            mount = os.open(os.fsencode(f"/proc/{pid}/root") + words[4], os.O_RDONLY | os.O_CLOEXEC)
+            mount = os.open(f"/proc/{pid}/root{point}", os.O_RDONLY | os.O_CLOEXEC)
         except OSError:
             continue
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -11,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from omcore.checkpoint import unopened_paths
 from omcore.checkpoint.preflight import examine, judge
 from omcore.errors import CheckpointFailed
 from omcore.pod.pod import Scratch
+from omcore.shim.carried import inotify
 from omcore.shim.scratch_files import PLACES
 from omcore.types import Movable
 from tests.io.podkit import CRIU, Home, Job, home
@@ -252,3 +255,20 @@ async def test_a_tree_deeper_than_any_path_goes_along(place):
         await trip.go()
         down = f"os.chdir('{place}'); [os.chdir('d' * 200) for _ in range(45)]; print(open('file').read())"
         assert await trip.ask(down) == "bottom"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it mounts a file system")
+def test_a_watched_file_is_found_below_a_mount_point_with_a_blank(tmp_path):
+    (point := tmp_path / "a disk").mkdir()
+    watch = "import ctypes, os; c = ctypes.CDLL(None); c.inotify_add_watch(c.inotify_init(), os.environb[b'F'], 2)"
+    script = (
+        f'mount -t tmpfs none "$0"; export F="$0/file"; touch "$F"; exec {sys.executable} -c "$1; print(); input()"'
+    )
+    command = ["unshare", "-m", "sh", "-ec", script, point, watch]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd="/") as program:
+        program.stdout.readline()
+        pids = [program.pid]
+        wanted = inotify.watched(pids)
+        assert list(inotify.names(wanted, pids, f"/proc/{program.pid}/root").values()) == [f"{point}/file"]
+        assert unopened_paths._can_be_found(pids, wanted)
+        program.communicate(b"\n")
