@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Protocol
@@ -116,4 +117,7 @@ class AtHome:
         if not home.signal(signum):
             hint = "It gets them when its move is over, or its node is back; SIGKILL is always taken."
             raise Refused(f"{home.meta.name} has {MOST_SIGNALS} signals waiting for it.", hint)
+        if signum == signal.SIGKILL and (home.doubt is not None or home.hearing.silent_s is not None):
+            said = await self._deciding.resolve(job, "drop")  # no copy would take the signal
+            return "" if home.end is not None else said
         return await home.hearing.undelivered(signal_name(signum))

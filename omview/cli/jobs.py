@@ -62,6 +62,7 @@ def kill(number: int, job: tuple[str, ...]) -> int:
     """Send a signal to JOB, to all of its processes, wherever it runs; it arrives exactly once.
 
     Where the job's node is not heard of the signal waits and arrives when it is; the exit code is 1 then.
+    KILL does not wait for a lost node, or for a decision about a move: it gives the job up.
     """
     try:
         said = signal.Signals(number).name

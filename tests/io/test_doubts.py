@@ -154,6 +154,13 @@ async def test_a_doubt_is_told_to_a_terminal_that_comes_later_and_can_be_dropped
     assert not ash.node.jobs.held.get(home.id) or not ash.node.jobs.held[home.id].pods
 
 
+async def test_sigkill_ends_a_job_that_is_in_doubt(ash, birch, root):
+    home, reader, _ = await lost_after_the_commit(ash, birch, root / "stop")
+    assert await ash.client.send_signal(home.id, 9) == ""
+    assert (await reader.ended()).status == 255
+    assert state_at(ash, home.id) is CopyState.GONE
+
+
 async def test_a_doubt_outlives_the_engine_of_the_home(ash: Engine, birch: Engine, root: Path) -> None:
     home, reader, _ = await lost_after_the_commit(ash, birch, root / "stop")
     job = home.id

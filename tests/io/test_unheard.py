@@ -108,6 +108,18 @@ async def test_a_job_that_was_given_up_is_ended_where_it_turns_up(ash: Engine, b
     assert home.state() is JobState.ENDED
 
 
+async def test_sigkill_does_not_wait_for_a_lost_node(ash, birch, root):
+    await pair(ash, birch)
+    home, reader = await away(ash, birch, root / "stop")
+    pid = birch.node.jobs.held[home.id].root_pid()
+    await cut(birch, ash)
+    await shown(ash, JobState.DOUBT)
+    assert await ash.client.send_signal(home.id, signal.SIGKILL) == ""
+    assert (await reader.ended()).status == 255
+    await birch.reopen()
+    await until(lambda: not alive(pid))
+
+
 async def test_who_knows_that_the_node_is_off_is_believed_until_it_turns_up(
     ash: Engine, birch: Engine, root: Path
 ) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 from omcore import faults
 from omcore.errors import OmError, PodError
 from omcore.handoff import inputs, outputs
+from omcore.handoff.messages import Drop
 from omcore.handoff.records import CopyState, End, Epoch, How, Record, first_record
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
@@ -192,6 +193,10 @@ class LocalCopy(CopyPods):
 
     def message(self, sender: NodeId, message: Any) -> None:
         """A handoff message."""
+        record = self.record if self.ending.waits else None
+        if record and isinstance(message, Drop) and (sender, message.epoch) == (record.authority, record.epoch):
+            self.ending.hurry.set()  # it has ended anyway; its files are kept first, and home says it again
+            return
         if self._recovered and not self.beginning and self._jobs.events.may_hear(self.id, message):
             self.feed(inputs.Received(sender, message, secrets.token_bytes(16)))
 
