@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 import zlib
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, takewhile
 from pathlib import Path
@@ -131,6 +132,15 @@ def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
         return suspect
     (images / RELAY).chmod(0o640)  # an engine of all users reads it by root's group
     return ""
+
+
+def is_whole(fd: int, job: str, of: Manifest | Base) -> bool:
+    """Read an archive to its end, and test if it is as it was written.  Raises OSError."""
+    try:
+        deque(_chunks(fd, job, of), maxlen=0)
+    except NotTrusted:
+        return False
+    return True
 
 
 def _first(name: str, chunks: Iterator[tuple[str, bytes]]) -> bytes:

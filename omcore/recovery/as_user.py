@@ -31,6 +31,7 @@ _STEPS: tuple[Callable[..., object], ...] = (
     open_files.elsewhere,
     archive.write,
     archive.read,
+    rollback.foresee,
     rollback.check,
     rollback.carry_out,
     rollback.take_back,

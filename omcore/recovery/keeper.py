@@ -9,39 +9,38 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 
 from omcore import faults
-from omcore.checkpoint.needs import Needs
 from omcore.config import move_ports
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState, How
 from omcore.jobs.checkpoint_options import MOST_KEPT
+from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.migration.preflight import Preflight
 from omcore.protocol import messages
-from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
+from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
-from omcore.recovery import open_files
 from omcore.recovery.archive import ARCHIVE, free_bytes, need_room
 from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import ASK_S, Once, ask_long, in_words
 from omcore.recovery.owners import about_of, owner_of, trusted
+from omcore.recovery.prospects import Prospects
 from omcore.recovery.store import Entry, Note, Store, files_of
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.user_shares import room_for
-from omcore.text import clean
-from omcore.transfer import compression
 from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
 from omcore.trust.passes import Role
 from omcore.trust.tokens import join_address
 from omcore.types import JobId, NodeId, replace
 
-PASSING = ("port_taken", "no_memory", "no_room")
-"""Checks that say nothing about the day on which the job is lost."""
+DAMAGED, LATE = "the checkpoint is damaged", "the node did not answer in time"
+LOOK_S = 20.0  # a keeper may have to read the files of the job
 
 
 class Keeper:
@@ -50,7 +49,7 @@ class Keeper:
     def __init__(self, jobs: Jobs, examining: Preflight) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._examining = examining
+        self.prospects = Prospects(jobs, examining)
         self._once = Once(jobs.context)
         self.store = Store(jobs.context.paths.state)
         self.claiming: set[JobId] = set()  # this node is about to become their home
@@ -59,7 +58,7 @@ class Keeper:
     def handlers(self) -> Handlers:
         return Handlers(
             nodes={
-                messages.AskStandings: lambda sender, asked: self._standings(sender, asked.job, asked.user),
+                messages.AskStandings: self._asked,
                 messages.KeepCheckpoint: self.keep,
                 messages.SendCheckpoint: lambda sender, order: self._once(order, lambda: self._send(sender, order)),
                 messages.CheckpointNews: lambda sender, news: self._once(news, lambda: self._hear(sender, news)),
@@ -92,11 +91,39 @@ class Keeper:
         if note != self.store.note(job):
             self.store.write_note(job, note)
 
-    def _standings(self, asker: NodeId, job: JobId | None, user: str = "") -> Standings:
-        found, room = [], MAX_PEER_BYTES * 3 // 4
+    async def _asked(self, asker: NodeId, asked: messages.AskStandings) -> Standings:
+        job, user, found = asked.job, asked.user, {}
         wanted = [job] if job else [one for one in self.store.entries if user in ("", self._about(one).user)]
+        for one in wanted:
+            with in_words(self._context):
+                note = self.known(one) if asked.look else None
+            if asked.look and note:
+                look = replace(asked.look, running=asked.look.running and one not in asked.lost)
+                found[one] = await self._once((one, look), partial(self._look, one, note.home, look))
+        return self._standings(asker, wanted, found)
+
+    async def _look(self, job: JobId, home: NodeId, look: messages.Look) -> dict[Serial, str]:
+        """Return for each checkpoint why the job could not go on here now."""
+        found = {}
+        for serial, entry in tuple(self.store.of(job).items()):
+            try:
+                if home != self._context.me and not look.running:
+                    refuse_guest(self._jobs, job, about_of(entry.manifest).user)
+                owner = owner_of(self._jobs, home, entry.manifest)
+            except OmError as no:
+                found[serial] = no.text.rstrip(".")
+            else:
+                damaged = await asyncio.to_thread(self.store.is_damaged, entry.manifest)
+                why_not = DAMAGED if damaged else await self.prospects.now(entry, home, owner, look)
+                found[serial] = why_not
+        return found
+
+    def _standings(
+        self, asker: NodeId, wanted: Iterable[JobId], why_not: Mapping[JobId, dict[Serial, str]] = {}
+    ) -> Standings:
+        found, room = [], MAX_PEER_BYTES * 3 // 4
         with in_words(self._context):
-            for one in filter(None, (self._standing(asker, each) for each in wanted)):
+            for one in filter(None, (self._standing(asker, each, why_not.get(each, {})) for each in wanted)):
                 if (room := room - len(pack(one))) > 0:
                     found.append(one)
         return Standings(tuple(found))
@@ -105,12 +132,12 @@ class Keeper:
         entries = self.store.of(job)
         return about_of(entries[max(entries)].manifest) if entries else About()
 
-    def _standing(self, asker: NodeId, job: JobId) -> Standing | None:
+    def _standing(self, asker: NodeId, job: JobId, why_not: dict[Serial, str]) -> Standing | None:
         if (note := self.known(job)) is None:
             return None
         about = self._about(job)
         kept = tuple(
-            Kept(serial, one.age_s, one.manifest.size_bytes, one.manifest.freeze_s, one.why_not)
+            Kept(serial, one.age_s, one.manifest.size_bytes, one.manifest.freeze_s, why_not.get(serial, one.why_not))
             for serial, one in self.store.of(job).items()
         )
         if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
@@ -128,11 +155,18 @@ class Keeper:
         answers = await self._context.ask_all(nodes, messages.AskStandings(job), Standings, ASK_S)
         return {node: next(iter(told.jobs), None) for node, told in answers.told.items()}
 
+    async def look(self, told: Mapping[NodeId, Standings], question: messages.AskStandings) -> dict[NodeId, Standings]:
+        """Ask again those that keep something, with a `Look`: that takes longer than a silent node is waited for."""
+        keepers = [node for node, one in told.items() if any(standing.kept for standing in one.jobs)]
+        answers = await self._context.ask_all(keepers, question, Standings, LOOK_S)
+        late = {node: Standings(tuple(map(_unchecked, told[node].jobs))) for node in keepers}
+        return {**told, **late, **answers.told}
+
     async def _hear(self, sender: NodeId, news: messages.CheckpointNews) -> Standings:
         by, job = news.by, news.by.job
         known = self.known(job)
         if known is None or not _rules(sender, by, known):
-            return self._standings(sender, job)
+            return self._standings(sender, [job])
         status = known.status if _ended(by, known) else news.status
         try:
             self.write(job, Note(by.token, by.generation, sender, status))
@@ -140,7 +174,7 @@ class Keeper:
             await self._end_older(by)
             old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
             await self.delete(job, old if status is None else self.store.of(job))
-        return self._standings(sender, job)
+        return self._standings(sender, [job])
 
     async def _end_older(self, by: Authority) -> None:
         held = self._jobs.held.get(by.job)
@@ -177,21 +211,6 @@ class Keeper:
 
     # -- checkpoints
 
-    async def why_not(
-        self, manifest: Manifest, home: NodeId, owner: Owner, now: bool = False, unasked: bool = False
-    ) -> str:
-        """Return why the job cannot go on here from this checkpoint, just `now` or at all; "": it can."""
-        if manifest.zstd and not compression.known():
-            return "it lacks the Python package zstandard"
-        volumes = manifest.volumes | (manifest.working if unasked else {})
-        if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):
-            return f"its files in {clean(path, 200)} are on a disk of {self._context.cluster.name(manifest.disk)}"
-        needs = unpack(manifest.needs, Needs)
-        if owner.account is not None:  # as whom it is checked is home's word, not the runner's
-            needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
-        checked = await self._examining.check(messages.CheckNeeds(pack(needs)), home)
-        return next((one.text for one in checked.checks if one.fatal and (now or one.code not in PASSING)), "")
-
     def room(self, owner: Owner) -> int:
         """Return how many more bytes of checkpoints this owner's share of the disk takes."""
         if owner.account is None:
@@ -220,7 +239,9 @@ class Keeper:
         self.store.add(entry)
 
     async def delete(self, job: JobId, serials: Iterable[Serial]) -> None:
-        for place in [self.store.remove(job, serial) for serial in tuple(serials)]:
+        for serial in (serials := tuple(serials)):
+            self.prospects.failed.pop((job, serial), None)
+        for place in [self.store.remove(job, serial) for serial in serials]:
             await asyncio.to_thread(shutil.rmtree, place, True)
 
     async def keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
@@ -234,7 +255,7 @@ class Keeper:
         self.obey(home, order.by)
         if manifest.serial in self.store.of(manifest.job):
             return
-        why_not = await self.why_not(manifest, home, owner)
+        why_not = await self.prospects.ever(Entry(manifest, at), home, owner)
         if home != context.me and (why := why_not or context.settings.guests_why_not):
             raise Refused(f"It cannot go on on {context.info.name}: {why}.", "See: omview checkpoints")
         async with self.filling(manifest.job, manifest.serial) as place:
@@ -316,6 +337,10 @@ class Keeper:
 def holds_copy(held: LocalCopy | None) -> bool:
     """Test if a copy of the job is here, or may be."""
     return held is not None and not held.empty and (held.record is None or held.record.state is not CopyState.GONE)
+
+
+def _unchecked(standing: Standing) -> Standing:
+    return replace(standing, kept=tuple(replace(one, why_not=LATE) for one in standing.kept))
 
 
 def _rules(sender: NodeId, by: Authority, known: Note) -> bool:

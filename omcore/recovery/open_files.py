@@ -4,73 +4,37 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import hashlib
 import os
 import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Literal
 
 import msgspec
 
+from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.file_positions import position
 from omcore.checkpoint.findings import read_sockets
 from omcore.checkpoint.preflight import fate_of_connections
 from omcore.errors import CheckpointFailed
 from omcore.files.volumes import identity
-from omcore.linux import proc
+from omcore.linux import proc, procfs
 from omcore.protocol.codec import pack
 from omcore.recovery.archive import path_of
+from omcore.recovery.directories import Directories, is_shared
+from omcore.recovery.inodes import stamp_of
+from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Use, content_of, copy, summary, tail_of
+from omcore.recovery.spares import SYSTEM, Spares, is_installed, with_digest
 from omcore.shim.scratch_files import PLACES, RUN, place_of
 from omcore.text import clean, mib
 from omcore.types import replace
 
-LIST = "saved-files.img"
 COMPANIONS = ("-journal", "-wal", "-shm")
 """SQLite applies these to the database beside them, so they must be of the same moment."""
-TAIL_BYTES = 65536
+FROZEN_BYTES, FROZEN_FILES = 4 << 20, 200
+"""So much of the spare copies is taken in the freeze: a small file may be gone a moment later."""
+_INSTALLED_BYTES = 16 << 20  # a larger file of a package is compared by its size alone
 _KERNEL = ("/proc/", "/sys/")
 _libc = ctypes.CDLL(None, use_errno=True)
-
-Use = Literal["reads", "appends", "writes", "absent"]
-
-
-class Saved(msgspec.Struct, frozen=True):
-    """One file at the cut."""
-
-    path: str
-    use: Use
-    size: int = 0
-    mode: int = 0
-    content: int | None = None  # see `content_of`; None: it was not copied
-    tail: bytes = b""  # see `tail_of`
-    common: bool = False  # programs outside the job write to it, too
-
-
-class SavedFiles(msgspec.Struct, frozen=True):
-    """What the image `LIST` holds."""
-
-    files: tuple[Saved, ...]
-    directories: dict[str, int]  # modes of those in which the job works, if a reboot may delete them
-    mounts: frozenset[str] = frozenset()  # on which it works or writes
-
-
-def content_of(images: Path, number: int) -> Path:
-    """Return where the copy of a file lies."""
-    return images / f"saved-file-{number}.img"
-
-
-def tail_of(fd: int, size: int) -> bytes:
-    """Return a digest of what is just before `size`: it tells a log that has grown from one that was rotated."""
-    return hashlib.sha256(os.pread(fd, min(size, TAIL_BYTES), max(0, size - TAIL_BYTES))).digest()
-
-
-def copy(source: int, to: int, start: int, end: int) -> None:
-    """Copy a range of one file to where the other one stands; raises OSError."""
-    while start < end:
-        if not (count := os.sendfile(to, source, start, end - start)):
-            raise OSError(5, "a file became shorter while it was copied")
-        start += count
 
 
 class Saving(msgspec.Struct, frozen=True):
@@ -80,6 +44,7 @@ class Saving(msgspec.Struct, frozen=True):
     apart: tuple[str, ...]  # places that are in its image
     most_bytes: int
     own_root: bool  # it sees the files of this node, not those of its home
+    since_ns: int = 1 << 62  # when it began, by this node's clock
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -91,6 +56,18 @@ class Found(msgspec.Struct, frozen=True):
     read: set[str] = set()  # paths that must stay as they are
     volumes: dict[str, str] = {}  # these two: see `Manifest`
     working: dict[str, str] = {}
+    inputs: list[Saved] = []  # these three: see `SavedFiles`
+    nodes: dict[str, Node] = {}
+    closed: list[Saved] = []
+    number: int = 0  # of the next copy
+    room: int = 0  # bytes that further copies may take
+
+
+class Volumes(msgspec.Struct, frozen=True):
+    """Directories that must be the very ones that the job saw."""
+
+    identities: dict[str, str]
+    nodes: dict[str, Node]
 
 
 def connections(pid: int) -> str:
@@ -98,25 +75,33 @@ def connections(pid: int) -> str:
     return fate_of_connections(*read_sockets(pid), "close")
 
 
-def elsewhere(volumes: dict[str, str]) -> str:
+def elsewhere(volumes: Volumes) -> str:
     """Return one of these directories that is another one here, or ""."""
-    return next((path for path, words in volumes.items() if not words or identity(path) != words), "")
+    others = (path for path, words in volumes.identities.items() if not words or identity(path) != words)
+    return next((path for path in others if not is_shared(path, volumes.nodes)), "")
 
 
 def save(job: Saving, images: int) -> Found:
     """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
-    files = OpenFiles(job, path_of(images))
-    files.save()
-    return files.found
+    return OpenFiles(job, path_of(images)).save()
 
 
-def finish(found: Found, images: int) -> None:
-    """While the job runs again: write the list, and wait until the disks have what it wrote, closed files too."""
+def finish(found: Found, images: int) -> bytes:
+    """While the job runs again: write the list, and wait until the disks have what it wrote, closed files too.
+
+    Returns the summary of the list.
+    """
     job, directories = found.job, (*found.volumes, *found.working)
     common = writers((one.path for one in found.saved if one.use == "appends"), beside=job.pid)
-    files = tuple(replace(one, common=one.path in common) for one in found.saved)
+    files = [replace(one, common=one.path in common) for one in found.saved]
+    spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
+    inputs, written, closed = (
+        tuple(with_digest(one, path_of(images)) for one in spares.take(kind))
+        for kind in (found.inputs, files, found.closed)
+    )
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
-    (path_of(images) / LIST).write_bytes(pack(SavedFiles(files, found.modes, mounts)))
+    saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed)
+    (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
     for directory in directories:
         path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
@@ -128,6 +113,7 @@ def finish(found: Found, images: int) -> None:
             synced.add(device)
         finally:
             os.close(fd)
+    return summary(saved)
 
 
 class OpenFiles:
@@ -142,7 +128,7 @@ class OpenFiles:
         self.found = Found(job)
         self._saved = self.found.saved
 
-    def save(self) -> None:
+    def save(self) -> Found:
         pids = proc.tree(self._pid)
         uses: dict[str, Use] = {}
         for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
@@ -154,16 +140,35 @@ class OpenFiles:
                 uses[other] = "writes" if os.path.isfile(self._root + other) else "absent"
         for path, use in sorted(uses.items(), key=lambda item: item[1] != "writes"):
             self._save(path, use)
+        held = {path for _, _, path in procfs.descriptors(pids) if path.startswith("/") and path not in uses}
         for pid in pids:
             with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
                 if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image:
+                    held.add(path)
                     self._note_directory(self.found.working, path)
                     if place_of(path):
                         self.found.modes[path] = os.stat(self._root + path).st_mode
+        return self._with_directories({path for path in held if not self._outside(path) and path != "/"})
+
+    def _with_directories(self, held: set[str]) -> Found:
+        found, job = self.found, self.found.job
+        files = {one.path for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM)}
+        directories = Directories(self._root, job.own_root)
+        directories.record(held, files, job.since_ns)
+        budget = min(self._room, FROZEN_BYTES)
+        spares = Spares(job.pid, job.since_ns, self._images, len(found.saved), budget)
+        inputs, saved, closed = (
+            spares.take(kind[:FROZEN_FILES]) + kind[FROZEN_FILES:]
+            for kind in (found.inputs, found.saved, directories.closed)
+        )
+        found = replace(found, saved=saved, inputs=inputs, nodes=directories.nodes, closed=closed)
+        return replace(found, number=spares.number, room=self._room - budget + spares.room)
+
+    def _outside(self, path: str) -> bool:
+        return (path + "/").startswith(_KERNEL) or place_of(path) in self._in_image
 
     def _counts(self, path: str) -> bool:
-        outside = path.startswith(_KERNEL) or place_of(path) in self._in_image
-        return not outside and os.path.isfile(self._root + path)  # what was deleted is in CRIU's images
+        return not self._outside(path) and os.path.isfile(self._root + path)  # what was deleted is in CRIU's images
 
     def _save(self, path: str, use: Use) -> None:
         fleeting = place_of(path) in PLACES  # a reboot may empty these
@@ -171,22 +176,31 @@ class OpenFiles:
             self._saved.append(Saved(path, use))
             return
         info = os.stat(self._root + path)
-        size, content = info.st_size, None
+        size, content, stamp = info.st_size, None, stamp_of(self._root + path, info, self.found.job.own_root)
         if use == "writes" and size > self._room:
             text = f"it has more than {mib(self._most_bytes)} open for writing, {mib(size)} in {clean(path, 200)}"
             raise CheckpointFailed(text, "Let it append (>>), or raise checkpoint_files in config.toml.")
         copied = use == "writes" or (fleeting and size <= self._room)
         if use == "reads" and not copied:
             self.found.read.add(path)
+            if not self._as_in_a_move(read := Saved(path, use, size, stamp=stamp), info):
+                self.found.inputs.append(read)
             return
         with open(self._root + path, "rb") as file:
             if copied:
                 content, self._room = len(self._saved), self._room - size
                 with open(content_of(self._images, content), "xb") as to:
                     copy(file.fileno(), to.fileno(), 0, size)
-            self._saved.append(Saved(path, use, size, info.st_mode & 0o777, content, tail_of(file.fileno(), size)))
+            tail = tail_of(file.fileno(), size)
+        self._saved.append(Saved(path, use, size, info.st_mode & 0o777, content, tail, stamp=stamp))
         if not (fleeting and copied):
             self._note_directory(self.found.volumes, os.path.dirname(path))
+
+    def _as_in_a_move(self, file: Saved, info: os.stat_result) -> bool:
+        """Test if a file is left to the checks of a move: its size, and the build-id of a program or library."""
+        if not is_installed(file, self.found.job.since_ns):
+            return False
+        return file.size > _INSTALLED_BYTES or bool(build_id(self._root + file.path, info))
 
     def _note_directory(self, known: dict[str, str], path: str) -> None:
         if path not in known:

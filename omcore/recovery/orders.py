@@ -25,6 +25,16 @@ from omcore.text import clean
 from omcore.types import Actor, CheckpointView, JobId, NodeId, RestorePlan, replace
 from omcore.users.rules import ROOT, owns
 
+MOST_LOST = 2000  # that a question has room for
+
+
+def _by_job(told: dict[NodeId, messages.Standings]) -> dict[JobId, dict[NodeId, messages.Standing]]:
+    surveys: defaultdict[JobId, dict[NodeId, messages.Standing]] = defaultdict(dict)
+    for node, one in told.items():
+        for standing in one.jobs:
+            surveys[standing.job][node] = standing
+    return surveys
+
 
 class Orders:
     """Answers `omview checkpoint`, `checkpoints` and `restore`."""
@@ -47,11 +57,12 @@ class Orders:
         context = self._context
         nodes = [context.me] if request.here else self._supervisor.keeper.workers()
         answers = await context.ask_all(nodes, question, messages.Standings, ASK_S)
-        surveys: defaultdict[JobId, dict[NodeId, messages.Standing]] = defaultdict(dict)
-        for node, told in answers.told.items():
-            for standing in told.jobs:
-                surveys[standing.job][node] = standing
-        found = [view for survey in surveys.values() for view in self._views(survey)]
+        told = answers.told
+        if not request.here:
+            lost = [job for job, survey in _by_job(told).items() if not any(one.holds for one in survey.values())]
+            question = replace(question, look=messages.Look(running=True), lost=tuple(lost[:MOST_LOST]))
+            told = await self._supervisor.keeper.look(told, question)
+        found = [view for survey in _by_job(told).values() for view in self._views(survey)]
         return requests.Checkpoints(tuple(sorted(found, key=lambda view: view.age_s)))
 
     def _views(self, survey: verdict.Survey) -> list[CheckpointView]:
@@ -68,10 +79,15 @@ class Orders:
                 freeze_s=max(kept.freeze_s for kept in keepers.values()),
                 kept_on=tuple(sorted(map(name, keepers))),
                 goes_on=tuple(sorted(name(node) for node, kept in keepers.items() if not kept.why_not)),
-                why_not=next((clean(kept.why_not, 400) for kept in keepers.values() if kept.why_not), ""),
+                why_not=self._why_not(keepers),
             )
             for serial, keepers in verdict.keepers(survey).items()
         ]
+
+    def _why_not(self, keepers: dict[NodeId, messages.Kept]) -> str:
+        """Return the reason of one keeper, preferably of one where a restart can still succeed."""
+        node, kept = max(keepers.items(), key=lambda one: ("omview restore" in one[1].why_not, bool(one[1].why_not)))
+        return kept.why_not and f"on {self._context.cluster.name(node)}: {clean(kept.why_not, 800)}"
 
     async def _carry(self, caller: Caller, request: Checkpoint | Restore) -> object:
         self._check(request)

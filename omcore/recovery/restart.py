@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -20,9 +21,11 @@ from omcore.protocol.messages import Kept, Manifest, Said, Serial
 from omcore.protocol.requests import Restore
 from omcore.recovery import verdict
 from omcore.recovery.calls import ASK_S, ask_long, in_words
-from omcore.recovery.keeper import Keeper
+from omcore.recovery.keeper import DAMAGED, LOOK_S, Keeper
+from omcore.recovery.open_files import writers
 from omcore.recovery.owners import check_whose, trusted
 from omcore.recovery.protected import Protected
+from omcore.recovery.restoring import MOST_NAMED, some
 from omcore.runtime.context import Context
 from omcore.text import clean
 from omcore.types import NodeId, RestorePlan, replace
@@ -105,6 +108,7 @@ class Restarter:
         deaf = not job.input.covers(manifest.taken, home.terminal.forgotten)
         cost += ", without the input that it got since" if deaf else ""
         if wish.dry:
+            await self._foresee(job, wish, choice, manifest, survey)
             return RestorePlan(f"{name} goes on from {cost}.", risk)
         if silent and not wish.sure:
             names = ", ".join(map(context.cluster.name, silent[:6]))
@@ -122,6 +126,23 @@ class Restarter:
         text = f"{name} goes on on {there} from {cost}. {files}".rstrip()
         job.say("back", text)
         return RestorePlan(text, risk)
+
+    async def _foresee(
+        self, job: Protected, wish: Restore, choice: Choice, manifest: Manifest, survey: verdict.Survey
+    ) -> None:
+        """Raise if each node that would be asked to run the job keeps the checkpoint, and would refuse."""
+        nodes = self._candidates(job, wish, manifest, survey)
+        if not nodes or not choice.keepers.keys() >= set(nodes):
+            return
+        look = messages.Look(as_is=wish.as_is, put_back=wish.put_back, trying=True)
+        question = messages.AskStandings(job.home.id, look=look)
+        told = (await self._context.ask_all(nodes, question, messages.Standings, LOOK_S)).told
+        found = verdict.keepers({node: next(iter(one.jobs), None) for node, one in told.items()})
+        kept = found.get(choice.serial, {})
+        # A damaged one is replaced by that of another keeper, or by the one before.
+        if len(kept) == len(nodes) and all(one.why_not not in ("", DAMAGED) for one in kept.values()):
+            text, _, hint = clean(kept[nodes[0]].why_not, 1000).partition(". ")
+            raise Refused(f"It cannot go on on {self._context.cluster.name(nodes[0])}: {text}.", hint)
 
     async def _survey(self, job: Protected, unasked: bool) -> tuple[verdict.Survey, tuple[NodeId, ...]]:
         """Return what the nodes say, and for which a person must vouch; raises where nobody can."""
@@ -170,7 +191,7 @@ class Restarter:
         self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, wish: Restore, unasked: bool
     ) -> tuple[NodeId, str]:
         """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
-        order = messages.PrepareRestart(job.by, keep.manifest.serial, job.about(), wish.as_is, unasked)
+        order = messages.PrepareRestart(job.by, keep.manifest.serial, job.about(), wish.as_is, unasked, wish.put_back)
         refusals = []
         for node in nodes:
             job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
@@ -223,4 +244,9 @@ class Restarter:
         finally:
             home.launching = False
         job.trouble, job.due = "", context.now() + job.policy.every_s
-        return clean(said.text, 500)
+        changed = [clean(path, 4096) for path in said.files[:MOST_NAMED]]
+        busy = await asyncio.to_thread(writers, changed)  # such as the file that `omview run` cuts back
+        if changed := [path for path in changed if path not in busy]:
+            closed = f"Files that it did not have open stay as they are, and these have changed since: {some(changed)}."
+            return f"{clean(said.text, 800)} {closed}".lstrip()
+        return clean(said.text, 800)

@@ -7,6 +7,7 @@ import contextlib
 import secrets
 import shutil
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,10 +23,11 @@ from omcore.jobs.runner.pod_options import PodOptions
 from omcore.jobs.store import RECORD, PodFiles
 from omcore.pod.pod import Pod
 from omcore.protocol.codec import unpack
-from omcore.protocol.messages import Manifest, PrepareRestart, RestartNow, Said
+from omcore.protocol.messages import Look, Manifest, PrepareRestart, RestartNow, Said
 from omcore.recovery import archive, rollback
 from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import Once, in_words
+from omcore.recovery.file_plan import Restart
 from omcore.recovery.keeper import Keeper, holds_copy
 from omcore.recovery.owners import about_of, aside_of, check_whose, new_images, owner_of
 from omcore.recovery.store import open_archives
@@ -37,6 +39,7 @@ from omcore.types import JobId, NodeId, replace
 SESSION_S = 10.0
 """Home has so long to write its journal."""
 MARK = "restarting"
+MOST_NAMED = 50
 
 
 class Session(NamedTuple):
@@ -47,7 +50,7 @@ class Session(NamedTuple):
     manifest: Manifest
     about: About
     owner: Owner
-    files: rollback.Restart
+    files: Restart
 
     @property
     def images(self) -> Path:
@@ -86,7 +89,8 @@ class Restorer:
 
     async def _prepare(self, home: NodeId, order: PrepareRestart) -> Said:
         jobs, job = self._jobs, order.by.job
-        manifest, about = self._keeper.entry(order.by, order.serial).manifest, about_of(order)
+        entry, about = self._keeper.entry(order.by, order.serial), about_of(order)
+        manifest = entry.manifest
         check_whose(jobs, manifest, about.uid)
         owner = owner_of(jobs, home, manifest)
         self._keeper.obey(home, order.by)
@@ -96,7 +100,7 @@ class Restorer:
         if holds_copy(before):
             shutil.rmtree(images, ignore_errors=True)
             raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
-        files = rollback.Restart(str(images), jobs.masks(), manifest.disk == self._context.me, order.as_is)
+        files = self._keeper.prospects.files_of(entry, Look(as_is=order.as_is, put_back=order.put_back), str(images))
         session = Session(home, LocalCopy(jobs, job), manifest, about, owner, files)
         jobs.events.dropped(job)
         session.held.beginning, jobs.held[job] = True, session.held
@@ -119,9 +123,10 @@ class Restorer:
             raise Refused(f"{here} is going down.", "Choose another node with --on.")
         if home != self._context.me:
             refuse_guest(self._jobs, manifest.job, about_of(manifest).user)
-        why_not = await self._keeper.why_not(manifest, home, owner, now=True, unasked=unasked)
-        if why_not or manifest.image_bytes > self._jobs.room():
-            raise Refused(f"It cannot go on on {here}: {why_not or 'too little memory'}.", "See: omview checkpoints")
+        try:
+            await self._keeper.prospects.check_node(manifest, home, owner, Look(), unasked)
+        except Refused as no:
+            raise Refused(f"It cannot go on on {here}: {no.text}", no.hint) from no
 
     async def _unpack(self, session: Session) -> None:
         store, manifest = self._keeper.store, session.manifest
@@ -158,28 +163,32 @@ class Restorer:
         del self._sessions[order.session]
         epoch = Epoch(by.generation, 1)
         record = Record(by.job, CopyState.RUNNING, epoch, home, by.generation, by.token, epoch)
-        done: rollback.Done = []
+        outcome, failed = rollback.Outcome(), self._keeper.prospects.failed
+        failed.pop((by.job, session.manifest.serial), None)
         try:
             with in_words(self._context):
                 self._keeper.obey(home, by)
                 await self._make_pod(session, record)
                 aside = await asyncio.to_thread(aside_of, self._jobs, session.owner) / f"{by.job[:8]}-{by.generation}"
                 files = replace(session.files, aside=str(aside), fence=order.unproven)
-                done = await session.owner.do(rollback.carry_out, files)
+                outcome = await session.owner.do(rollback.carry_out, files)
                 faults.point("restart.files_back")
                 await session.held.adopt(session.images, replace(record, before=order.before[-FORMER:]), _restored)
         except OmError as error:
             self._jobs.criu_logs.note(by.job, home, error)
             if session.held.beginning:
+                failed[by.job, session.manifest.serial] = f"the last restart failed: {error.text.rstrip('.')}"
                 await session.held.give_up(record)
-                await session.owner.do(rollback.take_back, done)
+                await session.owner.do(rollback.take_back, outcome.done)
             raise
         finally:
             await self._end(session)
         if pod := session.held.pod:
             self._jobs.events.kept_both(by.job, pod.told)
-        kept = any(step.deed != "create" for step, _ in done)
-        return Said(f"What it had written since lies on {here} in {clean(str(aside), 300)}." if kept else "")
+        return Said(
+            _report(outcome, f"on {here} in {clean(str(aside), 300)}"),
+            tuple(clean(path, 1000) for path in outcome.changed[:MOST_NAMED]),
+        )
 
     async def _make_pod(self, session: Session, record: Record) -> None:
         records, manifest = self._jobs.records, session.manifest
@@ -189,6 +198,22 @@ class Restorer:
         (records.root / record.job / MARK).touch()
         session.held.starter = session.home
         await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, Ties)))
+
+
+def _report(outcome: rollback.Outcome, aside: str) -> str:
+    deeds = {step.deed for step, _ in outcome.done}
+    back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
+    sentences = (
+        f"What it had written since lies {aside}." if deeds & {"cut", "replace", "remove"} else "",
+        f"Put back: {some(back)}." if back else "",
+    )
+    return " ".join(filter(None, sentences))
+
+
+def some(paths: Sequence[str]) -> str:
+    """Name the first few files."""
+    names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
+    return f"{names} and more" if paths[4:] else names
 
 
 async def _restored() -> None:

@@ -1,4 +1,4 @@
-"""Puts a job's files back to the moment of a checkpoint.  Blocking.
+"""Puts a job's files back to the moment of a checkpoint, by the steps of `file_plan.py`.  Blocking.
 
 Whatever is cut off, replaced or removed is first copied aside and synced.  Nothing here deletes those copies, except
 after it has put them back itself.
@@ -7,168 +7,166 @@ after it has put them back itself.
 from __future__ import annotations
 
 import contextlib
-import filecmp
 import os
 import shutil
+import stat
 import tempfile
 from pathlib import Path
-from typing import Literal, NamedTuple
 
 import msgspec
 
-from omcore.errors import Refused
 from omcore.protocol.codec import unpack
-from omcore.recovery.open_files import LIST, Saved, SavedFiles, content_of, copy, tail_of, writers
+from omcore.recovery.file_plan import Planner, Restart, Step
+from omcore.recovery.inodes import entries
+from omcore.recovery.saved_files import LIST, Node, SavedFiles, Stamp, content_of, copy
 from omcore.shim.scratch_files import PLACES, place_of
-from omcore.text import clean
 from omcore.trust.private_files import sync_path
 
-Deed = Literal["create", "cut", "replace", "remove"]
-
-
-class Step(NamedTuple):
-    """What is done to one file."""
-
-    deed: Deed
-    file: Saved
-
-    @property
-    def start(self) -> int:
-        """The bytes before this offset stay as they are."""
-        return self.file.size if self.deed == "cut" else 0
-
-
-class Restart(msgspec.Struct, frozen=True):
-    """What a restart says about the files in its images."""
-
-    images: str
-    hidden: tuple[str, ...]  # directories that no job may touch
-    same_node: bool  # the job saw these mounts and this /tmp
-    as_is: bool
-    aside: str = ""  # what is cut off lies below this directory, under its own path
-    fence: bool = False  # each file gets a new inode, so that an old copy that still runs cannot write to it
-
+MOST_LOOKED_AT = 5000
 
 Done = list[tuple[Step, str]]
 """Steps, each with the place of its copy aside."""
 
 
+class Outcome(msgspec.Struct, frozen=True):
+    """What a restart did to the files, and what it could not do."""
+
+    done: Done = []
+    changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the cut
+
+
+class Foresight(msgspec.Struct, frozen=True):
+    """A restart that is only thought of."""
+
+    restart: Restart
+    saved: SavedFiles
+
+
+def foresee(question: Foresight) -> None:
+    """Raise as `check` would, without the images."""
+    Planner(question.restart, question.saved).plan()
+
+
 def check(restart: Restart) -> None:
     """Raise if the files cannot be put back; touch nothing."""
-    Rollback(restart).plan()
+    Planner(restart, _list_of(restart)).plan()
 
 
-def carry_out(restart: Restart) -> Done:
+def carry_out(restart: Restart) -> Outcome:
     """Put all files back, or none."""
     done: Done = []
+    saved = _list_of(restart)
     with contextlib.ExitStack() as undo:
         undo.callback(take_back, done)
-        Rollback(restart).carry_out(Path(restart.aside), restart.fence, done)
+        _put_back(restart, saved, done)
         undo.pop_all()
-    return done
+    return Outcome(done, _changed_since(restart, saved))
 
 
 def take_back(done: Done) -> None:
     """The job did not run: leave the files as they were found."""
     for step, kept in reversed(done):
-        if step.deed == "create":
-            Path(step.file.path).unlink(missing_ok=True)
+        path = step.file.path
+        if step.deed == "rename":
+            os.rename(path, step.source)
+        elif step.deed == "chmod":
+            os.chmod(path, step.modes[0])
+        elif step.deed in ("create", "make"):
+            with contextlib.suppress(OSError):  # it was never made, or somebody has put something into it
+                (os.rmdir if stat.S_ISDIR(os.lstat(path).st_mode) else os.unlink)(path)
+        else:
+            _write(path, step.start, Path(kept))
+            if step.deed == "remove":
+                shutil.copystat(kept, path)
+            os.unlink(kept)
+            with contextlib.suppress(OSError):  # others lie there still
+                os.removedirs(os.path.dirname(kept))
+
+
+def _list_of(restart: Restart) -> SavedFiles:
+    return unpack(Path(restart.images, LIST).read_bytes(), SavedFiles)
+
+
+def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
+    """Each step is noted in `done` as soon as there is something to take back."""
+    steps, aside = Planner(restart, saved).plan(), Path(restart.aside)
+    for step in steps:
+        if step.deed == "rename":
+            os.rename(step.source, step.file.path)
+        elif step.deed == "chmod":
+            os.chmod(step.file.path, step.modes[1])
+        elif step.deed == "make":
+            _make(step.file.path, saved.nodes[step.file.path])
+        else:
             continue
-        _write(step.file.path, step.start, Path(kept))
-        if step.deed == "remove":
-            shutil.copymode(kept, step.file.path)
-        os.unlink(kept)
-        with contextlib.suppress(OSError):  # others lie there still
-            os.removedirs(os.path.dirname(kept))
+        done.append((step, ""))
+    if restart.fence:  # first: then nothing can grow between the copy aside and the cut
+        for step in steps:
+            if step.deed in ("cut", "replace"):
+                _renew(step.file.path)
+    fits = Planner(restart, saved).fits  # all has its old name by now
+    writing = [step for step in steps if step.deed in ("create", "cut", "replace", "remove") and not fits(step)]
+    changing = [(step, aside / step.file.path.lstrip("/")) for step in writing]
+    for step, kept in changing:
+        if step.deed != "create":
+            _set_aside(step, kept, aside)
+    for path, mode in sorted(saved.directories.items()):
+        if place_of(path) in PLACES and not os.path.isdir(path):
+            os.makedirs(path, 0o700)
+            os.chmod(path, mode & 0o7777)
+    for step, kept in changing:
+        done.append((step, str(kept)))
+        _do(step, Path(restart.images))
+    for step in reversed(steps):  # last: a directory may be read-only
+        if step.deed == "make" and step.file.stamp:
+            _dress(step.file.path, step.file.stamp)
 
 
-class Rollback:
-    """The files of one restart; all methods raise OSError or `OmError`."""
+def _make(path: str, node: Node) -> None:
+    if stat.S_ISDIR(node.stamp.mode):
+        os.mkdir(path, 0o700)
+    elif stat.S_ISFIFO(node.stamp.mode):
+        os.mkfifo(path, 0o600)
+    else:
+        os.symlink(node.target, path)
 
-    def __init__(self, restart: Restart) -> None:
-        self._images = Path(restart.images)
-        self._hidden = tuple(os.path.realpath(path) + "/" for path in restart.hidden)
-        self._same_node = restart.same_node
-        self._as_is = restart.as_is
-        self._saved = unpack((self._images / LIST).read_bytes(), SavedFiles)
 
-    def plan(self) -> list[Step]:
-        """Return what must be done, and touch nothing."""
-        for path in (*(file.path for file in self._saved.files), *self._saved.directories):
-            if "\0" in path or os.path.realpath(path) != path or (path + "/").startswith(self._hidden):
-                raise Refused(f"{clean(path, 200)} leads elsewhere than at the checkpoint.", "Is there a new link?")
-        for mount in self._saved.mounts if self._same_node else ():
-            if not (os.path.isdir(mount + "/.") and os.path.ismount(mount)):  # the dot wakes an automounter
-                raise Refused(f"{clean(mount, 200)} is not mounted.", "Mount it.")
-        busy = writers(file.path for file in self._saved.files if file.use != "reads")
-        steps = [Step(deed, file) for file in self._saved.files if (deed := self._deed(file, file.path in busy))]
-        for deed, file in steps:
-            name = clean(file.path, 200)
-            if file.path in busy:
-                raise Refused(f"Process {busy[file.path]} has {name} open for writing.", "End that process first.")
-            if deed != "create" and not os.access(file.path, os.W_OK) and not self._fits(Step(deed, file)):
-                raise Refused(f"The job's owner may not write to {name} any more.", "See: ls -l")
-            foreign = not self._same_node and place_of(file.path) and file.content is not None
-            if foreign and deed != "create" and not self._fits(Step(deed, file)):
-                raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
-        return steps
+def _do(step: Step, images: Path) -> None:
+    file = step.file
+    if step.deed == "remove":
+        os.unlink(file.path)
+        return
+    if step.deed == "create":
+        os.makedirs(os.path.dirname(file.path), 0o700, exist_ok=True)
+    number = file.spare if file.content is None else file.content
+    _write(file.path, step.start, None if step.deed == "cut" or number is None else content_of(images, number))
+    if step.deed == "create" and file.stamp:
+        _dress(file.path, file.stamp)
+    elif step.deed == "create":
+        os.chmod(file.path, file.mode & 0o777)
 
-    def _deed(self, file: Saved, busy: bool) -> Deed | None:
-        there = os.path.lexists(file.path)
-        if there and not os.path.isfile(file.path):
-            raise Refused(f"{clean(file.path, 200)} is no plain file any more.", "Move it away.")
-        if file.use == "absent":
-            return "remove" if there else None
-        if file.content is not None and not there:
-            return "create"
-        if file.use == "reads" or (file.use == "appends" and there and (file.common or busy)):
-            return None
-        if file.use == "appends" and there:
-            with open(file.path, "rb") as log:
-                if tail_of(log.fileno(), file.size) == file.tail:
-                    return "cut"
-        if file.content is not None:
-            return "replace"
-        if not self._as_is:
-            text = f"{clean(file.path, 200)} no longer holds what the job had written at the checkpoint."
-            raise Refused(text, "Put it back; or, if it was rotated: omview restore JOB --as-is")
-        return None if there else "create"
 
-    def carry_out(self, aside: Path, fence: bool, done: Done) -> None:
-        """Put the files back; each step is noted in `done` before it begins."""
-        steps = [(step, aside / step.file.path.lstrip("/")) for step in self.plan()]
-        if fence:  # first: then nothing can grow between the copy aside and the cut
-            for step, _ in steps:
-                if step.deed in ("cut", "replace"):
-                    _renew(step.file.path)
-        changing = [(step, kept) for step, kept in steps if not self._fits(step)]
-        for step, kept in changing:
-            if step.deed != "create":
-                _set_aside(step, kept, aside)
-        for path, mode in sorted(self._saved.directories.items()):
-            if place_of(path) in PLACES and not os.path.isdir(path):
-                os.makedirs(path, 0o700)
-                os.chmod(path, mode & 0o7777)
-        for step, kept in changing:
-            done.append((step, str(kept)))
-            self._do(step)
+def _dress(path: str, stamp: Stamp) -> None:
+    """Give what was made again its owner, mode and time."""
+    with contextlib.suppress(OSError, OverflowError):  # only root gives files away
+        os.chown(path, stamp.uid, stamp.gid, follow_symlinks=False)
+    if not os.path.islink(path):
+        os.chmod(path, stamp.mode & 0o7777)
+    os.utime(path, ns=(stamp.mtime_ns, stamp.mtime_ns), follow_symlinks=False)
 
-    def _fits(self, step: Step) -> bool:
-        if step.deed == "replace" and step.file.content is not None:
-            return filecmp.cmp(content_of(self._images, step.file.content), step.file.path, shallow=False)
-        return step.deed == "cut" and os.path.getsize(step.file.path) == step.file.size
 
-    def _do(self, step: Step) -> None:
-        file = step.file
-        if step.deed == "remove":
-            os.unlink(file.path)
-            return
-        if step.deed == "create":
-            os.makedirs(os.path.dirname(file.path), 0o700, exist_ok=True)
-        content = None if step.deed == "cut" or file.content is None else content_of(self._images, file.content)
-        _write(file.path, step.start, content)
-        if step.deed == "create":
-            os.chmod(file.path, file.mode & 0o777)
+def _changed_since(restart: Restart, saved: SavedFiles) -> tuple[str, ...]:
+    """Nobody knows who wrote these files, so they stay; if the job did, it may now do so a second time."""
+    known = {file.path for file in (*saved.files, *(saved.inputs or ()))}
+    working = [path for path, node in saved.nodes.items() if node.held] or list(saved.directories)
+    found = []
+    for entry in entries(working, MOST_LOOKED_AT):
+        with contextlib.suppress(OSError):
+            info = entry.stat(follow_symlinks=False)
+            own = entry.path in known or any(entry.path.startswith(path + "/") for path in restart.hidden)
+            if stat.S_ISREG(info.st_mode) and info.st_size and info.st_mtime_ns > restart.at_ns and not own:
+                found.append(entry.path)
+    return tuple(found)
 
 
 def _write(path: str, start: int, content: Path | None) -> None:
@@ -186,7 +184,7 @@ def _set_aside(step: Step, kept: Path, aside: Path) -> None:
     kept.parent.mkdir(parents=True, exist_ok=True)
     with open(step.file.path, "rb") as source, open(kept, "xb") as to:
         copy(source.fileno(), to.fileno(), step.start, os.fstat(source.fileno()).st_size)
-    shutil.copymode(step.file.path, kept)
+    shutil.copystat(step.file.path, kept)
     for path in (kept, *kept.parents):
         if path.is_relative_to(aside.parent):
             sync_path(path)

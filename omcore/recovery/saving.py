@@ -40,6 +40,7 @@ from omcore.types import JobId, NodeId, replace
 from omcore.users.rules import ROOT
 
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
+AGE_SLACK_S = 1.0  # the order, which tells the age of the job, was on its way for a while
 WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
 
 
@@ -77,6 +78,7 @@ class Saver:
 
     async def _take(self, home: NodeId, order: TakeCheckpoint) -> Manifest:
         job, serial = order.by.job, (order.by.generation, order.number)
+        since_ns = int((time.time() - about_of(order).age_s - AGE_SLACK_S) * 1e9)
         self._running(job, home)
         owner = Owner(self._jobs.permissions.looker, self._jobs.records.owner(job))
         uid = owner.account.uid if owner.account else ROOT
@@ -87,7 +89,7 @@ class Saver:
         async with self._turns[uid], self._keeper.filling(job, serial) as place:
             archive.need_room(place, 0, self._keeper.room(owner))
             async with self._images(self._running(job, home)[1], owner) as images:
-                manifest, at = await self._save(home, order, images, owner)
+                manifest, at = await self._save(home, order, images, owner, since_ns)
                 about_of(manifest)
                 manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
                 packing = archive.Packing(manifest, self._keeper.room(owner))
@@ -96,7 +98,7 @@ class Saver:
             if manifest.base is None:
                 await asyncio.to_thread((place / archive.BASE).unlink, True)
             faults.point("checkpoint.packed")
-            entry = Entry(manifest, at, await self._keeper.why_not(manifest, home, owner))
+            entry = Entry(manifest, at, await self._keeper.prospects.ever(Entry(manifest, at), home, owner))
             await self._keeper.finish(home, order.by, entry)
         return manifest
 
@@ -129,7 +131,9 @@ class Saver:
             raise NotMovable(f"It does not run on {self._context.info.name} just now.", "See: omview jobs")
         return held, pod
 
-    async def _save(self, home: NodeId, order: TakeCheckpoint, images: Images, owner: Owner) -> tuple[Manifest, float]:
+    async def _save(
+        self, home: NodeId, order: TakeCheckpoint, images: Images, owner: Owner, since_ns: int
+    ) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
         examined = await self._examining.examine(Examine(job, "close"), home)
         if fatal := next((check for check in examined.checks if check.fatal), None):
@@ -140,14 +144,14 @@ class Saver:
         held, pod = self._running(job, home)
         ties, seen = records.ties(job), records.files(job)
         tcp = "keep" if ties.own_net else fate
-        saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None)
+        saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
         # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
         freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, own, owner))
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
         files = cut.files
-        await owner.do(open_files.finish, files, os.dup(images.fd))
+        listed = await owner.do(open_files.finish, files, os.dup(images.fd))
         manifest = Manifest(
             job=job,
             serial=(order.by.generation, order.number),
@@ -165,6 +169,7 @@ class Saver:
             apart=seen.apart,
             taken=cut.taken,
             acked=cut.acked,
+            files=listed,
         )
         return manifest, cut.at
 

@@ -21,7 +21,7 @@ from omcore.errors import OmError
 from omcore.jobs.store import replace_file
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Base, Manifest, Serial
-from omcore.recovery.archive import ARCHIVE, BASE
+from omcore.recovery.archive import ARCHIVE, BASE, is_whole
 from omcore.trust.private_files import sync_path
 from omcore.trust.vault import seal, unseal, vault_key
 from omcore.types import JobId, NodeId
@@ -110,6 +110,22 @@ class Store:
                 if path.stat().st_size == base.size_bytes:
                     os.link(path, place / BASE)
                     return True
+        return False
+
+    def is_damaged(self, manifest: Manifest) -> bool:
+        """Test the archives of a checkpoint; only those are read that were touched since it was made.  Blocking."""
+        place = self.place(manifest.job, manifest.serial)
+        try:
+            made_ns = (place / ENTRY).stat().st_mtime_ns
+            for name in files_of(manifest):
+                of: Manifest | Base = manifest if name == ARCHIVE else manifest.whole
+                with open(place / name, "rb") as file:
+                    info = os.fstat(file.fileno())
+                    touched = info.st_size != of.size_bytes or info.st_mtime_ns > made_ns
+                    if touched and not is_whole(file.fileno(), manifest.job, of):
+                        return True
+        except OSError:
+            return True
         return False
 
     def size_of(self, job: JobId) -> int:

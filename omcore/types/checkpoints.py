@@ -37,7 +37,7 @@ class CheckpointView(msgspec.Struct, frozen=True):
     size_bytes: int  # on each disk
     freeze_s: float
     kept_on: tuple[str, ...]
-    goes_on: tuple[str, ...]  # those of them that could run the job when they got it
+    goes_on: tuple[str, ...]  # those of them that could run the job now
     why_not: str = ""  # of one that could not
 
 

@@ -48,7 +48,10 @@ def checkpoint(job: str) -> None:
 @click.argument("job", required=False)
 @as_json
 def checkpoints(job: str | None, as_json: bool) -> None:
-    """List the checkpoints of JOB, or of all jobs, on the nodes that answer; the newest first."""
+    """List the checkpoints of JOB, or of all jobs, on the nodes that answer; the newest first.
+
+    Each of these nodes looks whether the job could go on there with its files as they are now.
+    """
 
     async def session(client: Client) -> list[CheckpointView]:
         kept = await client.checkpoints()
@@ -62,7 +65,7 @@ def checkpoints(job: str | None, as_json: bool) -> None:
         click.echo("No checkpoints. A job gets them with: omview run --checkpoint 10m -- COMMAND")
     else:
         print_table(COLUMNS, [_row(one) for one in found])
-        for line in dict.fromkeys(f"{one.name}: {one.why_not}." for one in found if one.why_not):
+        for line in dict.fromkeys(f"{one.name} {one.why_not}" for one in found if one.why_not):
             click.echo(clean(line, 1000))
 
 
@@ -70,10 +73,11 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 @click.argument("job")
 @click.option("--at", default="", metavar="NO|TIME", help="From this checkpoint, or the last one up to 12:40.")
 @click.option("--on", default="", metavar="NODE", help="On this node; else where it ran, at home, or on a keeper.")
-@click.option("--as-is", is_flag=True, help="Go on although a log that it appends to was rotated or deleted since.")
+@click.option("--as-is", is_flag=True, help="Go on although a log was rotated, or files cannot be compared.")
+@click.option("--put-back", is_flag=True, help="Set aside inputs that were changed since, and put the old ones back.")
 @click.option("--dry-run", is_flag=True, help="Only say what it would cost; nothing is changed.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
-def restore(job: str, at: str, on: str, as_is: bool, dry_run: bool, yes: bool) -> None:
+def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bool, yes: bool) -> None:
     """Let the lost JOB go on from its last checkpoint, with its files and output put back to that moment.
 
     It asks where a silent node may still run the job. If the job's home is gone, a node that keeps the checkpoint
@@ -84,7 +88,7 @@ def restore(job: str, at: str, on: str, as_is: bool, dry_run: bool, yes: bool) -
         kept = await client.checkpoints()
         found = _find(await first_view(client), kept, job)
         number = number_at([one for one in kept if one.job == found.id], at, time.time()) if at else 0
-        wish = Restore(found.id, number, on, yes, as_is)
+        wish = Restore(found.id, number, on, yes, as_is, put_back=put_back)
         if dry_run or not yes:
             plan = await client.restore(replace(wish, dry=True))
             told = clean(f"{plan.text} {plan.risk}".rstrip(), 2000)

@@ -104,10 +104,11 @@ async def power_failures() -> None:
         await until(lambda: birch.node.context.is_lost(ash.node.me))
         await refused((await as_user(birch, BOB)).restore(requests.Restore(job.id, sure=True)), "not yours")
         with acting_as(ANA):
-            (work / "table").chmod(0o444)
-        await omview(birch, ANA, "restore", "--yes", "sim", fails="owner may not write")
+            (work / "table").unlink()
+            work.chmod(0o500)
+        await omview(birch, ANA, "restore", "--yes", "--put-back", "sim", fails="that its owner may change")
         with acting_as(ANA):
-            (work / "table").chmod((work / "log").stat().st_mode)
+            work.chmod(0o700)
         assert "goes on on birch" in await omview(birch, ANA, "restore", "--yes", "sim")
         await counts_on(Job(birch, job.id), work)
         await omview(birch, ANA, "kill", "sim")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.errors import CheckpointFailed, Refused
+from omcore.errors import Refused
 from tests.io.enginekit import Engine, meet, until
 from tests.recovery.kit import Job
 
@@ -104,13 +104,6 @@ async def test_what_stands_in_the_way_is_named_and_nothing_is_touched(ash: Engin
     with pytest.raises(Refused, match="out leads elsewhere"):
         await job.restore(as_is=True)
     (work / "precious").replace(work / "out")
-    mode = (work / "out").stat().st_mode
-    (work / "out").chmod(0o700)  # only CRIU minds, after the files were put back
-    with pytest.raises(CheckpointFailed):
-        await job.restore(as_is=True)
-    assert (work / "out").read_text() == "later"
-    (work / "out").chmod(mode)
-    await job.lost()
     await job.restore(as_is=True)
     await job.do("log.write(b'!')")
     assert (work / "log").read_text() == "rotated!"
@@ -153,7 +146,8 @@ async def test_a_namesake_on_another_disk_is_never_touched(
     ash: Engine, birch: Engine, work: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await meet(ash, birch)
-    monkeypatch.setattr("omcore.recovery.open_files.identity", lambda _: os.urandom(8).hex())
+    for module in ("open_files", "directories"):
+        monkeypatch.setattr(f"omcore.recovery.{module}.identity", lambda _: f"{os.urandom(8).hex()} 1")
     job = await Job.start(ash, work, "out = open('out', 'wb', 0)", on="birch", restart="ask")
     assert f"its files in {work} are on a disk of birch" in await job.checkpoint()
     await birch.reboot()

@@ -60,6 +60,7 @@ class Manifest(msgspec.Struct, frozen=True):
     taken: _Count  # of its input
     acked: tuple[_Count, _Count, _Count]  # its output from here on is in the image
     base: Base | None = None  # None: the archive is whole
+    files: bytes = b""  # see `omcore.recovery.saved_files.summary`
 
     @property
     def whole(self) -> Base:
@@ -92,11 +93,22 @@ class Standing(msgspec.Struct, frozen=True):
     holds: bool = False  # a copy of it is there, or is being made
 
 
+class Look(msgspec.Struct, frozen=True):
+    """The restart for which a keeper shall look at its files."""
+
+    running: bool = False  # the job is not lost yet
+    as_is: bool = False  # these two: see `omcore.protocol.requests.Restore`
+    put_back: bool = False
+    trying: bool = False  # it would be tried even if the last one failed
+
+
 class AskStandings(msgspec.Struct, frozen=True):
     """What do you know of this job?  None: of all jobs of which you keep checkpoints."""
 
     job: _Job | None = None
     user: str = ""  # of his jobs only
+    look: Look | None = None  # None: `Kept.why_not` is as it was when the checkpoint came
+    lost: tuple[_Job, ...] = ()  # for these, `look.running` does not hold
 
 
 class Standings(msgspec.Struct, frozen=True):
@@ -155,6 +167,7 @@ class PrepareRestart(msgspec.Struct, frozen=True):
     about: bytes
     as_is: bool
     unasked: bool  # no person chose this node: the job must find its very working directory
+    put_back: bool = False
 
 
 class RestartNow(msgspec.Struct, frozen=True):

@@ -50,6 +50,7 @@ class Said(msgspec.Struct, frozen=True):
     """An answer in words."""
 
     text: str
+    files: tuple[str, ...] = ()  # after `RestartNow`: closed files that have changed since the checkpoint
 
 
 class AskDrain(msgspec.Struct, frozen=True):

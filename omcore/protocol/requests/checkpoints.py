@@ -34,3 +34,4 @@ class Restore(msgspec.Struct, frozen=True):
     sure: bool = False  # a person vouches for the plan's risk
     as_is: bool = False  # logs that were rotated or replaced since are taken as they are
     dry: bool = False  # change nothing
+    put_back: bool = False  # inputs and logs that were changed since are set aside, and the old ones put back
