@@ -8,9 +8,9 @@ BIN := .venv/bin
 STAMP := .venv/.installed
 # Three at a time, also on two cores: many tests wait.
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
-FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py)
+FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -33,12 +33,18 @@ demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and 
 test-fast: venv ## The tests that need neither CRIU nor root: three minutes at most
 	@$(PYTEST) -m "not (long or slow or criu or lab)" $(FAST_TESTS)
 
-test: check apt criu ## What every change must pass: make check, the fast tests, real moves; twelve minutes at most
+test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; twelve minutes at most
+	@$(MAKE) -j2 check compile-tests
 	@$(PYTEST) -m "not long"
 
-test-all: check apt criu ## Every test, also those marked `long`
+test-all: venv apt criu ## Every test, also those marked `long`
+	@$(MAKE) -j2 check compile-tests
 	@bash tools/apt.sh chromium
 	@$(PYTEST)
+
+# Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
+compile-tests: venv
+	@$(BIN)/python -m pytest --collect-only >/dev/null || true
 
 check: venv ## Format, lint, types, import contracts, generated pages
 	@$(BIN)/ruff format --check .

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import compileall
+import gc
 import signal
 import subprocess
 import sys
@@ -30,6 +31,13 @@ def pytest_configure(config: pytest.Config) -> None:
     if not hasattr(config, "workerinput"):
         for package in ("omcore", "omview"):
             compileall.compile_dir(config.rootpath / package, quiet=2)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector off the modules and tests just loaded; it took over a fifth of the app's tests."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(10_000)
 
 
 @pytest.fixture(autouse=True, scope="session")
