@@ -11,6 +11,7 @@ from omcore.checkpoint.criu import find_criu
 from omcore.errors import LabError
 from omcore.paths import SHARED_MEMORY
 from tests.chaos.plan import draw
+from tests.tiers import long_except
 from tools.chaos import chaos
 
 pytestmark = [
@@ -39,7 +40,7 @@ def test_the_seeds_have_jobs_of_every_kind() -> None:
     assert sum(not draw(seed).kinds for group in SEEDS for seed in group) >= 5
 
 
-@pytest.mark.parametrize("seeds", [*SEEDS, PARTS], ids=lambda seeds: "-".join(map(str, seeds)))
+@pytest.mark.parametrize("seeds", long_except([*SEEDS, PARTS], SEEDS[0]), ids=lambda seeds: "-".join(map(str, seeds)))
 async def test_nothing_is_lost_or_done_twice(seeds: tuple[int, ...]) -> None:
     try:
         results = await chaos(list(seeds), labs=1)

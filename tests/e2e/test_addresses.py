@@ -140,6 +140,7 @@ def test_a_connection_to_the_outside_survives_every_hop(cluster: Cluster, server
         await_nothing(cluster, node)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("cannot_restore")
 def test_a_move_that_is_taken_back_gives_the_address_back(cluster: Cluster, server: Server) -> None:
     job = talker(cluster, "returns", f"own={ADDRESS}")
@@ -157,6 +158,7 @@ def test_a_move_that_is_taken_back_gives_the_address_back(cluster: Cluster, serv
         await_nothing(cluster, node)
 
 
+@pytest.mark.long
 def test_an_engine_that_starts_again_takes_the_address_up_or_away(cluster: Cluster, server: Server) -> None:
     job = talker(cluster, "lasting", f"own={ADDRESS}")
     cluster.restart("node1")
@@ -172,6 +174,7 @@ def test_an_engine_that_starts_again_takes_the_address_up_or_away(cluster: Clust
     await_nothing(cluster, "node2")
 
 
+@pytest.mark.long
 def test_addresses_that_cannot_be_had(cluster: Cluster) -> None:
     taken = address_of(cluster, "node2")
     run = ("run", "--net")

@@ -81,6 +81,7 @@ def test_a_program_in_a_shell_goes_and_comes_home(cluster: Cluster, shell: Scree
     assert not cluster.leftovers()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("vim"), reason="no vim")
 def test_an_editor_keeps_its_screen(cluster: Cluster, shell: Screen) -> None:
     text = cluster.shared / "text"
@@ -98,6 +99,7 @@ def test_an_editor_keeps_its_screen(cluster: Cluster, shell: Screen) -> None:
     shell.wait("status=0")
 
 
+@pytest.mark.long
 def test_a_program_with_udp_sockets_answers_from_where_it_went(cluster: Cluster, shell: Screen) -> None:
     (cluster.shared / "datagrams.py").write_text(DATAGRAMS)
     shell.wait(r"\$ ")
@@ -131,6 +133,7 @@ def address_of(cluster: Cluster, node: str) -> str:
     return shown.split()[3].partition("/")[0]
 
 
+@pytest.mark.long
 def test_refusals_are_sentences(cluster: Cluster, shell: Screen) -> None:
     shell.wait(r"\$ ")
     shell.type("echo pid=$$.\r")

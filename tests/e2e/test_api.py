@@ -26,6 +26,7 @@ def begin(cluster: Cluster, title: str, *words: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, cwd=cluster.shared, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
+@pytest.mark.long
 def test_the_first_program_prints_the_loads_of_all_nodes(cluster: Cluster) -> None:
     with begin(cluster, "Watch the loads of all nodes") as program:
         assert program.stdout is not None
@@ -47,6 +48,7 @@ def test_the_second_program_moves_what_it_starts_and_ends_as_that_does(cluster: 
     counted(out, 1)
 
 
+@pytest.mark.long
 def test_the_second_program_says_in_words_what_is_wrong(cluster: Cluster) -> None:
     status, out, err = finish(begin(cluster, "Start a job, move it, wait for it", "node9", "true"))
     assert (status, out) == (1, b"")

@@ -128,6 +128,7 @@ def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster,
     counted(out)
 
 
+@pytest.mark.long
 def test_every_screen_tells_of_a_job_and_its_cluster(cluster: Cluster, app: Tmux) -> None:
     job = cluster.ticker("seen")
     app.wait(r"(?s)node1.*node2.*node3.*started +seen")
@@ -155,6 +156,7 @@ def test_every_screen_tells_of_a_job_and_its_cluster(cluster: Cluster, app: Tmux
     finish(job)
 
 
+@pytest.mark.long
 def test_a_line_for_a_shell_is_run_read_attached_to_and_left(app: Tmux) -> None:
     for keys, seen in (
         ((), r"(?s)node1.*node2.*node3"),
@@ -174,6 +176,7 @@ def test_a_line_for_a_shell_is_run_read_attached_to_and_left(app: Tmux) -> None:
         app.wait(seen)
 
 
+@pytest.mark.long
 def test_every_size_is_drawn(app: Tmux) -> None:
     app.wait(r"(?s)node1.*node2.*node3")
     for cols, rows in ((80, 24), (200, 60), (60, 16), (38, 9), (18, 2), (160, 50)):

@@ -97,6 +97,7 @@ def test_what_is_missing_is_named_with_the_fix_or_goes_along_once(cluster: Clust
     assert cluster.leftovers() == []
 
 
+@pytest.mark.long
 def test_a_job_started_so_takes_its_files_along_each_time(cluster: Cluster, distribution: str) -> None:
     job = reader(cluster, "takes", "--files", "ship")
     moved(cluster, "takes", "node2")
@@ -108,6 +109,7 @@ def test_a_job_started_so_takes_its_files_along_each_time(cluster: Cluster, dist
     ended(cluster, "takes", job)
 
 
+@pytest.mark.long
 def test_another_version_in_its_place_is_hidden_by_ours(cluster: Cluster, distribution: str) -> None:
     make = f"mkdir {PLACE} && head -c 3000000 /dev/zero > {PLACE}/data && cp /bin/sh {PLACE}/python"
     assert cluster.on("node2", "sh", "-c", make).returncode == 0
@@ -119,6 +121,7 @@ def test_another_version_in_its_place_is_hidden_by_ours(cluster: Cluster, distri
     ended(cluster, "other", job)
 
 
+@pytest.mark.long
 def test_what_is_open_for_writing_does_not_exist_twice(cluster: Cluster, distribution: str) -> None:
     log, stop = f"{PLACE}/log", cluster.shared / "stop-writer"
     stop.unlink(missing_ok=True)
@@ -133,6 +136,7 @@ def test_what_is_open_for_writing_does_not_exist_twice(cluster: Cluster, distrib
     assert finish(job)[0] == 6
 
 
+@pytest.mark.long
 def test_on_a_shared_file_system_a_log_is_the_same_file(cluster: Cluster) -> None:
     log, stop = cluster.shared / "log", cluster.shared / "stop-logger"
     stop.unlink(missing_ok=True)
@@ -210,6 +214,7 @@ def test_home_s_files_are_the_guest_s_wherever_it_is(cluster: Cluster, served: s
     cluster.on("node2", "umount", "-l", cat)
 
 
+@pytest.mark.long
 def test_while_home_cannot_be_reached_its_files_wait(cluster: Cluster, served: str) -> None:
     stop = f"{PLACE}/stop"
     script = f"exec 3>>{PLACE}/log; n=0; while ! test -e {stop}; do echo $n >&3; n=$((n+1)); sleep 0.02; done; exit 6"

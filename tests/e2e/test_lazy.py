@@ -29,6 +29,7 @@ def frozen(cluster: Cluster, node: str, job: str) -> str:
     return cluster.on(node, "sh", "-c", script).stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["node1", "node2"])
 def test_an_engine_that_dies_in_the_tail_loses_nothing(cluster: Cluster, victim: str) -> None:
     words = ("--name", f"big-{victim}", "--lazy", "--", "python3", "-c", BIG, "300")

@@ -31,6 +31,7 @@ def test_a_python_job_hops_and_comes_home_and_its_output_is_whole(cluster: Clust
     assert cluster.leftovers() == []
 
 
+@pytest.mark.long
 def test_what_can_move_is_said_before_and_the_forecast_after(cluster: Cluster) -> None:
     machines = json.loads(cluster.omview("node1", "matrix", "--json").stdout)
     assert [node["name"] for node in machines["nodes"]] == ["node1", "node2", "node3"]
@@ -50,6 +51,7 @@ def test_what_can_move_is_said_before_and_the_forecast_after(cluster: Cluster) -
     assert finish(job)[0] == 0
 
 
+@pytest.mark.long
 def test_a_bash_pipeline_moves_as_a_whole(cluster: Cluster) -> None:
     stop = cluster.shared / "stop-pipeline"
     script = (
@@ -68,6 +70,7 @@ def test_a_bash_pipeline_moves_as_a_whole(cluster: Cluster) -> None:
     assert sums == [b"%d" % (n * (n + 1)) for n in range(len(sums))]
 
 
+@pytest.mark.long
 def test_an_sqlite_writer_keeps_every_row(cluster: Cluster) -> None:
     base = cluster.shared / "rows.db"
     script = (
@@ -95,6 +98,7 @@ def test_an_sqlite_writer_keeps_every_row(cluster: Cluster) -> None:
     assert found == list(range(len(found)))
 
 
+@pytest.mark.long
 def test_whoever_asks_sees_the_steps(cluster: Cluster) -> None:
     job = cluster.ticker("guided")
     cluster.until("guided", "node2", state="running")  # that has to hear of it first
@@ -133,6 +137,7 @@ def test_a_terminal_program_keeps_its_terminal(cluster: Cluster) -> None:
         screen.close()
 
 
+@pytest.mark.long
 def test_stdin_through_a_pipe_arrives_once_and_in_order(cluster: Cluster) -> None:
     job = cluster.start("node1", "--name", "reader", "--", "sha256sum", stdin=subprocess.PIPE)
     sent = hashlib.sha256()
@@ -163,6 +168,7 @@ def test_stdin_through_a_pipe_arrives_once_and_in_order(cluster: Cluster) -> Non
     assert out.split()[0].decode() == sent.hexdigest()
 
 
+@pytest.mark.long
 def test_death_by_a_signal_on_another_host_is_seen_at_home(cluster: Cluster) -> None:
     job = cluster.start("node1", "--name", "victim", "--", "sleep", "1000")
     cluster.until("victim", state="running")
@@ -172,6 +178,7 @@ def test_death_by_a_signal_on_another_host_is_seen_at_home(cluster: Cluster) -> 
     assert status in (-9, 137)
 
 
+@pytest.mark.long
 def test_four_jobs_move_at_once(cluster: Cluster) -> None:
     names = [f"four{n}" for n in range(4)]
     jobs = [cluster.ticker(name) for name in names]
@@ -203,12 +210,14 @@ def test_a_killed_engine_loses_nothing_whatever_role_it_had(cluster: Cluster) ->
     counted(out)
 
 
+@pytest.mark.long
 def test_a_job_may_start_elsewhere_and_its_terminal_is_here(cluster: Cluster) -> None:
     job = cluster.start("node1", "--on", "node3", "--name", "away", "--", "sh", "-c", "uname -n; exit 5")
     status, out, _ = finish(job)
     assert (status, out) == (5, b"node3\n")
 
 
+@pytest.mark.long
 def test_a_stopped_job_moves_and_stays_stopped(cluster: Cluster) -> None:
     assert cluster.omview("node1", "run", "--detach", "--name", "halted", "--", "sleep", "500").returncode == 0
     assert cluster.omview("node1", "kill", "-s", "STOP", "halted").returncode == 0
@@ -220,6 +229,7 @@ def test_a_stopped_job_moves_and_stays_stopped(cluster: Cluster) -> None:
     assert cluster.omview("node1", "kill", "halted").returncode == 0
 
 
+@pytest.mark.long
 def test_big_memory_moves_whole(cluster: Cluster) -> None:
     script = (
         "import os, hashlib, sys\n"

@@ -51,6 +51,7 @@ print("sent", len(listener.accept()[0].makefile("rb").read()))
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give hosts addresses of IPv6")
 def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
     for number in (1, 3):  # node2 has no IPv6
@@ -68,6 +69,7 @@ def test_four_jobs_move_at_once_with_all_kinds_of_traffic(scene: Scene) -> None:
         assert scene.figures(job)["rounds"] > 4
 
 
+@pytest.mark.long
 def test_uploads_go_on_that_the_kernel_kept_sending_during_the_dump(scene: Scene) -> None:
     server = scene.beside("node3", *TRAFFIC, "serve", "7000")
     assert server.stdout is not None
@@ -106,6 +108,7 @@ def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> Non
     eventually(lambda: not scene.sh("node1", "ss -Hltn sport 8081; pgrep -f 'pass[t].* --fd' || true"))
 
 
+@pytest.mark.long
 def test_of_homes_loopback_a_job_reaches_the_named_ports_and_the_name_server(scene: Scene) -> None:
     for port in ("7000", "7002"):
         scene.beside("node1", *TRAFFIC, "serve", port)
@@ -118,6 +121,7 @@ def test_of_homes_loopback_a_job_reaches_the_named_ports_and_the_name_server(sce
     ]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give one host other files in /etc")
 def test_names_resolve_as_at_home(scene: Scene) -> None:
     scene.beside("node1", *TRAFFIC, "names", "127.0.0.53", "10.77.0.99")
@@ -130,6 +134,7 @@ def test_names_resolve_as_at_home(scene: Scene) -> None:
     assert ended_well(job).split() == ["10.77.0.99", "db.home.test", "10.77.0.98", "printer"]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give one host other files in /etc")
 @pytest.mark.parametrize("server", ["10.78.0.1", "fd78::1", "127.0.0.53"])
 def test_a_lookup_that_fails_at_once_at_home_does_so_in_the_job(scene: Scene, server: str) -> None:
@@ -138,6 +143,7 @@ def test_a_lookup_that_fails_at_once_at_home_does_so_in_the_job(scene: Scene, se
     assert scene.run("--net", "home", "timeout", "20", "getent", "hosts", "db.home.test").returncode == 2
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give hosts addresses of IPv6")
 @pytest.mark.parametrize("family", ["-4", "-6"])
 def test_a_home_with_routes_of_one_family_serves_both(scene: Scene, family: str) -> None:
@@ -151,6 +157,7 @@ def test_a_home_with_routes_of_one_family_serves_both(scene: Scene, family: str)
     assert ended_well(job).split() == ["up", "fd77::1"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("then", ["moves", "ends"])
 def test_what_a_job_wrote_before_it_closed_still_arrives(scene: Scene, then: str) -> None:
     reader = scene.beside("node3", sys.executable, "-c", READS_LATE)
@@ -163,6 +170,7 @@ def test_what_a_job_wrote_before_it_closed_still_arrives(scene: Scene, then: str
     assert ended_well(reader) == sent
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("host", [SERVER, "127.0.0.1"])
 def test_a_moved_connection_keeps_its_short_timer_and_its_large_segments(scene: Scene, host: str) -> None:
     scene.beside("node3" if host == SERVER else "node1", *TRAFFIC, "serve", "7000")
@@ -173,6 +181,7 @@ def test_a_moved_connection_keeps_its_short_timer_and_its_large_segments(scene: 
     assert segment > 9000
 
 
+@pytest.mark.long
 def test_a_caller_that_the_job_leaves_waiting_keeps_it_where_it_is(scene: Scene) -> None:
     job = scene.job("deaf", "--port", "7001", sys.executable, "-c", READS_LATE)
     scene.sh("node3", f"bash -c 'echo hello > /dev/tcp/{HOME}/7001'")
@@ -194,6 +203,7 @@ def test_connections_survive_a_move_that_is_taken_back_and_engines_that_die(scen
     scene.figures(job)
 
 
+@pytest.mark.long
 def test_the_settings_choose_the_net_and_limit_it(scene: Scene) -> None:
     for port in ("7000", "7002"):
         scene.beside("node3", *TRAFFIC, "serve", port)
@@ -208,6 +218,7 @@ def test_the_settings_choose_the_net_and_limit_it(scene: Scene) -> None:
     assert scene.run("--net", "host", *each).stdout.split() == [GUEST, GUEST]
 
 
+@pytest.mark.long
 def test_a_job_without_traffic_has_no_passt_and_its_children_stay_with_it(scene: Scene) -> None:
     job = scene.job("family", "sh", "-c", "sleep 4711 & echo up; read go")
     eventually(lambda: not scene.sh("node1", "pgrep -f 'pass[t].* --fd' || true"))
@@ -222,6 +233,7 @@ def test_a_job_without_traffic_has_no_passt_and_its_children_stay_with_it(scene:
     ended_well(job)
 
 
+@pytest.mark.long
 def test_a_person_is_asked_once(scene: Scene) -> None:
     for answer, expected in (("n\n", "was not started"), ("y\n", "ran"), ("", "^ran")):
         screen = Screen(scene.cluster.words("node1", "sh", "-ic", "omview run --net home echo ran"))

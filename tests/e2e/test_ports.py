@@ -73,6 +73,7 @@ def test_the_stated_ports_are_enough_for_images_and_files(cluster: Cluster, serv
     ended(cluster, "at-home", rooted)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("walled", "verdict"), [("rejected", REJECT), ("dropped", "drop")])
 def test_a_closed_port_is_named_beforehand_with_what_opens_it(
     cluster: Cluster, wall: Wall, walled: str, verdict: str
@@ -107,6 +108,7 @@ def test_a_closed_port_is_named_beforehand_with_what_opens_it(
     counted(out)
 
 
+@pytest.mark.long
 def test_a_node_that_nobody_can_dial_takes_part(cluster: Cluster, served: str, wall: Wall) -> None:
     wall("node2", "22", "drop")
     cluster.restart("node2")  # the connections to it end
@@ -125,6 +127,7 @@ def test_a_node_that_nobody_can_dial_takes_part(cluster: Cluster, served: str, w
     ended(cluster, "behind", shipped)
 
 
+@pytest.mark.long
 def test_a_port_that_closes_unnoticed_stops_no_move(cluster: Cluster, wall: Wall) -> None:
     job = cluster.ticker("unnoticed")
     cluster.restart("node2")
@@ -138,6 +141,7 @@ def test_a_port_that_closes_unnoticed_stops_no_move(cluster: Cluster, wall: Wall
     counted(out)
 
 
+@pytest.mark.long
 def test_a_home_that_nobody_can_dial_lends_its_files_and_network(scene: Scene, served: str, wall: Wall) -> None:
     cluster = scene.cluster
     scene.beside("node3", *TRAFFIC, "serve", "7000")
@@ -164,6 +168,7 @@ def test_a_home_that_nobody_can_dial_lends_its_files_and_network(scene: Scene, s
     assert scene.sh("node1", f"cat {PLACE}/heard").split() == ["node3", "node2", "restarted", "cut"]
 
 
+@pytest.mark.long
 def test_a_home_s_network_needs_a_port_of_one_of_the_two(scene: Scene, wall: Wall) -> None:
     scene.beside("node3", *TRAFFIC, "serve", "7000")
     words = ("--on", "node2", "--net", "home", *TRAFFIC, "who", SERVER, "7000")

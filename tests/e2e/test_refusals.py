@@ -65,10 +65,12 @@ def test_unknown_names(cluster: Cluster, ticker: str) -> None:
     assert cluster.omview("node1", "migrate").returncode == 2
 
 
+@pytest.mark.long
 def test_it_is_there_already(cluster: Cluster, ticker: str) -> None:
     refused(cluster.omview("node1", "migrate", ticker, "home"), "already")
 
 
+@pytest.mark.long
 def test_a_locked_job_stays(cluster: Cluster, ticker: str) -> None:
     assert cluster.omview("node2", "lock", ticker).returncode == 0
     refused(cluster.omview("node1", "migrate", ticker, "node2"), "locked", "unlock")
@@ -76,6 +78,7 @@ def test_a_locked_job_stays(cluster: Cluster, ticker: str) -> None:
     assert cluster.omview("node1", "unlock", ticker).returncode == 0
 
 
+@pytest.mark.long
 def test_io_uring_is_named(cluster: Cluster) -> None:
     job = cluster.start("node1", "--name", "ring", "--", "python3", "-c", IO_URING)
     try:
@@ -89,6 +92,7 @@ def test_io_uring_is_named(cluster: Cluster) -> None:
         finish(job)
 
 
+@pytest.mark.long
 def test_an_outside_unix_stream_is_named(cluster: Cluster) -> None:
     path = cluster.shared / "outside.sock"
     server = subprocess.Popen(
@@ -137,6 +141,7 @@ def test_a_file_that_only_home_has_is_named(cluster: Cluster) -> None:
         cluster.on("node1", "umount", "-l", "/mnt")
 
 
+@pytest.mark.long
 def test_a_full_destination_refuses_and_the_job_goes_on(cluster: Cluster, ticker: str) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can make a host's /dev/shm small")
@@ -149,6 +154,7 @@ def test_a_full_destination_refuses_and_the_job_goes_on(cluster: Cluster, ticker
     cluster.migrate(ticker, "node2")
 
 
+@pytest.mark.long
 def test_a_destination_without_criu_or_with_an_old_one(cluster: Cluster, ticker: str) -> None:
     old = cluster.shared / "old" / "criu"
     old.parent.mkdir()
@@ -188,6 +194,7 @@ def test_a_restore_that_fails_takes_the_move_back(cluster: Cluster, ticker: str)
     assert cluster.leftovers() == []
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("cannot_restore")
 def test_a_job_with_locks_is_rebuilt_where_it_was(cluster: Cluster) -> None:
     lock, stop = cluster.shared / "lock", cluster.shared / "stop-locker"
@@ -210,6 +217,7 @@ def test_a_job_with_locks_is_rebuilt_where_it_was(cluster: Cluster) -> None:
     assert cluster.leftovers() == []
 
 
+@pytest.mark.long
 def test_a_destination_that_dies_in_the_middle(cluster: Cluster) -> None:
     script = (
         "import os, sys\n"
@@ -238,6 +246,7 @@ def test_a_destination_that_dies_in_the_middle(cluster: Cluster) -> None:
     assert cluster.leftovers() == []
 
 
+@pytest.mark.long
 def test_a_corrupt_configuration_and_a_second_engine(cluster: Cluster) -> None:
     refused(cluster.omview("node1", "serve"), "engine", "hint")
     script = (

@@ -47,6 +47,7 @@ def test_a_job_that_ends_elsewhere_leaves_its_results_at_home(cluster: Cluster) 
     assert cluster.leftovers() == []
 
 
+@pytest.mark.long
 def test_a_job_that_began_elsewhere_leaves_its_results_at_home(cluster: Cluster) -> None:
     job = worker(cluster, "abroad", "--on", "node2")
     assert finish_with_a_line(job)[:2] == (7, b"data\n")
@@ -54,6 +55,7 @@ def test_a_job_that_began_elsewhere_leaves_its_results_at_home(cluster: Cluster)
     assert read(cluster, "node2", "abroad") == ""
 
 
+@pytest.mark.long
 def test_a_directory_in_run_goes_along(cluster: Cluster) -> None:
     """With the program that works there, as gpg's agent does."""
     script = "mkdir /run/agent; cd /run/agent; echo kept > file; echo up; read line; cat file"

@@ -12,6 +12,7 @@ import pytest
 
 from tests.e2e.kit import SECONDS, Cluster, Screen, finish
 from tests.io.enginekit import until
+from tests.tiers import long_except
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -134,7 +135,7 @@ def start(cluster: Cluster, place: Path, script: str) -> subprocess.Popen[bytes]
     return job
 
 
-@pytest.mark.parametrize("pattern", PATTERNS)
+@pytest.mark.parametrize("pattern", long_except(PATTERNS, "bash shares input", "make with a sub-make"))
 async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, pattern: str) -> None:
     if not shutil.which(pattern.split()[0]):
         pytest.skip("make test-kinds installs it")
@@ -152,6 +153,7 @@ async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, patter
     assert sorted(out.splitlines()) == sorted(plain.stdout.splitlines())
 
 
+@pytest.mark.long
 async def test_a_sub_make_stays_with_its_tokens(cluster: Cluster, place: Path) -> None:
     job = start(cluster, place, "make -j4")
     await child(place, "c")
@@ -161,6 +163,7 @@ async def test_a_sub_make_stays_with_its_tokens(cluster: Cluster, place: Path) -
     assert finish(job)[::2] == (0, b"")
 
 
+@pytest.mark.long
 async def test_a_file_in_tmp_that_two_write_keeps_them_together(cluster: Cluster, place: Path) -> None:
     job = start(cluster, place, "exec 5>>/tmp/both.$$; ./work a; rm /tmp/both.$$")
     assert "both have /tmp/both." in cluster.omview("node1", "migrate", await child(place, "a"), "node2").stderr
@@ -168,6 +171,7 @@ async def test_a_file_in_tmp_that_two_write_keeps_them_together(cluster: Cluster
     assert finish(job)[::2] == (0, b"")
 
 
+@pytest.mark.long
 async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cluster: Cluster, place: Path) -> None:
     job = start(
         cluster, place, "./work a sh -c 'echo part >>/tmp/two' & read; read; read; echo job >>/tmp/two; :>go; wait"
@@ -178,6 +182,7 @@ async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cl
     assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
 
 
+@pytest.mark.long
 async def test_job_control_of_an_interactive_shell(cluster: Cluster, place: Path) -> None:
     words = cluster.words("node1", "omview", "run", "--name", place.name, "--", "env", "PS1=$ ", "bash", "--norc", "-i")
     screen = Screen(words, cwd=place)

@@ -21,12 +21,14 @@ def test_pipes_and_redirections(cluster: Cluster) -> None:
     assert (cluster.shared / "err").read_text() == "e\n"
 
 
+@pytest.mark.long
 def test_a_reader_that_leaves_early_ends_the_writer(cluster: Cluster) -> None:
     answer = cluster.on("node1", "sh", "-c", "omview run --name writer2 -- yes | head -n 2")
     assert answer.stdout == "y\ny\n"
     cluster.until("writer2", state="ended")
 
 
+@pytest.mark.long
 def test_megabytes_arrive_whole(cluster: Cluster) -> None:
     job = cluster.start("node1", "--", "sh", "-c", "seq 2000000")
     status, out, _ = finish(job)
@@ -34,6 +36,7 @@ def test_megabytes_arrive_whole(cluster: Cluster) -> None:
     assert out == b"".join(b"%d\n" % n for n in range(1, 2_000_001))
 
 
+@pytest.mark.long
 def test_job_control_in_a_shell(cluster: Cluster) -> None:
     shell = Screen(cluster.words("node1", "bash", "--norc", "--noprofile", "-i"), cwd=cluster.shared)
     try:
@@ -86,6 +89,7 @@ def test_detach_attach_and_logs(cluster: Cluster) -> None:
     assert "on node2" in kept.stdout
 
 
+@pytest.mark.long
 def test_a_caller_without_a_terminal_gets_none(cluster: Cluster) -> None:
     script = "import os; print([os.isatty(fd) for fd in (0, 1, 2)])"
     job = cluster.start("node1", "--", "python3", "-c", script)
@@ -98,6 +102,7 @@ def test_a_caller_without_a_terminal_gets_none(cluster: Cluster) -> None:
         terminal.close()
 
 
+@pytest.mark.long
 def test_a_deputy_goes_on_with_the_next_engine(cluster: Cluster) -> None:
     job = cluster.ticker("patient")
     cluster.restart("node1")
@@ -108,6 +113,7 @@ def test_a_deputy_goes_on_with_the_next_engine(cluster: Cluster) -> None:
     counted(out)
 
 
+@pytest.mark.long
 def test_signals_reach_the_job(cluster: Cluster) -> None:
     script = "trap 'echo got; exit 3' USR1; echo up; while :; do sleep 0.05; done"
     job = cluster.start("node1", "--name", "trap", "--", "sh", "-c", script, stderr=subprocess.DEVNULL)

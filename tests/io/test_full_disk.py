@@ -14,7 +14,7 @@ import pytest
 
 from omcore.paths import SHARED_MEMORY
 
-pytestmark = [pytest.mark.slow, pytest.mark.lab]
+pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.lab]
 UNSHARE = ("unshare", "--user", "--map-root-user", "--mount", "--propagation", "private")
 
 

@@ -27,7 +27,7 @@ from omcore.errors import LabError
 from omcore.lab import LabStatus, cgroups, record
 from omcore.linux.proc import TICKS_PER_S, stat, visible_pids
 
-pytestmark = [pytest.mark.lab, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.slow]
 
 SECONDS = 60.0
 ENGINE = ("sleep", "infinity")

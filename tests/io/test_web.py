@@ -128,6 +128,7 @@ async def until_tab(page: Page, after: int) -> int:
     return found[0]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(find_chromium() is None, reason="no Chromium: apt install chromium")
 async def test_a_real_browser_shows_the_app_of_an_ordinary_user_and_its_keys_work(places: Path) -> None:

@@ -57,6 +57,7 @@ def as_nobody(command: list[str], where: Path, timeout: float) -> subprocess.Com
     become = "setpriv --reuid=61235 --regid=61235 --clear-groups --bounding-set=-all --inh-caps=-all --no-new-privs"
     script = " && ".join([*(covering.cover(above) for above in closed if above), f'exec {become} "$@"'])
     home = {"HOME": "/dev/shm", "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
+    home["PYTEST_ADDOPTS"] = ""  # they may name a report of the outer run
     return subprocess.run(
         ["unshare", "-m", "sh", "-c", script, "as-nobody", *command],
         cwd=where,

@@ -13,6 +13,7 @@ from omcore.paths import SHARED_MEMORY
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Pair, Unable, Who, pair
 from tests.kinds.table import IMPOSSIBLE, KINDS, LIGHT
+from tests.tiers import long_except
 
 pytestmark = [
     pytest.mark.slow,
@@ -26,6 +27,8 @@ USER_TOO = (
     " tcp-inside unix-inside signals daemon beside seccomp traced"
 ).split()
 """What an ordinary user's pods do otherwise, and some of what they must do the same; all of it: make test-kinds."""
+ALWAYS_AS_ROOT = "python-threads fork-storm locks epoll-eventfd tcp-listener unix-outside terminal-inside".split()
+ALWAYS_AS_USER = "python-processes sqlite inotify".split()
 
 
 class Pairs(dict[str, "Pair | str"]):
@@ -69,13 +72,13 @@ def carry_out(pairs: Pairs, who: Who, name: str) -> None:
 
 @pytest.mark.xdist_group("kinds-root")
 @pytest.mark.skipif(os.geteuid() != 0, reason="root's pods")
-@pytest.mark.parametrize("name", [kind.name for kind in LIGHT])
+@pytest.mark.parametrize("name", long_except([kind.name for kind in LIGHT], *ALWAYS_AS_ROOT))
 def test_as_root(pairs: Pairs, name: str) -> None:
     carry_out(pairs, "root", name)
 
 
 @pytest.mark.xdist_group("kinds-user")
-@pytest.mark.parametrize("name", USER_TOO)
+@pytest.mark.parametrize("name", long_except(USER_TOO, *ALWAYS_AS_USER))
 def test_as_an_ordinary_user(pairs: Pairs, name: str) -> None:
     carry_out(pairs, "user", name)
 

@@ -38,6 +38,7 @@ def place() -> Iterator[Path]:
         yield Path(name)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.criu
 @pytest.mark.lab

@@ -87,6 +87,7 @@ def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commi
         counted(out)
 
 
+@pytest.mark.long
 def test_a_job_moves_right_after_its_node_got_a_new_engine(mixed: Cluster) -> None:
     job = mixed.ticker("restarts")
     for _ in range(3):

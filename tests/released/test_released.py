@@ -12,8 +12,10 @@ import pytest
 
 from omcore.checkpoint.criu import find_criu
 from tests.released import surface
+from tests.tiers import long_except
 
 HERE = Path(__file__).parent
+LATEST = "state-9fb4ecb.tar.xz"
 PROMISED = {line for path in HERE.glob("surface-*.txt") for line in path.read_text("utf-8").splitlines()}
 PRINTED = {line for line in PROMISED if line.startswith("printed ")}
 OF_FAILURES = {f"printed omview migrate surface node2: .{field}" for field in ("error", "hint")}  # ours succeeds
@@ -39,7 +41,7 @@ def test_every_json_field_is_still_printed_and_is_in_the_manual() -> None:
 
 @as_root
 @pytest.mark.lab
-@pytest.mark.parametrize("state", sorted(path.name for path in HERE.glob("state-*.tar.xz")))
+@pytest.mark.parametrize("state", long_except(sorted(path.name for path in HERE.glob("state-*.tar.xz")), LATEST))
 def test_stored_state_opens_whole(state: str) -> None:
     words = [
         sys.executable,

@@ -26,6 +26,7 @@ def run(jobs: list[Job], nodes: int, policy: Policy = Policy.BALANCE, seed: int 
 IDENTICAL = {16: (300, 0), 17: (450, 1), 25: (525, 9), 40: (750, 18)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", IDENTICAL)
 def test_identical_jobs_end_within_a_fortieth_of_the_optimum(count: int) -> None:
     optimal, moves = IDENTICAL[count]
@@ -37,6 +38,7 @@ def test_identical_jobs_end_within_a_fortieth_of_the_optimum(count: int) -> None
     assert run(jobs, 16, Policy.OPTIMAL).makespan == pytest.approx(optimal, abs=0.01)
 
 
+@pytest.mark.long
 def test_random_lengths_end_almost_as_with_free_moves() -> None:
     jobs = together(40, lengths("uniform:0:600"), "all", 16, Random(0), ONE_SECOND)
     found = run(jobs, 16)
@@ -67,6 +69,7 @@ def test_no_herd_on_a_newcomer() -> None:
     assert 1 <= found.migrations <= 3
 
 
+@pytest.mark.long
 def test_a_difference_of_one_job_moves_nothing_in_ten_minutes() -> None:
     jobs = [Job(1e6, node=index % 16, rss_bytes=ONE_SECOND) for index in range(24)]
     assert BalanceSim([Machine()] * 16).run(jobs, until=600.0).migrations == 0
@@ -87,6 +90,7 @@ def test_ushering_makes_room_before_load_is_looked_at() -> None:
     assert first.dest == 1
 
 
+@pytest.mark.long
 def test_heavy_tailed_jobs_gain_and_the_young_stay() -> None:
     rng = Random(3)
     jobs = arriving(3000, lengths("pareto"), "uneven", 16, 0.5, rng, lambda rng: int(rng.expovariate(1.0) * 110e6))

@@ -36,6 +36,7 @@ def test_ages_at_16_nodes_meet_the_table(window: int, average: float, greatest: 
     assert oldest == pytest.approx(greatest, rel=0.12)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(("window", "average", "greatest"), [(32, 6.88, 22.8), (128, 4.92, 7.4)])
 def test_ages_at_128_nodes_meet_the_table_and_the_formula(window: int, average: float, greatest: float) -> None:
@@ -45,6 +46,7 @@ def test_ages_at_128_nodes_meet_the_table_and_the_formula(window: int, average: 
     assert oldest == pytest.approx(greatest, rel=0.08)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_start_drawn_from_the_law_is_where_a_long_run_ends() -> None:
     """And the machines keep it there: they were not told the law."""
@@ -54,6 +56,7 @@ def test_a_start_drawn_from_the_law_is_where_a_long_run_ends() -> None:
     assert later == pytest.approx(formulas.average_age(256, 32), rel=0.03)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_loss_makes_news_older_by_its_share() -> None:
     clean, _ = ages(clusters.boards(16, 16), 10.0, 100.0)
@@ -61,6 +64,7 @@ def test_loss_makes_news_older_by_its_share() -> None:
     assert lossy / clean == pytest.approx(1.26, rel=0.08)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_dead_slow_nobody_down_once_they_are_known() -> None:
     """Half of 64 crash: the rest is as fresh as a cluster of 32, though the window is that of 64."""
@@ -123,6 +127,7 @@ def test_a_message_that_comes_twice_changes_nothing() -> None:
         assert board(twice, number).ages(30.0) == board(once, number).ages(30.0)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_urgent_news_reaches_everybody_in_two_ln_n() -> None:
     found = spread(64, 32, runs=10)

@@ -47,6 +47,7 @@ def test_a_crash_is_known_to_all_and_nobody_else_is_lost() -> None:
     assert fmean(last) < 8.5
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_nobody_is_wrongly_dead_with_five_percent_loss() -> None:
     net = clusters.members(16, seed=4, loss=0.05)
@@ -68,6 +69,7 @@ def test_a_fast_connect_failure_makes_the_verdict_faster() -> None:
     assert net.lost()[0][0] - 12.0 == pytest.approx(0.5 + least_s(8, CONFIG), abs=0.2)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("n", [2, 3, 5, 16])
 def test_a_node_frozen_for_three_seconds_is_never_lost(n: int) -> None:
@@ -80,6 +82,7 @@ def test_a_node_frozen_for_three_seconds_is_never_lost(n: int) -> None:
         assert running(net) == [n] * n
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_starved_nodes_make_nobody_lost() -> None:
     net = clusters.members(16, seed=6)
@@ -109,6 +112,7 @@ def hurry(net: SimNet, number: int, pace_s: float, until: float) -> None:
     again()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("pace_s", [0.1, 0.2])
 def test_a_crowd_that_starts_on_few_cores_loses_nobody(pace_s: float) -> None:

@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, sizes
+from tests.tiers import long_except
 
-# Ten seconds at most, each: `make test` is for every change.
+# Ten seconds at most, each.
 SMALL = [
     Bounds(),
     Bounds(home="s"),
@@ -102,7 +103,7 @@ def name(bounds: Bounds) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bounds", SMALL, ids=name)
+@pytest.mark.parametrize("bounds", long_except(SMALL, *SMALL[1::4]), ids=name)
 def test_no_order_of_events_breaks_an_invariant(bounds: Bounds) -> None:
     explore(bounds)
 

@@ -370,6 +370,7 @@ MUTATIONS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda m: m.__name__)
 def test_the_checker_catches(mutation: Callable[[Patch], Bounds], monkeypatch: Patch) -> None:

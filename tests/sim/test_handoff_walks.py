@@ -81,6 +81,7 @@ class TestWalks(Walk.TestCase):  # type: ignore[misc, valid-type]
     settings = SETTINGS
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_walk_finds_what_is_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
     from hypothesis.stateful import run_state_machine_as_test

@@ -12,6 +12,7 @@ from omcore.handoff.records import FIRST, CopyState, Epoch, Record
 from omcore.handoff.source_restart import part_record
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, Violation, World
 from tests.sim.test_handoff_explore import name
+from tests.tiers import long_except
 
 pytestmark = pytest.mark.slow
 Steps = Iterator[tuple[str, Any, World]]
@@ -79,23 +80,25 @@ def explore(bounds: Bounds) -> set[str]:
 
 
 CRASH = Bounds(home="s", engine_crashes=1, crashing="s")
+BOUNDS = [
+    CRASH,
+    Bounds(cancels=1),
+    Bounds(home="d", engine_crashes=1, eager=True),
+    Bounds(home="s", failures=1, eager=True),
+    Bounds(home="s", node_crashes=1, crashing="d", eager=True),
+]
 
 
 @pytest.mark.parametrize(
     "bounds",
-    [
-        CRASH,
-        Bounds(cancels=1),
-        Bounds(home="d", engine_crashes=1, eager=True),
-        Bounds(home="s", failures=1, eager=True),
-        Bounds(home="s", node_crashes=1, crashing="d", eager=True),
-    ],
+    long_except(BOUNDS, BOUNDS[3]),
     ids=name,
 )
 def test_it_ends_up_in_its_job_or_behind_its_deputy(bounds: Bounds) -> None:
     assert explore(bounds) >= {"deputy", "stays"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("rule", "harm"), [("deletes_images", "beside it"), ("rebuilds", "the job did not end")])
 def test_a_starting_engine_needs_both_of_its_rules(rule: str, harm: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(PartExplorer, rule, False)

@@ -139,6 +139,7 @@ def test_a_dead_node_is_probed_after_one_period() -> None:
     assert fmean(found) == pytest.approx(1.0, abs=0.25)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(("n", "runs", "first_s"), [(16, 12, 6.7), (128, 1, 10.5)])
 def test_crashes_are_known_in_the_time_of_the_table(n: int, runs: int, first_s: float) -> None:
@@ -150,6 +151,7 @@ def test_crashes_are_known_in_the_time_of_the_table(n: int, runs: int, first_s: 
         assert one.last_s - one.first_s <= 4.0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_false_suspicions_are_as_seldom_as_the_formula_says_and_nobody_is_lost() -> None:
     """(1-(1-p)^2)(1-(1-p)^4)^3 per probe: at 20 % loss 7.4 %."""
@@ -161,6 +163,7 @@ def test_false_suspicions_are_as_seldom_as_the_formula_says_and_nobody_is_lost()
     assert net.lost() == []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_urgent_news_misses_nobody_with_loss_even_without_the_ordinary_window() -> None:
     found = spread(16, 2, 12, loss=0.01)

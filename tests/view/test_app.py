@@ -727,6 +727,7 @@ async def test_clicks_do_what_they_point_at() -> None:
         await until(pilot, lambda: screen.list.order == "mem")
 
 
+@pytest.mark.long
 async def test_tab_goes_from_chart_to_chart_and_enter_zooms_the_chosen_one() -> None:
     async with running(demo.DemoClient(STILL), "2", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "Disk written")

@@ -78,6 +78,7 @@ def colours(data: bytes) -> list[bytes]:
     return found
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_with_no_color_not_one_colour_is_sent() -> None:
     terminal = Terminal(NO_COLOR="1")
@@ -94,6 +95,7 @@ def test_with_no_color_not_one_colour_is_sent() -> None:
     assert b"\x1b[7m" in terminal.data or b";7m" in terminal.data  # the cursor row is still seen
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_sixteen_colours_are_enough_for_a_plain_terminal() -> None:
     terminal = Terminal(TERM="xterm")
@@ -105,6 +107,7 @@ def test_sixteen_colours_are_enough_for_a_plain_terminal() -> None:
     assert b"38;5;" not in terminal.data
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_whole_screen_is_drawn_after_fg() -> None:
     terminal = Terminal()

@@ -10,6 +10,7 @@ import pytest
 from tests.view import monkey
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_nothing_that_is_pressed_clicked_or_heard_breaks_the_face(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
