@@ -16,11 +16,11 @@ import tempfile
 import uuid
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from omcore import faults, lab
 from omcore.client import SocketClient, connect
-from omcore.errors import OmError
+from omcore.errors import EngineUnreachable, OmError
 from omcore.handoff.journal import SLOT_BYTES, decode_file, decode_slot
 from omcore.handoff.records import Journal
 from omcore.lab.record import HostStatus
@@ -37,6 +37,7 @@ MEMORY = 3 << 30
 NODES = ("node1", "node2", "node3")
 HERE = Path(__file__).parent
 
+T = TypeVar("T")
 OnHit = Callable[[str, str], Awaitable[str]]
 
 
@@ -101,6 +102,15 @@ class Host:
             while True:
                 with contextlib.suppress(OmError):
                     return await self.client()
+                await asyncio.sleep(0.05)
+
+    async def ask(self, question: Callable[[SocketClient], Awaitable[T]]) -> T:
+        """Ask its engine; if a fault kills that one before it answers, ask the next."""
+        async with asyncio.timeout(90):
+            while True:
+                with contextlib.suppress(EngineUnreachable):
+                    async with await self.ready() as client:
+                        return await question(client)
                 await asyncio.sleep(0.05)
 
     def engine(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import itertools
 import os
 import signal
 import time
@@ -24,6 +25,7 @@ COUNTED = signal.SIGRTMIN + 5
 SETTLE_S = 60.0
 QUIET_S = 10.0
 MOVE_S = 75.0
+RUNS = itertools.count()
 
 
 @dataclass
@@ -53,7 +55,7 @@ class Run:
         self.other = other  # a doubt is answered with the other of its two choices
         self.plan = plan
         self.result = Result(plan)
-        self.name = f"chaos{plan.seed}{'b' if other else ''}-{os.getpid()}"
+        self.name = f"chaos{plan.seed}-{os.getpid()}-{next(RUNS)}"  # a lab still lists the jobs of earlier runs
         self.dice = Random(plan.seed ^ 0x5EED)
         self.waiting = [list(chain) for chain in plan.chains]
         self.legal = {"ok"}
@@ -133,9 +135,9 @@ class Run:
     async def _meet(self) -> None:
         """All engines know each other."""
         for host in self.lab.hosts.values():
-            async with asyncio.timeout(30), await host.ready() as client:
+            async with asyncio.timeout(30):
                 while True:
-                    view = await client.snapshot()
+                    view = await host.ask(SocketClient.snapshot)
                     if len([node for node in view.nodes if node.state.value == "up"]) == len(self.lab.hosts):
                         break
                     await asyncio.sleep(0.1)
@@ -196,10 +198,9 @@ class Run:
     async def _number(self, view: JobView | None) -> int:
         if view is None:
             return 0
-        async with await self.home.ready() as client:
-            for node in (await client.snapshot()).nodes:
-                if node.number == view.node:
-                    return int(node.name[-1])
+        for node in (await self.home.ask(SocketClient.snapshot)).nodes:
+            if node.number == view.node:
+                return int(node.name[-1])
         return 0
 
     async def _migrate(self, to: str) -> None:
@@ -558,12 +559,19 @@ class Run:
         assert view.doubt is not None
         words = [choice.word for choice in view.doubt.choices]
         self.choice = words[(self.plan.seed + self.other) % len(words)]
-        async with await self.home.ready() as client:
-            self.note(f"{self.choice}: {await client.resolve(self.job, self.choice)}")
+        self.note(f"{self.choice}: {await self.home.ask(self._resolve)}")
         if self.choice != "drop" and not self.ending:
             before = self._counted()
             await self._until(lambda: self._counted() > before + 5, SETTLE_S, f"{self.choice} did not let it go on")
         return self.choice != "drop"
+
+    async def _resolve(self, client: SocketClient) -> str:
+        """Give the answer, unless an engine that was killed before it could confirm it has already taken it."""
+        assert self.job is not None
+        job = next((job for job in (await client.snapshot()).jobs if job.id == self.job), None)
+        if job is None or job.doubt is None:
+            return "taken already"
+        return await client.resolve(self.job, self.choice)
 
     def _legal(self) -> set[str]:
         """The outcomes that may be after what was done."""
@@ -735,8 +743,7 @@ class Run:
             path.unlink()
 
     async def _view(self) -> JobView | None:
-        async with asyncio.timeout(20), await self.home.ready() as client:
-            view = await client.snapshot()
+        view = await self.home.ask(SocketClient.snapshot)
         return next((job for job in view.jobs if job.name == self.name and job.id == (self.job or job.id)), None)
 
     async def _until(self, true: Any, seconds: float, text: str) -> None:
