@@ -124,8 +124,8 @@ def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
     """Return the table: words for a few nodes, a letter a pair for more, with an explanation below."""
     nodes, letters = view.nodes, len(view.nodes) > MOST_WORDS
     cells = {(cell.source, cell.dest): cell.checks for cell in view.cells}
-    head = max(4, *(len(fmt.cut_middle(node.name, NAME)) for node in nodes)) if nodes else 4
-    width = 2 if letters else max(6, *(len(_heading(node)) for node in nodes), 0) + 1
+    head = max(4, *(fmt.cells(_heading(node)) for node in nodes)) if nodes else 4
+    width = 2 if letters else max(6, *(fmt.cells(_heading(node)) for node in nodes), 0) + 1
     digits = max((len(str(node.number)) for node in nodes), default=1)
     lines = []
     if letters:
@@ -133,10 +133,10 @@ def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
         for digit in range(digits):
             lines.append(pad + "".join(f"{str(node.number).rjust(digits)[digit]:>{width}}" for node in nodes))
     else:
-        lines.append(" " * (head + 1) + "".join(f" {_heading(node):{width}}" for node in nodes))
+        lines.append(" " * (head + 1) + "".join(f" {_heading(node, width)}" for node in nodes))
     seen: set[str] = set()
     for row in nodes:
-        start = f"{fmt.cut_middle(row.name, NAME):{head}}" + (f" {row.number:>{digits}}" if letters else " ")
+        start = _heading(row, head) + (f" {row.number:>{digits}}" if letters else " ")
         parts = []
         for column in nodes:
             text, style, codes = _cell(row, column, cells.get((row.number, column.number), ()), letters)
@@ -148,8 +148,9 @@ def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
     return lines
 
 
-def _heading(node: MatrixNode) -> str:
-    return fmt.cut_middle(node.name, NAME)
+def _heading(node: MatrixNode, width: int = 0) -> str:
+    name = fmt.cut_middle(node.name, NAME)
+    return name + " " * (width - fmt.cells(name))
 
 
 def _cell(row: MatrixNode, column: MatrixNode, checks: tuple[Check, ...], letters: bool) -> tuple[str, str, set[str]]:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-import textwrap
 from collections.abc import Sequence
 from typing import Literal
 
 import msgspec
 
 from omcore.text import clean
-from omview.format import cut_middle
+from omview.format import cells, cut_middle, wrap
 from omview.json_text import Json, json_text
 
 GAP = "  "
@@ -59,21 +58,19 @@ def table_lines(
     columns: Sequence[Column], rows: Sequence[Sequence[Cell | str]], width: int | None, colour: bool
 ) -> list[str]:
     """Return the lines of a table no wider than `width` cells; None means no limit."""
-    cells = [[cell if isinstance(cell, Cell) else Cell(cell) for cell in row] for row in rows]
-    cells = [[Cell(clean(cell.text, 4096) if cell.text else "", cell.style) for cell in row] for row in cells]
-    widths = [max([len(column.head), *(len(row[at].text) for row in cells)]) for at, column in enumerate(columns)]
+    table = [[cell if isinstance(cell, Cell) else Cell(cell) for cell in row] for row in rows]
+    table = [[Cell(clean(cell.text, 4096) if cell.text else "", cell.style) for cell in row] for row in table]
+    widths = [max([cells(column.head), *(cells(row[at].text) for row in table)]) for at, column in enumerate(columns)]
     shown = _fit(columns, widths, width)
     heads = [Cell(column.head, "faint") for column in columns]
-    lines = [line for row in [heads, *cells] for line in _wrapped(row, columns, widths)]
+    lines = [line for row in [heads, *table] for line in _wrapped(row, columns, widths)]
     return [_line(line, columns, widths, shown, colour) for line in lines]
 
 
 def _wrapped(row: Sequence[Cell], columns: Sequence[Column], widths: Sequence[int]) -> list[list[Cell]]:
     """Return the lines of a row; wrapped cells need more than one."""
     pieces = [
-        textwrap.wrap(cell.text, width, break_on_hyphens=False)
-        if column.wrap and len(cell.text) > width
-        else [cell.text]
+        wrap(cell.text, width, len(cell.text)) if column.wrap and cells(cell.text) > width else [cell.text]
         for cell, column, width in zip(row, columns, widths, strict=True)
     ]
     return [
@@ -120,7 +117,7 @@ def _line(
     for at in shown:
         cell, column = row[at], columns[at]
         text = cut_middle(cell.text, widths[at])
-        blank = " " * (widths[at] - len(text))
+        blank = " " * (widths[at] - cells(text))
         painted = paint(text, cell.style, colour)
         last = at == shown[-1] and column.align == "left"
         parts.append(blank + painted if column.align == "right" else painted + ("" if last else blank))

@@ -218,3 +218,17 @@ def test_gpus_are_listed_filtered_by_and_among_the_metrics(client: FakeClient, o
     told = omview("metrics", "--node", "ash").out
     assert 'omview_gpu_busy_ratio{gpu="0",model="A100",node="ash"} 0.71' in told
     assert (told.endswith("# EOF\n"), "birch" in told) == (True, False)
+
+
+def test_wide_characters_are_whole_and_aligned():
+    columns = (output.Column("NAME"), output.Column("NOTE", wrap=True))
+    rows = [["計算ジョブ", "a"], ["sim", "計算ジョブ 計算ジョブ"]]
+    assert output.table_lines(columns, rows, None, colour=False) == [
+        "NAME        NOTE",
+        "計算ジョブ  a",
+        "sim         計算ジョブ 計算ジョブ",
+    ]
+    assert output.table_lines(columns, rows, 26, colour=False)[2:] == [
+        "sim         計算ジョブ",
+        " " * 12 + "計算ジョブ",
+    ]
