@@ -7,6 +7,7 @@ paths, error texts of peers.
 from __future__ import annotations
 
 import codecs
+import re
 import unicodedata
 
 NODE_LIMIT = 64
@@ -19,6 +20,8 @@ _MARKS_IN_A_ROW = 4  # more of them climb over neighbouring lines
 
 
 _UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_LONE_CR = re.compile(r"\r(?!\n)")
+_QUOTED_OR_CR = re.compile(r"""('[^'\n]*+'|"[^"\n]*+")|\r(?!\n)""")
 
 
 class NotText(ValueError):
@@ -30,15 +33,27 @@ class NotText(ValueError):
 
 
 def decode(data: bytes) -> str:
-    """The text of a file as editors save it: UTF-8, or UTF-16 with its mark.  The mark goes.  Raises NotText."""
+    """The text of a file as editors save it: UTF-8, or UTF-16 with its mark.  Raises NotText.
+
+    Marks go, also those that `cat` leaves where it joined files.  Lines that end in CR alone get a newline instead.
+    """
     coding = "utf-16" if data.startswith(_UTF_16) else "utf-8-sig"
     try:
-        text = data.decode(coding)
+        text = _with_newlines(data.decode(coding)).replace("\n\ufeff", "\n")
     except UnicodeDecodeError as error:
-        raise NotText(data.count(b"\n", 0, error.start) + 1) from error
+        raise NotText(_with_newlines(data.decode(coding, "replace").partition("\ufffd")[0]).count("\n") + 1) from error
     if "\0" in text:
         raise NotText(text.count("\n", 0, text.index("\0")) + 1)
     return text
+
+
+def _with_newlines(text: str) -> str:
+    """Turn each lone CR into a newline, unless it is between quotes in a file of other lines: `tr -d '^M'`."""
+    if "\n" not in text.rstrip():
+        return _LONE_CR.sub("\n", text)
+    if not _LONE_CR.search(text):
+        return text
+    return _QUOTED_OR_CR.sub(lambda found: found[1] or "\n", text)
 
 
 def lines_of(text: str) -> list[str]:

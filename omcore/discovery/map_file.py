@@ -36,7 +36,7 @@ def read_file(path: Path) -> NodeMap:
     if len(data) > MAX_MAP_BYTES:
         raise ConfigError(f"{path} is too long for a map", f"at most {MAX_MAP_BYTES} bytes; is it the right file?")
     if b"\0" not in data:  # else UTF-16
-        data = re.sub(rb"#.*", b"", data)  # the comments of an old map may be Latin-1
+        data = re.sub(rb"#[^\r\n]*", b"", data)  # the comments of an old map may be Latin-1
     try:
         return NodeMap(clean(str(path.absolute()), 1000), decode(data))
     except NotText as error:

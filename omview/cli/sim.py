@@ -27,6 +27,7 @@ from omcore.sim import (
     simulate,
     simulate_balance,
 )
+from omcore.text import NotText, decode
 from omview.cli.output import Column, print_json, print_table
 from omview.json_text import Json
 
@@ -170,10 +171,10 @@ def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool)
     look busier than they were.
     """
     try:
-        recording = from_json(Path(file).read_bytes(), Recording)
+        recording = from_json(decode(Path(file).read_bytes()).encode(), Recording)
     except OSError as error:
         raise UsageError(f"{file} cannot be read: {error.strerror}.") from error
-    except RemoteProtocolError as error:
+    except (RemoteProtocolError, NotText) as error:
         raise UsageError(f"{file} is no recording.", "omview record makes one.") from error
     try:
         report = replay(recording, Policy(policy), margin, seed, _progress)

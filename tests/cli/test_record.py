@@ -26,6 +26,9 @@ def test_what_is_recorded_can_be_replayed(client: FakeClient, omview: Omview, tm
     jobs = tuple(RecordedJob(f"j{n}", 1, 0.0, 30.0, 0) for n in range(4))
     file.write_bytes(to_json(Recording(9.0, (node, replace(node, number=2, name="birch")), jobs, 3)))
     found = json.loads(omview("sim", "replay", str(file), "--json").out)
+    for coding in ("utf-8-sig", "utf-16"):
+        (tmp_path / coding).write_text(file.read_text(), coding)
+        assert json.loads(omview("sim", "replay", str(tmp_path / coding), "--json").out) == found
     fields = "nodes jobs length_s moves_seen policy makespan optimal static migrations moves_back"
     assert " ".join(found) == f"{fields} mean_slowdown mean_slowdown_optimal mean_slowdown_static"
     assert found["moves_seen"] == 3

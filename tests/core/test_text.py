@@ -62,7 +62,21 @@ def test_files_are_read_as_editors_save_them(coding: str) -> None:
     ]
 
 
-@pytest.mark.parametrize("data", [b"a\nb\xfc\n", b"a\n\0b\n", b"\xff\xfea\0\n\0b"])
+@pytest.mark.parametrize(
+    ("data", "lines"),
+    [
+        (b"# it's\recho 'a\rb'\r", ["# it's", "echo 'a", "b'"]),
+        (b"a\rb\r\n", ["a", "b"]),
+        (b"a\nb\rc\r\n", ["a", "b", "c"]),
+        (b"a\ntr -d '\r'\n", ["a", "tr -d '\r'"]),
+        (b"\xef\xbb\xbfa\n\xef\xbb\xbfb\n", ["a", "b"]),
+    ],
+)
+def test_a_lone_cr_ends_a_line_and_joined_files_lose_their_marks(data, lines):
+    assert lines_of(decode(data)) == lines
+
+
+@pytest.mark.parametrize("data", [b"a\rb\xfc\r", b"a\nb\xfc\n", b"a\n\0b\n", b"\xff\xfea\0\n\0b"])
 def test_what_is_no_text_names_its_line(data: bytes) -> None:
     with pytest.raises(NotText, match="line 2: not UTF-8"):
         decode(data)
