@@ -22,7 +22,7 @@ from omcore.client import SocketClient, connect
 from omcore.config import Config, load_config
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.linux import systemd
-from omcore.linux.inside_job import inside_job
+from omcore.linux.proc import inside_job
 from omcore.patience import patience
 from omcore.setup.linger import ALL_ENDS, linger
 from omcore.types import replace
@@ -178,6 +178,9 @@ def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, sy
     """
     if daemon:
         return asyncio.run(_start_background(name, listen, system)).other_version
+    # The first `omview run` starts the engine, and what its caller has set would last as long as the engine does.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
     places, config = settings(name, listen, system)
     log_to(None if sys.stderr.isatty() else places.engine_log, config.log_level)
     asyncio.run(_serve(places, config, "system" if system else "user"))

@@ -50,6 +50,7 @@ from omcore.protocol.messages import (
     AskOwner,
     NotOwner,
     Owner,
+    PieceOut,
     Progressed,
     StreamOut,
 )
@@ -67,7 +68,7 @@ KEEP_ENDED = 50  # of each user, and as many of his lines of `run --each`
 OUTPUT_WAITING = 1024  # pieces of one user
 FIND_S = 3.0
 """How long a starting engine waits for its pods before it answers faces and nodes."""
-FROM_OWNER = (StreamOut, Owner, NotOwner, Progressed)
+FROM_OWNER = (StreamOut, PieceOut, Owner, NotOwner, Progressed)
 ASKS_HOLDER = (
     handoff.Prepare, handoff.Freeze, handoff.Go, handoff.Abort, handoff.Reclaim, handoff.Ask, handoff.Probe,
     handoff.Adopt, handoff.Drop, handoff.Resumed, handoff.Undone, handoff.Held,
@@ -256,7 +257,7 @@ class JobManager:
             if self.homes.get(home.id) is home and not self._closed:
                 home.received(sender, message)
 
-        share = self._context.cpu.of(home.meta.uid) if isinstance(message, StreamOut) else None
+        share = self._context.cpu.of(home.meta.uid) if isinstance(message, (StreamOut, PieceOut)) else None
         if share is None:
             home.received(sender, message)
         elif len(share.waiting) < OUTPUT_WAITING:  # else its runner sends it again

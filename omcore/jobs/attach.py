@@ -15,7 +15,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter
 from omcore.linux import systemd
 from omcore.protocol import messages, requests
-from omcore.protocol.codec import CHUNK
+from omcore.protocol.codec import CHUNK, UPDATE
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId
 
@@ -84,6 +84,7 @@ class Attach:
             front_ends={
                 requests.Run: self._run,
                 requests.Attach: self._attach,
+                requests.ServeDescriptors: self._serve_descriptors,
                 requests.AskLogs: self.logs,
                 requests.AskCriuLog: self._criu_log,
             },
@@ -92,10 +93,13 @@ class Attach:
     async def _run(self, caller: Caller, request: requests.Run) -> None:
         line = caller.channel
         job = await self._starting.run(request.spec, caller.actor, line.gid, line.confinement)
-        await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name))
+        await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True))
         if request.spec.checkpoints:
             node = self._context.cluster.name(job.owner)
             await line.send(requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node)))
+        if request.spec.descriptors and job.streams.descriptors.unknown_to_runner:
+            node = self._context.cluster.name(job.owner)
+            await line.send(requests.Notice(f"{node} is too old to give a job descriptors above 2. {UPDATE}"))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0)
 
@@ -105,6 +109,10 @@ class Attach:
         if request.rows and request.cols and job.meta.tty:
             job.streams.resize(request.rows, request.cols)
         await self.sit(job, caller.channel, request.offsets, REPLAY if job.meta.tty else 0)
+
+    async def _serve_descriptors(self, caller: Caller, request: requests.ServeDescriptors) -> None:
+        job = self._here(request.job, caller.actor)
+        await job.streams.descriptors.serve(caller.channel, job.ended)
 
     async def logs(self, caller: Caller, request: requests.AskLogs) -> None:
         """Send what a job has printed, and with `follow` what it prints from now on."""

@@ -133,7 +133,8 @@ class JobStarter:
                 await self._start_here(home.id, spec, owner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
-                await self._launch_at(owner, Launch(home.id, token, spec, actor, pack(home.about()), places))
+                launch = Launch(home.id, token, spec, actor, pack(home.about()), places)
+                home.streams.descriptors.unknown_to_runner = not (await self._launch_at(owner, launch)).descriptors
         except PeerUnreachable as error:
             # It may run: its node is asked, and says that it runs or that it never heard of it.
             home.launching = False
@@ -187,7 +188,7 @@ class JobStarter:
         self._jobs.events.runs(job)
         return pid
 
-    async def _launch_at(self, owner: NodeId, launch: Launch) -> None:
+    async def _launch_at(self, owner: NodeId, launch: Launch) -> Launched:
         size = len(pack(launch.spec))
         if size > MAX_LAUNCH_BYTES:
             name = self._context.cluster.name(owner)
@@ -195,7 +196,7 @@ class JobStarter:
                 f"Arguments and environment have {size >> 10} KiB; {MAX_LAUNCH_BYTES >> 10} KiB can go to {name}.",
                 "Start it here without --on, then move it: omview migrate",
             )
-        await self._context.ask(owner, launch, Launched, LAUNCH_S)
+        return await self._context.ask(owner, launch, Launched, LAUNCH_S)
 
     async def _launch(self, sender: NodeId, launch: Launch) -> Launched:
         """Start here what another node is the home of, or this one.  Raises `OmError`."""
@@ -221,7 +222,8 @@ class JobStarter:
         except OSError as error:
             self._jobs.events.dropped(held.id)
             raise PodError(f"The job cannot be written down on {self._context.info.name}: {error.strerror}.") from error
-        return Launched(await self._start_here(launch.job, launch.spec, sender, launch.token, account))
+        pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
+        return Launched(pid, descriptors=True)
 
 
 def _apart(launch: Launch) -> tuple[str, ...]:

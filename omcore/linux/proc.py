@@ -189,3 +189,9 @@ def tty_name(number: int) -> str:
     if major == 4:
         return f"tty{minor}" if minor < 64 else f"ttyS{minor - 64}"
     return f"{major}:{minor}" if number else ""
+
+
+def inside_job() -> bool:
+    """Whether this process is in a pod, known by the /run that its shim has mounted; it can reach no engine there."""
+    with open("/proc/self/mounts", "rb") as mounts:
+        return b"\nomview-run /run " in mounts.read()

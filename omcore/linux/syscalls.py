@@ -208,6 +208,7 @@ def give_up_privileges() -> None:
 
 def watch_children() -> int:
     """Block every signal; return a descriptor that becomes readable on SIGCHLD or at a shutdown (see `heard`)."""
+    _libc.signal(SIGCHLD, None)  # if it was inherited as ignored, the kernel would discard every exit status
     mask = ctypes.create_string_buffer(128)
     _libc.sigfillset(mask)
     _check(_libc.sigprocmask(_SIG_SETMASK, mask, None))
@@ -228,12 +229,14 @@ def heard(fd: int) -> bool:
     return any(number == _SIGURG and sender == 0 for number, _, _, sender in numbers)
 
 
-def reset_signals() -> None:
-    """Undo what Python and `watch_children` changed, for a child about to exec."""
-    for number in (13, 25, 2):  # SIGPIPE and SIGXFSZ are ignored by Python, SIGINT caught
-        _libc.signal(number, None)
+def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) -> None:
+    """Ignore and block exactly these signals, whatever this process has inherited; for a child about to exec."""
     mask = ctypes.create_string_buffer(128)
     _libc.sigemptyset(mask)
+    for number in range(1, 65):
+        _libc.signal(number, ctypes.c_void_p(number in ignored))  # SIG_IGN is 1, SIG_DFL is 0
+        if number in blocked:
+            _libc.sigaddset(mask, number)
     _check(_libc.sigprocmask(_SIG_SETMASK, mask, None))
 
 
@@ -331,6 +334,11 @@ def raise_loopback() -> None:
         os.close(fd)
 
 
+def tee(source: int, target: int, most: int) -> int:
+    """Copy bytes from one pipe to another without taking them; 0 at the end.  Raises BlockingIOError for none yet."""
+    return _check(_libc.tee(source, target, ctypes.c_size_t(most), os.SPLICE_F_NONBLOCK), "tee")
+
+
 def pidfd_getfd(pidfd: int, fd: int) -> int:
     """A duplicate of another process's descriptor, close-on-exec."""
     return _check(_libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
@@ -365,9 +373,9 @@ def set_io_priority(thread: int, value: int) -> None:
     _check(_libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
 
 
-def personality() -> int:
-    """This process's personality(2); 0 is plain Linux."""
-    return _check(_libc.personality(ctypes.c_ulong(0xFFFFFFFF)), "personality")
+def personality(new: int = 0xFFFFFFFF) -> int:
+    """Return this process's personality(2), and set a new one if given; 0 is plain Linux."""
+    return _check(_libc.personality(ctypes.c_ulong(new)), "personality")
 
 
 def get_option(fd: int, level: int, option: int) -> int:

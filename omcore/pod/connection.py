@@ -24,6 +24,7 @@ from omcore.pod.events import (
     Gone,
     Output,
     OutputEof,
+    Piece,
     PodEvent,
     SignalTaken,
     Stopped,
@@ -300,6 +301,8 @@ class PodConnection:
         if kind == frames.K_OUT_EOF:
             number, offset = frames.OUT.unpack(payload)
             self._on_event(OutputEof(frames.STREAMS[number], offset))
+        elif kind == frames.K_PIECE:
+            self._on_event(Piece(payload))
         elif kind == frames.K_TAKEN:
             (self.counters.taken,) = frames.IN.unpack(payload)
             self._on_event(Taken(self.counters.taken))
@@ -391,6 +394,10 @@ class PodConnection:
     def close_output(self, stream: str) -> None:
         """Nobody reads this stream any more: the job's next write to that pipe gets SIGPIPE; a pty stays open."""
         self._write(frames.frame(frames.K_CLOSE, frames.OUT.pack(frames.STREAMS.index(stream), 0)))
+
+    def answer_piece(self, piece: bytes) -> None:
+        """Pass on what `omview run` says about the job's descriptors above 2."""
+        self._write(frames.frame(frames.K_PIECE, piece))
 
     def resize(self, rows: int, cols: int) -> None:
         """Window size of the pty; the kernel sends SIGWINCH."""

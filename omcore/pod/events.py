@@ -20,6 +20,12 @@ class OutputEof(msgspec.Struct, frozen=True):
     offset: int
 
 
+class Piece(msgspec.Struct, frozen=True):
+    """A piece of `omcore.protocol.pieces`, for `omview run`."""
+
+    data: bytes
+
+
 class Taken(msgspec.Struct, frozen=True):
     """All input before `offset` is the pod's; have at most 256 KiB beyond it under way."""
 
@@ -58,4 +64,4 @@ class Gone(msgspec.Struct, frozen=True):
     """The shim died or another engine took the connection; not sent after `retire`, `end` or `close`."""
 
 
-PodEvent = Output | OutputEof | Taken | SignalTaken | Stopped | Continued | Ended | Whole | Gone
+PodEvent = Output | OutputEof | Piece | Taken | SignalTaken | Stopped | Continued | Ended | Whole | Gone

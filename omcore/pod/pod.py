@@ -42,6 +42,7 @@ from omcore.pod.events import (
     Gone,
     Output,
     OutputEof,
+    Piece,
     PodEvent,
     SignalTaken,
     Stopped,
@@ -53,7 +54,7 @@ from omcore.pod.spawn import (
     PodSpec,
     short_name,
 )
-from omcore.protocol import frames
+from omcore.protocol import frames, pieces
 from omcore.shim.images import MAX_RELAY, RELAY
 from omcore.text import clean
 from omcore.types import RunSpec
@@ -66,6 +67,7 @@ __all__ = [
     "Gone",
     "Output",
     "OutputEof",
+    "Piece",
     "Pod",
     "PodEvent",
     "PodSpec",
@@ -105,6 +107,9 @@ class Pod(PodConnection):
         """
         if not run.command:
             raise PodError("there is no command to run")
+        numbers = {one.number for one in run.descriptors if 2 < one.number < 1 << 31}
+        if len(numbers) != len(run.descriptors) or len(numbers) > pieces.MOST_DESCRIPTORS:
+            raise PodError(f"a job can be given up to {pieces.MOST_DESCRIPTORS} different descriptors above 2")
         answer = await self._call(
             "start",
             run={
@@ -118,6 +123,10 @@ class Pod(PodConnection):
                 "umask": run.umask,
                 "limits": run.limits,
                 "first": first,
+                "ignored": run.ignored,
+                "blocked": run.blocked,
+                "settings": run.settings,
+                "descriptors": [msgspec.structs.asdict(one) for one in run.descriptors],
             },
         )
         if not answer["ok"]:

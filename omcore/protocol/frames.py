@@ -38,6 +38,7 @@ K_ACK = 4  # OUT
 K_SIGNAL = 5  # SIGNAL
 K_RESIZE = 6  # SIZE
 K_CLOSE = 7  # OUT; the offset means nothing
+K_PIECE = 8  # a piece of `pieces.py`; in both directions
 # shim -> engine
 K_STATE = 16  # packed state; the first frame of a connection
 K_REPLY = 17  # packed {"id", "ok", "text", "hint", "log", "state", ...}
@@ -58,6 +59,8 @@ TTY_FD = 24
 """Descriptor of the new pty's slave, in criu."""
 PAGES_FD, STATUS_FD = 25, 26
 """Descriptors of the page stream of a lazy move and of the pipe on which criu says that it is ready, in criu."""
+CHANNEL_FDS = 30
+"""The first descriptor, in criu, of the new pipes that stand for the caller's descriptors above 2."""
 
 
 class FrameError(ValueError):

@@ -195,7 +195,8 @@ class Dumping(JobCopy):
             self.scratch.save(work.images, wanted)
         ahead = work.skipping.runs(work.images) if work.skipping else b""
         own = {
-            "version": 3 if ahead else 2 if self.rings.save() else 1,  # an older pod would leave these out
+            # An older pod would leave these out.
+            "version": 4 if relay.channels.open else 3 if ahead else 2 if self.rings.save() else 1,
             "ahead": ahead,
             "rings": self.rings.save(),
             "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],

@@ -49,6 +49,11 @@ class Link:
         """Queue the news that the job's memory is all here."""
         self._waiting += frames.frame(frames.K_WHOLE)
 
+    def queue_piece(self, piece: bytes) -> None:
+        """Queue a piece for `omview run`; while the engine does not read, it is dropped, and repeated later."""
+        if len(self._waiting) < frames.WINDOW:
+            self._waiting += frames.frame(frames.K_PIECE, piece)
+
     def send(self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool) -> bool:
         """Write as much as the socket takes; True when more is waiting for it.  Raises OSError: the engine is gone.
 
@@ -68,6 +73,7 @@ class Link:
                 return False
             if not self._send_output(relay):
                 if status is not None and not self._told_end and self._all_told(relay):
+                    status = status or int(relay.channels.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
                     self._waiting += frames.frame(
                         frames.K_ENDED, frames.pack({"status": status, "totals": totals, "lost": lost})
@@ -126,7 +132,7 @@ class Link:
                 self._waiting += rest
 
     def _all_told(self, relay: Relay) -> bool:
-        return all(s.eof_sent for s in relay.streams.values())
+        return all(s.eof_sent for s in relay.streams.values()) and relay.channels.settled()
 
     def close(self) -> None:
         """Hang up."""

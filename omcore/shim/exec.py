@@ -8,6 +8,7 @@ import resource
 
 from omcore.linux import syscalls
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
+from omcore.shim.inherited import first_process
 from omcore.shim.namespaces import Hardening
 from omcore.shim.stdio import Relay
 
@@ -29,13 +30,18 @@ _ENOEXEC, _EINVAL = 8, 22
 
 def start_job(run: dict[str, Any], relay: Relay, hardening: Hardening) -> tuple[int, int, str, str]:
     """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind."""
+    descriptors = run.get("descriptors", [])
+    for one in descriptors:
+        if one["kind"] in ("in", "out"):
+            relay.channels.add(one["number"], one["kind"])
     ours, theirs = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
     if pid == 0:
         os.close(ours)
         step = ["setup", ""]
         try:
-            _become_job(run, relay, hardening, step)
+            theirs = first_process.apart(theirs, descriptors)
+            _become_job(run, relay, hardening, step, theirs)
         except OSError as error:
             os.write(theirs, f"{error.errno}\0{step[0]}\0{step[1]}".encode("utf-8", "surrogateescape"))
         finally:
@@ -44,22 +50,23 @@ def start_job(run: dict[str, Any], relay: Relay, hardening: Hardening) -> tuple[
     with open(ours, "rb") as file:
         problem = file.read()
     if not problem:
+        first_process.after_exec(pid, dict(run.get("settings", ())))
         return pid, 0, "", ""
     os.waitpid(pid, 0)
     number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0")
     return 0, int(number), step_name, subject
 
 
-def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str]) -> None:
+def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str], report: int) -> None:
     os.setpgid(0, 0)
     if relay.pty:
         os.tcsetpgrp(relay.pty.slave, os.getpid())
     for fd in (0, 1, 2):
         os.dup2(relay.pty.slave if relay.pty and fd in relay.tty else relay.job_fds[fd], fd)
     resource.setrlimit(resource.RLIMIT_CORE, hardening.core)
-    for number, soft, hard in run["limits"]:
-        step[:] = ["limit", str(number)]
-        _limit(number, soft, hard)
+    files = [limit for limit in run["limits"] if limit[0] == resource.RLIMIT_NOFILE]
+    _limits([limit for limit in run["limits"] if limit not in files], step)
+    first_process.take_settings(dict(run.get("settings", ())))
     step[:] = ["cwd", run["cwd"]]
     os.chdir(run["cwd"])
     os.umask(run["umask"])
@@ -67,10 +74,19 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
     step[:] = ["setup", ""]
     if hardening.userns:
         syscalls.give_up_privileges()
-    syscalls.reset_signals()
+    if run.get("descriptors"):
+        first_process.take_descriptors(run["descriptors"], relay.channels, report)
+    _limits(files, step)  # only now: a descriptor may be above it
+    syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
     environment = dict(item.partition("=")[::2] for item in run["env"])
     step[:] = ["exec", run["command"][0]]
     _exec(run["command"], environment)
+
+
+def _limits(limits: list[list[int]], step: list[str]) -> None:
+    for number, soft, hard in limits:
+        step[:] = ["limit", str(number)]
+        _limit(number, soft, hard)
 
 
 def _limit(number: int, soft: int, hard: int) -> None:
@@ -120,6 +136,9 @@ def start_criu(
         wanted |= {JOB_FDS[fd]: end for fd, end in relay.job_fds.items()}
         if relay.pty:
             wanted[TTY_FD] = relay.pty.slave
+        ends, words = relay.channels.for_criu()
+        wanted |= ends
+        argv = [*argv, *words]
     null = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
     moved = {target: fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 64) for target, fd in wanted.items()}
     actions: list[tuple[int, int, int]] = [(os.POSIX_SPAWN_DUP2, null, number) for number in (0, 1, 2)]

@@ -15,6 +15,7 @@ from omcore.linux import syscalls
 from omcore.protocol import frames
 from omcore.shim.copy import Copy
 from omcore.shim.engine_link import Link
+from omcore.shim.inherited.channels import Channels
 from omcore.shim.input_demand import Demand
 from omcore.shim.namespaces import Hardening, Host, enter, lock
 
@@ -50,6 +51,7 @@ class Pod(Copy):
         """Serve until killed; returns only from an empty pod that nobody wants."""
         while True:
             look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
+            channels_ms = self._look_at_channels()
             self._push()
             if self.phase == "running":
                 self.store.close()
@@ -57,6 +59,8 @@ class Pod(Copy):
             alone = self.link is None and self.phase == "empty"
             stands = self.phase == "restored" and not self.hold.threads
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
+            if channels_ms is not None:
+                timeout = channels_ms if timeout is None else min(timeout, channels_ms)
             if self.criu:
                 timeout = max(0, int((self.criu.deadline - time.monotonic()) * 1000)) + 1
             if self.all_ends and self.link is None:
@@ -73,6 +77,18 @@ class Pod(Copy):
             if self.criu and time.monotonic() >= self.criu.deadline and not self.criu.expired:
                 self.criu.expired = True
                 os.kill(self.criu.pid, _KILL)  # the kernel drops ptrace: a dumped job goes on by itself
+
+    def _serving(self) -> Channels | None:
+        """Return the pipes for descriptors above 2, if there are any and this copy is the one that speaks."""
+        relay = self.relay
+        return relay.channels if relay and relay.channels.open and self.phase in ("running", "ended") else None
+
+    def _look_at_channels(self) -> int | None:
+        """Queue the pieces that are due; return the milliseconds until there is more to do, None for no limit."""
+        if (channels := self._serving()) is None:
+            return None
+        send = self.link.queue_piece if self.link and self.link.ready else None
+        return channels.look(self.phase == "ended", self.killed, send)
 
     def _ends_alone_ms(self) -> int:
         """The machine goes down, and no engine sends the job away: have it end; how long it may take, 0: it is over."""
@@ -98,6 +114,8 @@ class Pod(Copy):
         elif self.link and fd == self.link.fd:
             self._hear()
         elif self.relay:
+            if channels := self._serving():
+                channels.serve(fd)
             for stream in self.relay.streams.values():
                 if stream.fd == fd and not stream.full:
                     stream.read()
@@ -122,6 +140,8 @@ class Pod(Copy):
             entry = relay.input
             if entry.queue and entry.fd >= 0 and self.phase == "running":
                 wanted[entry.fd] = wanted.get(entry.fd, 0) | select.POLLOUT
+        if channels := self._serving():
+            wanted |= channels.watched()
         if wanted != self.watched:
             for fd in self.watched.keys() - wanted.keys():
                 self.poll.unregister(fd)
@@ -190,6 +210,11 @@ class Pod(Copy):
             number, offset = frames.OUT.unpack(payload)
             if stream := relay.streams.get(frames.STREAMS[number]):
                 stream.acknowledge(offset)
+        elif kind == frames.K_PIECE:
+            if channels := self._serving():
+                channels.answered(payload, self.phase == "ended")
+        elif kind == frames.K_SIGNAL and self.phase == "ended":
+            self.killed |= frames.SIGNAL.unpack(payload)[1] == _KILL  # its end may be waiting for a channel
         elif self.phase in ("restored", "restoring", "ended"):
             return
         elif kind == frames.K_CLOSE:

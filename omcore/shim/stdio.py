@@ -10,6 +10,7 @@ import fcntl
 import os
 
 from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
+from omcore.shim.inherited.channels import Channels
 from omcore.shim.terminal import Pty
 
 TYPE_CHECKING = False
@@ -171,6 +172,7 @@ class Relay:
         self.pty = Pty() if tty else None
         self.job_fds: dict[int, int] = {}  # the job's ends; closed once the job has them
         self.streams: dict[str, Stream] = {}
+        self.channels = Channels(self.say)
         self.signals_taken = 0
         self.inodes = [0, 0, 0]
         self.capacity = [0, 0, 0]
@@ -205,15 +207,23 @@ class Relay:
         except OSError:
             return  # the node's limit: unread input then waits in the queue
 
+    def say(self, text: str) -> None:
+        """Add a line of ours to the job's standard error, unless that has ended."""
+        stream = self.streams.get("err") or self.streams["tty"]
+        if stream.fd >= 0:
+            stream.kept += f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n")
+
     def close_job_ends(self) -> None:
         """The job has its ends: ours would hide end-of-file from it and from us."""
         for fd in self.job_fds.values():
             os.close(fd)
         self.job_fds.clear()
+        self.channels.close_job_ends()
 
     def close(self) -> None:
         """Drop everything."""
         self.close_job_ends()
+        self.channels.close()
         for stream in self.streams.values():
             stream.close()
         if self.input.fd >= 0 and not self.input.is_pty:
@@ -256,6 +266,8 @@ class Relay:
             "shared": self.input.shared,
             "eof_at": self.input.eof_at,
             "signals": self.signals_taken,
+            "channels": self.channels.save(),
+            "channel_failed": self.channels.failed,
             "pty": [pty.key, pty.pack(), *pty.size(), pty.foreground()] if pty else None,
         }
 
@@ -274,6 +286,8 @@ class Relay:
         entry.shared = saved.get("shared") is True
         entry.queue += saved["queue"]
         relay.signals_taken = saved["signals"]
+        relay.channels.load(saved.get("channels", []))
+        relay.channels.failed = saved.get("channel_failed") is True
         if relay.pty and saved["pty"]:
             relay.pty.resize(saved["pty"][2], saved["pty"][3])
             relay.pty.apply(saved["pty"][1])

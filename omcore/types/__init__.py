@@ -24,6 +24,7 @@ from omcore.types.cluster import ClusterView
 from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
 from omcore.types.jobs import (
     Choice,
+    Descriptor,
     DoubtView,
     JobPort,
     JobState,
@@ -95,6 +96,7 @@ __all__ = [
     "Connection",
     "Considered",
     "DecisionView",
+    "Descriptor",
     "Direction",
     "DiskView",
     "DoctorLine",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Literal
 
 import msgspec
 
@@ -156,6 +157,19 @@ class StoppedView(msgspec.Struct, frozen=True):
     error: str = ""
 
 
+class Descriptor(msgspec.Struct, frozen=True):
+    """A descriptor above 2 that a job starts with."""
+
+    number: int
+    # "in", "out": a pipe that the front end serves; "same": a copy of `same_as`; "path": opened by the job's node
+    kind: Literal["in", "out", "same", "path"]
+    same_as: int = 0
+    path: str = ""
+    flags: int = 0  # of open(2)
+    offset: int = 0
+    tokens: bool = False  # it is the reading end of make's jobserver
+
+
 class RunSpec(msgspec.Struct, frozen=True):
     """What `omview run` asks the engine to start."""
 
@@ -182,3 +196,7 @@ class RunSpec(msgspec.Struct, frozen=True):
     home_ports: tuple[int, ...] = ()
     checkpoints: CheckpointPolicy | None = None
     batch: bool = False  # one of many: their kept output does not push that of other jobs out
+    ignored: tuple[int, ...] = ()  # signals
+    blocked: tuple[int, ...] = ()
+    settings: tuple[tuple[str, str], ...] = ()  # priorities and processors, see `omcore.linux.thread_settings`
+    descriptors: tuple[Descriptor, ...] = ()

@@ -19,10 +19,11 @@ from omcore.text import clean, lines_of
 from omcore.types import FILES, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
 from omview import net_consent
 from omview.cli.find import find_job
-from omview.cli.run_each import MOST_AT_ONCE, run_each
+from omview.cli.run_each import MOST_AT_ONCE, read_commands, run_each
 from omview.cli.sizes import seconds, size
+from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment, end_like
-from omview.terminal.caller import Caller, fill_standard_fds, make_spec, window_size
+from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
 from omview.terminal.delivery import DIFFERS, Deliveries
 
 
@@ -42,6 +43,14 @@ from omview.terminal.delivery import DIFFERS, Deliveries
 @click.option("-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: N at a time.")
 @click.option("--failed", default="", metavar="FILE", help="With --each: where lines that failed go; FILE.failed.")
 @click.option("--detach", "-d", is_flag=True, help="Leave it in the background and print its id.")
+@click.option(
+    "--fd",
+    "fds",
+    multiple=True,
+    type=click.IntRange(3),
+    metavar="N",
+    help="Pass this inherited descriptor even if it looks like a leak.",
+)
 @click.option("--no-tty", is_flag=True, help="Give it pipes even where you have a terminal.")
 @click.option(
     "--tcp",
@@ -99,6 +108,7 @@ def run(
     name: str,
     on: str,
     detach: bool,
+    fds: tuple[int, ...],
     no_tty: bool,
     tcp: str,
     net: str,
@@ -124,10 +134,11 @@ def run(
     """Run COMMAND as a job: it may move to another node and back while its terminal stays here.
 
     Streams, signals, window size, ^C, ^Z and the exit status are the program's own: pipes and redirections work as
-    they would without `omview run --`.
+    they would without `omview run --`. That includes descriptors above 2; omview says if it cannot pass one.
 
-    With --each every line of FILE is a command for the shell, run without input; as many at a time as -j says, else as
-    the cluster has cores. Lines that failed are written to a file that --each takes again; then the status is 1.
+    With --each every line of FILE is a command for the shell, run without input. A command may continue over several
+    lines, as in a script. As many run at a time as -j says, else as the cluster has cores. Commands that failed are
+    written to a file that --each takes again; then the status is 1.
     """
     fill_standard_fds()
     given = {"only": only, "not": never, "priority": priority, "max-moves": max_moves, "hint": hint}
@@ -148,19 +159,38 @@ def run(
             raise click.UsageError(
                 "--each takes its commands from a file: no COMMAND, --detach, --name or --port with it."
             )
-
-        def make(line: str) -> RunSpec:
-            shell = ("/bin/sh", "-c", line)
-            return with_all(make_spec(shell, name="", on=on or "best", detach=False, tty=False))
-
-        return run_each(each, make, at_once or 0, failed, connect_or_start)
+        lines = read_commands(each)
+        spec = with_all(make_spec((), name="", on=on or "best", detach=False, tty=False))
+        passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
+        status = run_each(each, lines, _with_descriptors(spec, passing), at_once or 0, failed, connect_or_start)
+        _say(passing.afterthought() if status == 1 else "")
+        return status
     if at_once or failed:
         raise click.UsageError("-j and --failed go with --each.")
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
+    passing = descriptors.plan(spec, fds)
+    spec = _with_descriptors(spec, passing)
+    if detach:
+        started = asyncio.run(_start(spec))
+        courier.serve_in_background(spec.descriptors, connect, started)
+        return 0
     status = asyncio.run(_run(spec))
+    _say(passing.afterthought() if status > 0 else "")
     sys.exit(end_like(status))
+
+
+def _with_descriptors(spec: RunSpec, passing: descriptors.Passing) -> RunSpec:
+    for text in passing.refused:
+        _say(text)
+    return replace(spec, descriptors=tuple(passing.passed))
+
+
+def _say(text: str) -> None:
+    if text:
+        with contextlib.suppress(OSError):
+            click.echo(f"omview: {clean(text, 1000)}", err=True)
 
 
 def _policy(every_s: float, restart: Restart | None, keep: int | None) -> CheckpointPolicy | None:
@@ -198,17 +228,31 @@ def _ask_consent() -> None:
     net_consent.remember(view)
 
 
-async def _run(spec: RunSpec) -> int:
+async def _engine_for(spec: RunSpec) -> SocketClient:
     client = await connect_or_start()
-    if not spec.detach:
-        return await Attachment(connect, own=True, escape=False).run(client, spec)
-    async with client:
+    if not spec.on:
+        _say(held_back_by(client.peer_pid()))
+    return client
+
+
+async def _run(spec: RunSpec) -> int:
+    return await Attachment(connect, own=True, escape=False).run(await _engine_for(spec), spec)
+
+
+async def _start(spec: RunSpec) -> requests.Attached:
+    """Start a detached job, and print its id."""
+    started = None
+    async with await _engine_for(spec) as client:
         async for item in client.run(spec):
             if isinstance(item, requests.Attached):
+                started = item
                 click.echo(item.job)
+                _say(courier.TOO_OLD if spec.descriptors and not item.descriptors else "")
             elif isinstance(item, requests.Notice):
-                click.echo(f"omview: {clean(item.text, 1000)}", err=True)
-    return 0
+                _say(item.text)
+    if started is None:
+        raise EngineUnreachable("The engine did not say whether the job started.", "omview jobs")
+    return started
 
 
 @click.command()

@@ -1,4 +1,4 @@
-"""`omview run --each FILE`: runs each line of a file as a job, several at a time.
+"""`omview run --each FILE`: runs each command of a file as a job, several at a time.
 
 Output is printed in whole lines, so lines of two jobs never mix.  Failed lines are written to a file that can be run
 again.
@@ -19,11 +19,13 @@ import msgspec
 
 from omcore.client import SocketClient, Stream
 from omcore.errors import EngineUnreachable, OmError, UsageError
+from omcore.language.shell_commands import Unfinished, commands_of
 from omcore.protocol import requests
-from omcore.text import NotText, clean, decode, lines_of
-from omcore.types import NodeState, RunSpec, replace
+from omcore.text import NotText, clean, decode
+from omcore.types import Descriptor, NodeState, RunSpec, replace
 from omview import format as fmt
 from omview.cli.errors import INTERRUPTED
+from omview.terminal.courier import Courier
 from omview.terminal.repeats import Repeats
 
 MOST_AT_ONCE = 200
@@ -66,11 +68,10 @@ class Tally(msgspec.Struct):
         return words + (f", they are in {where}" if where else "")
 
 
-def run_each(path: str, make: Make, at_once: int, failed: str, connect: Connect) -> int:
-    """Run a file of commands; return 0 if all succeeded."""
-    lines = read_commands(path)
-    for_failed = Path(failed or ("failed" if path == "-" else f"{path}.failed"))
-    work = Each(lines, make, at_once)
+def run_each(path: str, lines: Sequence[str], spec: RunSpec, at_once: int, failed: str, connect: Connect) -> int:
+    """Run the commands of the file `path`, each as `spec` says; return 0 if all succeeded."""
+    for_failed = Path(failed or ("failed" if path == "-" or path.startswith(("/dev/", "/proc/")) else f"{path}.failed"))
+    work = Each(lines, lambda line: replace(spec, command=("/bin/sh", "-c", line)), at_once, spec.descriptors)
     lost = asyncio.run(work.run(connect))
     tally = work.tally
     where = ""
@@ -88,15 +89,19 @@ def run_each(path: str, make: Make, at_once: int, failed: str, connect: Connect)
 
 
 def read_commands(path: str) -> list[str]:
-    """Return the lines of a file (`-`: standard input) without blank lines and comments."""
+    """Return the commands of a file (`-`: standard input) without blank lines and comments."""
+    where = "Standard input" if path == "-" else path
     try:
         text = decode(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
     except NotText as error:
-        where = "Standard input" if path == "-" else path
         raise UsageError(f"{where}, {error}. Nothing was run.", "Save it as UTF-8.") from error
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
-    lines = [line for line in lines_of(text) if line.strip() and not line.lstrip().startswith("#")]
+    try:
+        lines = list(commands_of(text.replace("\r\n", "\n")))
+    except Unfinished as error:
+        hint = "Complete that command, or quote what the shell should not interpret."
+        raise UsageError(f"{where}, {clean(str(error), 200)}. Nothing was run.", hint) from error
     if not lines:
         raise UsageError(f"There is no command in {path}.", "One a line, as you would type it in a shell.")
     if len(lines) > MOST_LINES:
@@ -107,7 +112,8 @@ def read_commands(path: str) -> list[str]:
 class Each:
     """Runs the commands.  `make(line)` returns how to start one; `at_once` 0 means one for each core of the cluster."""
 
-    def __init__(self, lines: Sequence[str], make: Make, at_once: int) -> None:
+    def __init__(self, lines: Sequence[str], make: Make, at_once: int, descriptors: Sequence[Descriptor] = ()) -> None:
+        self._descriptors = descriptors
         self._queue = list(reversed(list(enumerate(lines))))
         self._make = make
         self._at_once = at_once
@@ -121,13 +127,17 @@ class Each:
         """Run all commands, or those that began before ^C; return the error if the engine went away."""
         clients = [await connect()]
         at_once = min(self._at_once or await _cores(clients[0]), MOST_AT_ONCE, len(self._queue))
-        clients += [await connect() for _ in range(1, -(-at_once // PER_CONNECTION))]
+        courier = Courier(self._descriptors, connect, self._say, many=True)
+        each = 2 if courier.ends else 1  # requests for a job
+        at_once, per_connection = min(at_once, MOST_AT_ONCE // each), PER_CONNECTION // each
+        clients += [await connect() for _ in range(1, -(-at_once // per_connection))]
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGINT, self._stop)
+        if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+            loop.add_signal_handler(signal.SIGINT, self._stop)
         try:
             async with asyncio.TaskGroup() as group:
                 for number in range(at_once):
-                    group.create_task(self._work(clients[number // PER_CONNECTION]))
+                    group.create_task(self._work(clients[number // per_connection], courier))
         finally:
             loop.remove_signal_handler(signal.SIGINT)
             self._clear()
@@ -142,14 +152,14 @@ class Each:
         for stream in self._streams:
             stream.send(requests.SendSignal(signal.SIGTERM))
 
-    async def _work(self, client: SocketClient) -> None:
+    async def _work(self, client: SocketClient, courier: Courier) -> None:
         while self._queue and not self.stopping and self._lost is None:
             number, line = self._queue.pop()
             self.tally.running += 1
             self._draw()
             why = ""
             try:
-                why = await self._one(client, line)
+                why = await self._one(client, line, courier)
             except EngineUnreachable as error:
                 self._lost, why = error, error.text
             except OmError as error:
@@ -163,29 +173,34 @@ class Each:
                 self.tally.done += 1
             self._draw()
 
-    async def _one(self, client: SocketClient, line: str) -> str:
+    async def _one(self, client: SocketClient, line: str, courier: Courier) -> str:
         """Run one command; return why it failed, or ""."""
         stream = client.run(replace(self._make(line), batch=True))
         lines = _Lines(self._write)
         self._streams.add(stream)
+        errand = None
         try:
             async for item in stream:
                 match item:
                     case requests.Attached():
                         stream.send(requests.Input(0, b"", True))
+                        errand = courier.begin(client, item)
                     case requests.Output():
                         lines.take(item)
                         stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
                     case requests.Rewound():
                         lines.rewind(item)
                     case requests.Notice():
-                        self._clear()
-                        click.echo(f"omview: {clean(item.text, 400)}", err=True)
+                        self._say(item.text)
                     case requests.JobEnded():
                         lines.flush()
+                        if errand and errand.failed:
+                            return _ending(item) or "a descriptor above 2 could not be served"
                         return _ending(item) or ("a restart changed output that was printed" if lines.differs else "")
         finally:
             self._streams.discard(stream)
+            if errand:
+                errand.cancel()
             lines.flush()
         return "the engine stopped telling"
 
@@ -195,6 +210,10 @@ class Each:
         target.write(data)
         target.flush()
         self._draw()
+
+    def _say(self, text: str) -> None:
+        self._clear()
+        click.echo(f"omview: {clean(text, 400)}", err=True)
 
     def _draw(self) -> None:
         if self._bar:

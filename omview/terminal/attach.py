@@ -20,6 +20,7 @@ from omcore.linux.raw_terminal import RawTerminal, foreground
 from omcore.protocol import requests
 from omcore.types import JobId, RunSpec
 from omview.terminal.caller import Caller, window_size
+from omview.terminal.courier import Courier, Errand
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.writer import Writer
 
@@ -83,6 +84,8 @@ class Attachment:
         self._escape = Escape() if escape else None
         self._stream: Stream | None = None
         self._job: JobId | None = None
+        self._begin_errand: Callable[[requests.Attached], Errand | None] = lambda item: None
+        self._errand: Errand | None = None
         self._tty: tuple[int, ...] = ()
         self._caller = Caller()
         self._raw: RawTerminal | None = None
@@ -112,6 +115,8 @@ class Attachment:
 
     async def run(self, client: SocketClient, spec: RunSpec) -> int:
         """Start a job and stay attached; return its exit code, or minus its signal."""
+        courier = Courier(spec.descriptors, self._connect, self._say)
+        self._begin_errand = lambda item: courier.begin(client, item)
         return await self._live(client, requests.Run(spec))
 
     async def attach(self, client: SocketClient, request: requests.Attach) -> int:
@@ -123,6 +128,7 @@ class Attachment:
         self._watched = (*not_ignored(FORWARDED), signal.SIGWINCH, signal.SIGCONT)
         for number in self._watched:
             loop.add_signal_handler(number, self._signalled, number)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, self._watched)  # the job has the caller's mask, and decides itself
         leave = asyncio.create_task(self._left.wait())
         try:
             stream = client.open(request)  # not before: from now on signals are the job's business
@@ -146,6 +152,8 @@ class Attachment:
                     client, stream = found
         finally:
             leave.cancel()
+            if self._errand:
+                self._errand.cancel()
             self._stop_reading()
             if self._raw:
                 self._raw.leave()
@@ -194,7 +202,8 @@ class Attachment:
                     await asyncio.gather(*(writer.finish() for writer in self._writers.values()))
                     if item.text:
                         self._say(item.text)
-                    if item.status == 0 and (self._lost_output or self._differs):
+                    failed = self._errand is not None and self._errand.failed
+                    if item.status == 0 and (self._lost_output or self._differs or failed):
                         return 1
                     return 255 if item.status is None else item.status
                 case _:
@@ -214,6 +223,7 @@ class Attachment:
         if not self._numbered:
             self._number(item.typed)
         if first:
+            self._errand = self._begin_errand(item)
             if 0 in self._caller.tty and 0 in self._tty:
                 self._raw = RawTerminal(keep_output=1 not in self._caller.tty)
                 self._raw.enter()

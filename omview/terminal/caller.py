@@ -1,26 +1,28 @@
-"""What a program inherits from the shell that starts it: terminal, directory, environment, limits.
+"""What a program inherits from the shell that starts it: terminal, directory, environment, limits, signals.
 
 `make_spec` puts all of it into the request that starts a job.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import resource
+import signal
 import struct
 import termios
 
 import msgspec
 
 from omcore.errors import UsageError
+from omcore.linux import procfs, thread_settings
 from omcore.linux.raw_terminal import foreground
 from omcore.types import RunSpec
 
-LIMITS = tuple(
-    getattr(resource, name)
-    for name in ("RLIMIT_AS", "RLIMIT_CORE", "RLIMIT_CPU", "RLIMIT_DATA", "RLIMIT_FSIZE", "RLIMIT_NOFILE",
-                 "RLIMIT_NPROC", "RLIMIT_STACK")
-)  # fmt: skip
+LIMITS = range(16)
+"""All resource limits of Linux; Python has names only for some."""
+SHELLS = ("sh", "bash", "dash", "zsh", "ksh", "ksh93", "mksh", "ash", "busybox", "yash")
+IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
 class Caller(msgspec.Struct):
@@ -35,7 +37,10 @@ class Caller(msgspec.Struct):
 
 
 def make_spec(command: tuple[str, ...], *, name: str, on: str, detach: bool, tty: bool) -> RunSpec:
-    """Return the request that starts COMMAND with all that it would inherit from the caller."""
+    """Return the request that starts COMMAND with all that it would inherit from the caller.
+
+    Call it before any signal handler is installed.  For descriptors above 2 see `descriptors.py`.
+    """
     caller = Caller()
     screen = caller.screen
     rows, cols = window_size(screen) if screen is not None else (24, 80)
@@ -51,7 +56,7 @@ def make_spec(command: tuple[str, ...], *, name: str, on: str, detach: bool, tty
     return RunSpec(
         command=command,
         cwd=cwd,
-        env=tuple(f"{key}={value}" for key, value in os.environ.items()),
+        env=_environment(),
         name=name,
         on=on,
         detach=detach,
@@ -62,7 +67,74 @@ def make_spec(command: tuple[str, ...], *, name: str, on: str, detach: bool, tty
         term=pack_termios(screen) if fds and screen is not None and foreground(screen) else b"",
         umask=mask,
         limits=tuple((what, *resource.getrlimit(what)) for what in LIMITS),
+        ignored=_ignored(),
+        blocked=tuple(sorted(map(int, signal.pthread_sigmask(signal.SIG_BLOCK, ())))),
+        settings=_settings(),
     )
+
+
+def _environment() -> tuple[str, ...]:
+    """Return the environment without the LC_CTYPE that Python sets where the locale is "C"."""
+    found = dict(os.environ)
+    if found.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
+        with contextlib.suppress(OSError):
+            given = dict(item.partition("=")[::2] for item in os.fsdecode(procfs.read("self", "environ")).split("\0"))
+            del found["LC_CTYPE"]
+            found |= {name: value for name, value in given.items() if name == "LC_CTYPE"}
+    return tuple(f"{name}={value}" for name, value in found.items())
+
+
+def _ignored() -> tuple[int, ...]:
+    """Return the signals that the caller ignores.
+
+    Python ignores two more before any of our code runs, and forgets how they were.  A shell passes them on as it has
+    them; other programs that ignore them, such as Python itself, reset them for their children.
+    """
+    found = {int(number) for number in signal.valid_signals() if signal.getsignal(number) is signal.SIG_IGN}
+    found.difference_update(IGNORED_BY_PYTHON)
+    if is_shell(os.getppid()):
+        with contextlib.suppress(OSError):
+            mask = int(procfs.status(os.getppid())["SigIgn"], 16)
+            found.update(int(number) for number in IGNORED_BY_PYTHON if mask >> (number - 1) & 1)
+    return tuple(sorted(found))
+
+
+def is_shell(pid: int) -> bool:
+    """Whether a process runs a Bourne-like shell."""
+    try:
+        return os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(" (deleted)") in SHELLS
+    except OSError:
+        return False
+
+
+def _settings() -> tuple[tuple[str, str], ...]:
+    """Return priorities and the like.  Processors count only if the caller was confined: other nodes have others."""
+    found = thread_settings.usual()
+    with contextlib.suppress(OSError):
+        if os.sched_getaffinity(0) >= os.sched_getaffinity(1):
+            del found[thread_settings.CPUS]
+    return tuple(found.items())
+
+
+def held_back_by(engine: int) -> str:
+    """Return what a job cannot get here because the user's own engine, with this PID, was started with less; or ""."""
+    lacks = []
+    with contextlib.suppress(OSError):
+        if engine <= 0 or os.stat(f"/proc/{engine}").st_uid != os.getuid():
+            return ""
+        nice = os.getpriority(os.PRIO_PROCESS, engine)
+        if os.getuid() and nice > os.getpriority(os.PRIO_PROCESS, 0):
+            lacks.append(f"nice {nice}")
+        if not os.sched_getaffinity(0) <= os.sched_getaffinity(engine):
+            lacks.append("fewer processors")
+        for what in LIMITS if os.getuid() else ():
+            soft, most = resource.getrlimit(what)[0], resource.prlimit(engine, what)[1]
+            if most != resource.RLIM_INFINITY and not 0 <= soft <= most:
+                lacks.append("lower limits (ulimit)")
+                break
+    if not lacks:
+        return ""
+    return f"the engine was started with {' and '.join(lacks)}, and so is the job. To change it: omview serve --restart"
 
 
 def window_size(fd: int) -> tuple[int, int]:

@@ -90,6 +90,11 @@ def test_blank_lines_and_comments_are_no_commands(tmp_path: Path) -> None:
         read_commands(str(file))
     file.write_bytes("\ufeff# first\r\necho 'a\u2028b\x0cc'\r\n".encode())  # as editors of other systems save it
     assert read_commands(str(file)) == ["echo 'a\u2028b\x0cc'"]
+    file.write_bytes(b"# first\recho 1 \\\r  2\recho 3\r")
+    assert read_commands(str(file)) == ["echo 1 \\\n  2", "echo 3"]
+    file.write_bytes(b"true\r\n\r\nif true; then\r\n")
+    with pytest.raises(UsageError, match="line 3: `fi` is missing. Nothing was run"):
+        read_commands(str(file))
     with pytest.raises(UsageError, match="cannot be read: No such file"):
         read_commands(str(tmp_path / "none"))
 

@@ -28,7 +28,7 @@ from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.store import Meta
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
-from omcore.protocol.messages import NotOwner, Owner, Progressed, StreamOut
+from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
 from omcore.types import DoubtView, JobState, JobView, Movable, NodeId, Step, replace
 
 log = logging.getLogger(__name__)
@@ -344,6 +344,8 @@ class HomeJob(HomeBook):
         match message:
             case StreamOut():
                 self.streams.output(sender, message)
+            case PieceOut():
+                self.streams.piece(sender, message)
             case Owner():
                 self.streams.owner_says(sender, message)
             case Progressed():

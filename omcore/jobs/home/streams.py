@@ -8,12 +8,15 @@ import contextlib
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
 from omcore.jobs.home.book import HomeBook
+from omcore.jobs.home.descriptors import DescriptorRelay
 from omcore.jobs.home.terminal import Terminal
 from omcore.protocol import requests
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     AskOwner,
     Owner,
+    PieceIn,
+    PieceOut,
     StreamAck,
     StreamClose,
     StreamIn,
@@ -42,6 +45,7 @@ class HomeStreams:
         terminal.on_ack = lambda stream, offset: self.tell_owner(StreamAck(home.id, stream, offset))
         terminal.on_input = lambda offset, data, eof: self.tell_owner(StreamIn(home.id, offset, data, eof))
         terminal.on_signal = lambda seq, signum: self.tell_owner(StreamSignal(home.id, seq, signum))
+        self.descriptors = DescriptorRelay(lambda piece: self.tell_owner(PieceIn(home.id, piece)))
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the owner has said that it runs
         self.older_runner = False  # its engine knows no parts
@@ -76,6 +80,11 @@ class HomeStreams:
         if message.stream in self.closed:  # the owner has not heard of it: lost, or said while the job moved
             self.tell_owner(StreamClose(self._home.id, message.stream))
         self._check_output()
+
+    def piece(self, sender: NodeId, message: PieceOut) -> None:
+        """Pass on what the shim says about the job's descriptors above 2."""
+        if sender == self._home.owner:
+            self.descriptors.from_runner(message.data, self._context.now())
 
     def await_output(self, end: End) -> None:
         """Tell the machine when all output up to the totals of this end is here."""

@@ -28,6 +28,7 @@ from omcore.pod.pod import (
     Gone,
     Output,
     OutputEof,
+    Piece,
     Pod,
     PodEvent,
     SignalTaken,
@@ -37,7 +38,7 @@ from omcore.pod.pod import (
 )
 from omcore.pod.spawn import certainly_held
 from omcore.protocol.frames import STREAMS
-from omcore.protocol.messages import AskOwner, Wished
+from omcore.protocol.messages import AskOwner, PieceOut, Wished
 from omcore.types import Account, JobId, NodeId, RunSpec, Step
 
 log = logging.getLogger(__name__)
@@ -348,6 +349,8 @@ class LocalCopy(CopyPods):
         match event:
             case Output():
                 self.streams.output(event)
+            case Piece():
+                self._context.post(record.authority, PieceOut(self.id, event.data))
             case Taken() | SignalTaken():
                 self.streams.say_owner()
             case Stopped():

@@ -16,6 +16,7 @@ from omcore.pod.pod import Output, Pod
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     Owner,
+    PieceIn,
     StreamAck,
     StreamClose,
     StreamIn,
@@ -107,6 +108,8 @@ class RunnerStreams:
         match message:
             case StreamAck():
                 self._acknowledged(pod, message.stream, message.offset)
+            case PieceIn():
+                pod.answer_piece(message.data)
             case Welcome():
                 self._welcome = True
                 for stream, offset in zip(STREAMS, message.received, strict=True):

@@ -179,6 +179,8 @@ TABLE = (
     Row(39, terminal.Welcome, WORK, JOB),
     Row(40, terminal.AskOwner, WORK, JOB),
     Row(41, terminal.NotOwner, WORK, JOB),
+    Row(141, terminal.PieceOut, WORK, JOB),
+    Row(142, terminal.PieceIn, WORK, JOB),
 )
 """All that members may say; the number is how a message begins on the wire.  What has no row here nobody may say."""
 

@@ -53,6 +53,7 @@ class Launched(msgspec.Struct, frozen=True):
     """Answer to `Launch`."""
 
     pid: int
+    descriptors: bool = False  # the engine knows `RunSpec.descriptors`
 
 
 class Forward(msgspec.Struct, frozen=True):

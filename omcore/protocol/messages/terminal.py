@@ -58,6 +58,20 @@ class StreamClose(msgspec.Struct, frozen=True):
     stream: str
 
 
+class PieceOut(msgspec.Struct, frozen=True):
+    """A piece of `omcore.protocol.pieces`, from a job's runner to its home."""
+
+    job: JobId
+    data: bytes
+
+
+class PieceIn(msgspec.Struct, frozen=True):
+    """The answer to such a piece."""
+
+    job: JobId
+    data: bytes
+
+
 class Owner(msgspec.Struct, frozen=True):
     """From owner to home: I run it under this epoch, and this is what I have taken; sent on every change and once a
     second until `Welcome`."""

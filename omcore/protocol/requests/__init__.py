@@ -118,6 +118,7 @@ TABLE = (
     # terminals
     Row(12, terminal.Attach, OWNER),
     Row(13, terminal.AskLogs, OWNER, looks=True),
+    Row(141, terminal.ServeDescriptors, OWNER),
     # members and keys
     Row(14, members.Invite, ROOT),
     Row(64, members.RevokeInvitations, ROOT),
@@ -185,6 +186,7 @@ ITEMS: dict[int, type] = {
     29: terminal.JobEnded,
     34: terminal.CloseOutput,
     35: terminal.Rewound,
+    142: terminal.Piece,
 }
 """What is said under a request that was asked."""
 

@@ -28,6 +28,18 @@ class AskLogs(msgspec.Struct, frozen=True):
     follow: bool = False
 
 
+class ServeDescriptors(msgspec.Struct, frozen=True):
+    """Serve the pipes that stand for the caller's descriptors above 2: `Piece` goes both ways until the job ends."""
+
+    job: JobId
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """A piece of `omcore.protocol.pieces`."""
+
+    data: bytes
+
+
 class Attached(msgspec.Struct, frozen=True):
     """A terminal is connected: where the streams stand."""
 
@@ -35,6 +47,7 @@ class Attached(msgspec.Struct, frozen=True):
     typed: int  # offset the next typed byte gets; -1: not known yet, an InputState will tell
     tty: tuple[int, ...]  # which of 0, 1, 2 are the pod's pty
     name: str = ""
+    descriptors: bool = False  # the engine knows `RunSpec.descriptors`
 
 
 class Output(msgspec.Struct, frozen=True):

@@ -9,61 +9,28 @@ from __future__ import annotations
 import os
 
 from omcore.linux import ptrace, syscalls
+from omcore.linux.thread_settings import (
+    CPUS,
+    DUMP,
+    FILES,
+    IO,
+    OOM,
+    PERSONALITY,
+    SCHEDULER,
+    Settings,
+    look,
+    scheduler,
+    usual,
+)
 from omcore.shim import processes
 from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
     from typing import Any
 
-Settings = dict[str, str]
-"""By name, as /proc writes them."""
-
-CPUS, IO, SCHEDULER, OOM = "cpus", "io", "scheduler", "oom"
-PERSONALITY, SLACK, DUMP = "personality", "slack", "core"
-_FILES = {PERSONALITY: "personality", SLACK: "timerslack_ns", DUMP: "coredump_filter", OOM: "oom_score_adj"}
-
-
-def look(thread: int) -> Settings:
-    """Read the settings of a thread (0: our own); unreadable ones are left out."""
-    found: Settings = {}
-    for name, read in _READ.items():
-        try:
-            found[name] = read(thread)
-        except OSError:
-            continue
-    return found
-
-
-def _file(name: str) -> Callable[[int], str]:
-    def read(thread: int) -> str:
-        with open(f"/proc/{thread or 'self'}/{name}", encoding="ascii") as file:
-            return file.read().strip()
-
-    return read
-
-
-def _cpus(thread: int) -> str:
-    return ",".join(map(str, sorted(os.sched_getaffinity(thread))))
-
-
-def _scheduler(thread: int) -> str:
-    nice = os.getpriority(os.PRIO_PROCESS, thread)
-    return f"{os.sched_getscheduler(thread)} {os.sched_getparam(thread).sched_priority} {nice}"
-
-
-_READ: dict[str, Callable[[int], str]] = {
-    CPUS: _cpus,
-    IO: lambda thread: str(syscalls.io_priority(thread)),
-    SCHEDULER: _scheduler,
-    **{name: _file(path) for name, path in _FILES.items()},
-}
-
-
-def usual() -> Settings:
-    """The node's default settings, which are our own; the shim may not read its personality from /proc."""
-    return look(0) | {PERSONALITY: f"{syscalls.personality():08x}"}
+__all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
@@ -130,10 +97,10 @@ def _given(thread: int, name: str, value: str) -> bool:
         have_it_call(thread, "personality", int(value, 16))
     elif name == SCHEDULER:
         policy, priority, nice = map(int, value.split())
-        if _scheduler(thread) != value:  # CRIU gives it as far as it may, and says nothing
+        if scheduler(thread) != value:  # CRIU gives it as far as it may, and says nothing
             os.sched_setscheduler(thread, policy, os.sched_param(priority))
             os.setpriority(os.PRIO_PROCESS, thread, nice)
-    elif name in _FILES:
-        with open(f"/proc/{thread}/{_FILES[name]}", "w", encoding="ascii") as file:
+    elif name in FILES:
+        with open(f"/proc/{thread}/{FILES[name]}", "w", encoding="ascii") as file:
             file.write(f"0x{value}" if name == DUMP else value)
     return True

@@ -1,0 +1,69 @@
+"""Passes the pieces of `protocol/pieces.py` between a job's runner and the `omview run` that serves its descriptors."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable
+
+from omcore.protocol import pieces, requests
+from omcore.runtime.control_socket import Channel
+
+ABSENT_S = 30.0
+"""How long `omview run` may take to connect to a new engine; then the job's descriptors are closed."""
+
+
+class DescriptorRelay:
+    """One job's.  It keeps nothing for long: the shim repeats whatever is dropped here."""
+
+    def __init__(self, to_runner: Callable[[bytes], None]) -> None:
+        self._to_runner = to_runner
+        self._waiting: asyncio.Queue[bytes] | None = None
+        self.unknown_to_runner = False  # its engine is too old, and has started the job without them
+        self._pid = 0
+        self._missed_since: float | None = None
+
+    def from_runner(self, piece: bytes, now: float) -> None:
+        """Pass a piece on, or answer that nobody is left to take it."""
+        if self._waiting is not None:
+            with contextlib.suppress(asyncio.QueueFull):
+                self._waiting.put_nowait(piece)
+            return
+        if self._missed_since is None:
+            self._missed_since = now
+        if now - self._missed_since > ABSENT_S or (self._pid and _has_ended(self._pid)):
+            self._to_runner(pieces.pack(pieces.ALL, 0, pieces.END))
+
+    async def serve(self, line: Channel, ended: asyncio.Event) -> None:
+        """Connect this front end with the job until the job has ended."""
+        waiting = self._waiting = asyncio.Queue(pieces.MOST_DESCRIPTORS)
+        self._pid, self._missed_since = line.pid, None
+        self._to_runner(pieces.pack(pieces.ALL, 0))
+        tasks = [asyncio.create_task(work) for work in (self._down(waiting, line), self._up(line))]
+        try:
+            await ended.wait()
+        finally:
+            for task in tasks:
+                task.cancel()
+            if self._waiting is waiting:
+                self._waiting = None
+
+    async def _down(self, waiting: asyncio.Queue[bytes], line: Channel) -> None:
+        with contextlib.suppress(ConnectionError):
+            while True:
+                await line.send(requests.Piece(await waiting.get()))
+
+    async def _up(self, line: Channel) -> None:
+        while True:
+            message = await line.receive()
+            if isinstance(message, requests.Piece) and pieces.unpack(message.data):
+                self._to_runner(message.data)
+
+
+def _has_ended(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False

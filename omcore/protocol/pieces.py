@@ -1,0 +1,43 @@
+"""What `omview run` and a job's shim say to each other about the job's descriptors above 2.
+
+Each such descriptor is a pipe in the pod, which stands for a file or pipe that only `omview run` has.  The engines pass
+pieces along without reading them and may lose or repeat any, so all state is at the two ends.  The shim sends one piece
+and repeats it until it is answered; `omview run` only answers.
+
+    output    shim: the bytes from `offset` on          answer: all before `offset` is written
+    input     shim: the job has read up to `offset`     answer: the bytes from `offset` on
+
+Imported by the shim as well: only `struct` may be imported here.
+"""
+
+from __future__ import annotations
+
+import struct
+
+MOST_DESCRIPTORS = 32
+MOST_DATA = 240 * 1024
+"""Bytes in a piece: with its head it fits every message that carries it."""
+
+MORE = 0
+END = 1
+"""From the shim: nothing follows.  In an answer: close the pipe."""
+LOST = 2
+"""From the shim: the job was restarted from an earlier point, and the descriptor cannot be taken back there."""
+
+ALL = 0
+"""In place of a descriptor.  With MORE: `omview run` has connected.  With END: it is gone for good."""
+
+_HEAD = struct.Struct("<IQB")
+
+
+def pack(fd: int, offset: int, flag: int = MORE, data: bytes = b"") -> bytes:
+    """Return a piece as bytes."""
+    return _HEAD.pack(fd, offset, flag) + data
+
+
+def unpack(piece: bytes) -> tuple[int, int, int, bytes] | None:
+    """Return descriptor, offset, flag and data; None if these bytes are no piece."""
+    if not _HEAD.size <= len(piece) <= _HEAD.size + MOST_DATA:
+        return None
+    fd, offset, flag = _HEAD.unpack_from(piece)
+    return fd, offset, flag, piece[_HEAD.size :]
