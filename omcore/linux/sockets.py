@@ -29,6 +29,15 @@ _PHASES = dict(
     enumerate("established syn_sent syn_recv fin_wait1 fin_wait2 time_wait close close_wait last_ack".split(), 1)
 ) | {10: "listen", 11: "closing"}
 _FAMILIES = {15: "key", 16: "netlink", 21: "rds", 31: "bluetooth", 44: "xdp"}  # Python has no name for them, or two
+_SORTS = {
+    "tcp": "inet/stream/6",
+    "mptcp": "inet/stream/262",
+    "udp": "inet/dgram/17",
+    "ping": "inet/dgram/1",
+    "raw": "inet/raw",
+    "unix": "unix/dgram",
+    "unix-stream": "unix/stream",
+}
 _UNACKED = slice(24, 28)  # in struct tcp_info: for a listener the length of its queue
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -73,7 +82,7 @@ class SocketReader:
             except (ProcessLookupError, FileNotFoundError):
                 continue
             if borrowed is None:
-                sock = self._from_tables(pid, inode, owner, own_net)
+                sock = replace(self._from_tables(pid, inode, owner, own_net), sort=_sort_by_name(pid, fd))
             else:
                 with borrowed:
                     sock = self._ask(borrowed, inode, owner, own_net)
@@ -200,6 +209,16 @@ def _sort(sock: socket.socket) -> str:
     if family in ("inet", "inet6"):
         return "inet/raw" if kind == "raw" else f"inet/{kind}/{sock.proto}"
     return f"unix/{kind}" if family == "unix" else _FAMILIES.get(sock.family, family)
+
+
+def _sort_by_name(pid: int, fd: int) -> str:
+    """The sort of a socket that cannot be asked, by the kernel's name of its protocol; "" if it has been closed."""
+    try:
+        name = os.getxattr(f"/proc/{pid}/fd/{fd}", "system.sockprotoname").rstrip(b"\0").decode(errors="replace")
+    except OSError:
+        return ""
+    name = name.lower().removesuffix("v6").removeprefix("af_")
+    return _SORTS.get(name, name)
 
 
 def _layer(sock: socket.socket) -> str:

@@ -129,6 +129,7 @@ THINGS = {
     "vm sh": "memory(1, fd=file('shared'))",
     "vm gd": "memory(0x122)",
     "vm nr": "memory(0x4022)",
+    "vm ht": "memory(0x40021)",  # where the machine has huge pages to give
     "vm lo": "memory(0x2022)",
     "vm lf": "part(memory(then=lambda at: call('mlock2', at, 3 * PAGE, 1)), 0)",
     "vm dp": "part(memory(0x28), 1)",

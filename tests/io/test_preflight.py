@@ -207,6 +207,8 @@ def test_sockets_are_read_from_tables_where_borrowing_is_forbidden(
         ("unix", "connected"),
     ]
     assert not any(s.external for s in found.sockets)
+    assert {s.sort for s in found.sockets} >= {"inet/stream/6"}
+    assert "unknown" not in codes(found)
 
 
 def test_io_uring_can_never_move(start: Start) -> None:

@@ -43,6 +43,7 @@ ROWS = (
     ),
     carried(words("vm", "sr rr dc dd wf hg nh mg"), "advice given by `madvise()`", HELD),
     carried("vm lo", "memory locked by `mlock()`", HELD),
+    carried("vm ht", "explicit huge pages, where the destination has enough of them", HELD),
     carried("vm gu", "guard pages (`MADV_GUARD_INSTALL`)", HELD),
     changed(
         words("vm", "ac sd de dw mm ar uw"),
@@ -151,7 +152,6 @@ ROWS = (
         "Keep it here (omview lock) if it depends on that.",
         loss("protection_key"),
     ),
-    unknown("vm ht", "explicit huge pages (hugetlbfs)"),
     unknown("vm ss", "a shadow stack"),
     unknown("vm mt", "tagged memory (MTE)"),
     unknown("map socket", "a mapped socket"),
