@@ -21,7 +21,8 @@ from omcore.checkpoint.as_user import Look, Seen, answered, ask_as, judged
 from omcore.checkpoint.criu import Criu, explain, last_errors
 from omcore.checkpoint.descriptors import READS_KEYS
 from omcore.checkpoint.findings import examine
-from omcore.checkpoint.surroundings import End, Standing, has_ended, look_at
+from omcore.checkpoint.shared_objects import WITH_STATE, add_shared_objects
+from omcore.checkpoint.surroundings import End, Standing, has_ended, look_at, neighbours
 from omcore.errors import CheckpointFailed
 from omcore.linux import freezer, syscalls
 from omcore.protocol.codec import pack, unpack
@@ -63,6 +64,8 @@ def stand(question: Look) -> Stood:
     if question.part and has_ended(question.pid):  # its copy has one that has ended, too
         standing.outside.pop(standing.ends[0].inode, None)
         standing.ends = (End("null"), *standing.ends[1:])
+    if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
+        add_shared_objects(findings, standing.pids, neighbours(question.pid, question.part))
     if 0 not in standing.tty_fds:
         for held in findings.holds.get("fd tty", ()):
             if held.thing == READS_KEYS:

@@ -27,7 +27,6 @@ _TERMINAL_DEVICES = {(5, 0), (5, 1), (5, 2)}
 _PSEUDOTERMINALS = range(136, 144)
 _TERMINALS = ("/dev/pts/", "/dev/tty", "/dev/console", "/dev/ptmx")
 _NAMESPACE = re.compile(r"(mnt|pid|user|net|ipc|uts|cgroup|time):\[\d+\]")
-_PROCESS_DIRECTORY = re.compile(r"/proc/\d+( \(deleted\))?")
 _PIDFD_THREAD = os.O_EXCL
 _OPEN_FLAGS = 0o37777703
 """The bits of open(2), from the access mode to O_TMPFILE; architectures differ only in their order."""
@@ -41,11 +40,6 @@ def object_kind(link: str) -> str:
     if _NAMESPACE.fullmatch(link):
         return "namespace"
     return link.removeprefix("anon_inode:").partition(":")[0].strip("[]").replace(" ", "_")
-
-
-def is_process_directory(path: str) -> bool:
-    """Whether this is /proc/PID, also of a process that has ended."""
-    return bool(_PROCESS_DIRECTORY.fullmatch(path))
 
 
 def device_name(path: str) -> str:
@@ -179,8 +173,6 @@ class Descriptors:
             if number in _TERMINAL_DEVICES or number[0] in _PSEUDOTERMINALS:
                 return "fd terminal"
             return "fd device" if number in _PLAIN_DEVICES else "device"
-        if is_process_directory(path):
-            return "process_directory"
         if st.S_ISREG(s.st_mode):
             if path.startswith("/memfd:"):
                 return "fd memfd"

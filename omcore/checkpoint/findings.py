@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Iterable
 
 from omcore.checkpoint import losses, priorities, process_state, unopened_paths
-from omcore.checkpoint.descriptors import Descriptors, is_process_directory
+from omcore.checkpoint.descriptors import Descriptors
 from omcore.checkpoint.job_facts import Findings, Held, Task
 from omcore.checkpoint.mappings import Mappings
 from omcore.checkpoint.process_state import ends
@@ -25,6 +26,7 @@ _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
 _NAMESPACES = tuple(sorted(kind for kind in os.listdir("/proc/self/ns") if not kind.endswith("_for_children")))
 _AT_A_PROMPT = 1 << 19 | 1 << 21
 _CAP_SYS_RESOURCE = 24
+_OF_A_PROCESS = re.compile(r"/proc/(\d+)")
 _SIGKILL = 1 << 8
 _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 _GLANCE_BYTES = 256 << 20
@@ -57,6 +59,8 @@ class _Examination:
         self.found = Findings(root_pid, arch=os.uname().machine)
         self._glance = glance
         self._pids: set[int] = set()
+        self._numbers: set[int] = set()  # the same, as they know themselves
+        self._in_proc: list[Held] = []  # working directories
         self._space: dict[str, str] = {}
         self._root_dir = "/"
         self._session = 0
@@ -85,6 +89,8 @@ class _Examination:
         for ring, who in self._mappings.rings.items():
             if ring not in self._descriptors.rings:
                 found.hold("io_uring", who, "io_uring")
+        found.highest_pid = max(self._numbers, default=0)
+        self._directories_of_strangers()
         found.mapped = self._mappings.files()
         found.sockets = SocketReader(self._descriptors.sockets, self._pids).read()
         if any(sock.external for sock in found.sockets):
@@ -103,6 +109,14 @@ class _Examination:
             born = set(tree(root)) if sharers else set()  # a server's next child is no stranger
             found.sharers += [Held(_name(pid), name.removesuffix(DELETED)) for pid, name in sharers if pid not in born]
         return found
+
+    def _directories_of_strangers(self) -> None:
+        """Note each /proc/PID in use whose process lives and stays behind; every pod has a process 1."""
+        found = self.found
+        for held in (*self._in_proc, *(Held(file.owner, file.path) for file in found.files)):
+            named = _OF_A_PROCESS.fullmatch(held.thing)
+            if named and int(named[1]) not in self._numbers and not (found.in_pod and named[1] == "1"):
+                found.hold("process_directory", held.owner, held.thing)
 
     def _without_main_thread(self, pid: int) -> None:
         """Note a process whose main thread has ended while others run; /proc shows little else of it."""
@@ -176,7 +190,7 @@ class _Examination:
                 parent=stat.ppid,
             )
         )
-        found.highest_pid = max(found.highest_pid, int((status.get("NSpid", "").split() or [str(pid)])[-1]))
+        self._numbers.add(int((status.get("NSpid", "").split() or [str(pid)])[-1]))
         found.rss_bytes += stat.rss_pages * PAGE_BYTES
         found.cpu_s = max(found.cpu_s, cpu_ns(pid) / 1e9)
         if stat.state in "ZX":
@@ -211,9 +225,9 @@ class _Examination:
             if not f"{roots}/".startswith(f"{path.rstrip('/')}/"):  # else it is about to be put where the root is
                 self.found.hold("cgroup", who, path)
         cwd = os.readlink(f"/proc/{pid}/cwd")
-        if is_process_directory(cwd):
-            self.found.hold("process_directory", who, cwd)
-        if not cwd.endswith(DELETED) and cwd not in self.found.directories:
+        if _OF_A_PROCESS.match(cwd):  # no destination has that before the job is there
+            self._in_proc.append(Held(who, cwd))
+        elif not cwd.endswith(DELETED) and cwd not in self.found.directories:
             self.found.directories.append(cwd)
 
 

@@ -263,7 +263,7 @@ def _pipes(found: Standing, part: bool) -> None:
     stdio = {end.inode for end in found.ends if end.kind == "pipe"}
     found.both = tuple(inode for inode in stdio if len(own.get(inode, ())) > 1)
     common = [file for file in files if not file.reads or (file.fd == 0 and not file.at_end)]
-    others = _in_pod(found.pid) if part else list(visible_pids())
+    others = neighbours(found.pid, part)
     if own or fifos or common:
         found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids, others)
         _outputs(found, files, turns, part)
@@ -271,6 +271,11 @@ def _pipes(found: Standing, part: bool) -> None:
         outputs = {end.path for end in found.ends if end.kind == "output"}
         copied = [file for file in files if (file.unlinked or place_of(file.path)) and file.path not in outputs]
         found.scratch_shared = tuple(_open_elsewhere(copied, set(others) - set(found.pids)))
+
+
+def neighbours(pid: int, part: bool) -> list[int]:
+    """The processes with which this one may share something: for a `part` those of its job, else all but us."""
+    return _in_pod(pid) if part else [one for one in visible_pids() if one != os.getpid()]
 
 
 def _in_pod(pid: int) -> list[int]:

@@ -6,7 +6,7 @@ import ctypes
 import os
 
 VM, FILES, FS = 1, 2, 3
-_EPOLL_TFD = 7
+_FILE, _EPOLL_TFD = 0, 7
 _KCMP = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, 0)
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -15,6 +15,11 @@ def shared(one: int, other: int, what: int) -> bool | None:
     """Whether two tasks have the same memory, descriptor table or working directory; None if we may not ask."""
     order = _libc.syscall(_KCMP, one, other, what, 0, 0) if _KCMP else -1
     return None if order < 0 else order == 0
+
+
+def same_file(one: int, fd: int, other: int, its: int) -> bool:
+    """Whether two descriptors are known to be one open file."""
+    return bool(_KCMP) and _libc.syscall(_KCMP, one, other, _FILE, ctypes.c_ulong(fd), ctypes.c_ulong(its)) == 0
 
 
 def is_watched(pid: int, fd: int, epoll: int, number: int) -> bool:

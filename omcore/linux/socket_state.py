@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import select
 import socket
 import struct
 import termios
@@ -17,6 +18,7 @@ _UNIX_DIAG_PEER, _UNIX_DIAG_ICONS = 2, 3
 _SO_MEMINFO, _SO_PASSSEC, _SO_PASSPIDFD = 55, 34, 76
 _SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS = 270, 9
 _SOL_UDP, _UDP_CORK = 17, 1
+_TCP_CLOSE = bytes([7])
 _GROUPS_SAVED = 4  # bytes of the mask: 32 groups
 
 
@@ -37,9 +39,20 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
             return "unix_unread" if _names_senders(sock) and _unread_text(sock) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
             return "udp_cork" if _unsent(sock) and sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
+        if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == socket.IPPROTO_TCP:
+            return "tcp_reset" if _broke(sock) else ""
     except OSError:
         return ""
     return ""
+
+
+def _broke(sock: socket.socket) -> bool:
+    """Whether a connection is over, with an error that the program has not read; SO_ERROR would clear it."""
+    if sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) != _TCP_CLOSE:
+        return False
+    poll = select.poll()
+    poll.register(sock, select.POLLERR)
+    return any(events & select.POLLERR for _, events in poll.poll(0))
 
 
 def _unread(sock: socket.socket) -> int:

@@ -20,7 +20,8 @@ from omcore.linux import socket_state, tcp_queues
 from omcore.types import replace
 
 _PIDFD_GETFD = 438  # the same number on every architecture
-_TCP_ESTABLISHED, _TCP_CLOSE, _TCP_LISTEN = 1, 7, 10
+_TCP_CLOSE, _TCP_LISTEN = 7, 10
+_TCP_RENEWABLE = (1, 4, 5, 8)  # established, or closed in one direction
 _UNIX_CONNECTED = "03"
 _IPPROTO_MPTCP = 262
 _SO_TYPE, _SO_PROTOCOL, _SO_DOMAIN = 3, 38, 39
@@ -57,7 +58,7 @@ class Sock(msgspec.Struct, frozen=True):
     inside: bool = False  # tcp: both ends are the job's
     waiting: int = 0  # of a listener: connections that it has not accepted yet
     trouble: str = ""  # what of its state CRIU cannot save, see `socket_state`
-    renewable: bool = False  # tcp: open in both directions, on loopback, with little unread
+    renewable: bool = False  # tcp: open in at least one direction, on loopback, with little unread
     sort: str = ""  # family, type and protocol, as far as they differ in kind: "inet/stream/6", "unix/dgram", "netlink"
     phase: str = ""  # tcp: the kernel's name of its state
     layer: str = ""  # tcp: the protocol that the kernel speaks on top of it, such as "tls"
@@ -195,7 +196,7 @@ def _tcp(sock: socket.socket, owner: str, own_net: bool) -> Sock:
     port = int(local[1]) if state == "listen" else 0
     waiting = int.from_bytes(info[_UNACKED], sys.byteorder) if port else 0
     near = tcp_queues.is_loopback(local[0].removeprefix("::ffff:"))
-    renewable = near and info[0] == _TCP_ESTABLISHED and not tcp_queues.congested(sock.fileno())
+    renewable = near and info[0] in _TCP_RENEWABLE and not tcp_queues.congested(sock.fileno())
     found = Sock(
         owner, "tcp", state, _address(local), peer, port=port, own_net=own_net, waiting=waiting, renewable=renewable
     )

@@ -40,7 +40,7 @@ r, w = os.pipe(); f = os.memfd_create("prog", 0); os.write(f, open("/bin/sh", "r
 if os.fork() == 0: os.execv(f"/proc/self/fd/{f}", ["sh", "-c", f"echo >&{w}; read x"])
 os.read(r, 1)""",
     "other_process": "f = os.pidfd_open(os.getppid())",
-    "process_directory": "f = os.open('/proc/self', 0)",
+    "process_directory": "f = os.open(f'/proc/{os.getppid()}', 0)",
     "packet_pipe": "f = os.pipe2(os.O_DIRECT)",
     "event_semaphore": "f = os.eventfd(3, os.EFD_SEMAPHORE)",
     "epoll_lost": """
@@ -73,6 +73,10 @@ f = libc.syscall({userfaultfd}, 1); fcntl.ioctl(f, 0xC018AA3F, struct.pack("3Q",
 m = mmap.mmap(-1, 1 << 16, 2)
 fcntl.ioctl(f, 0xC020AA00, struct.pack("4Q", ctypes.addressof(ctypes.c_char.from_buffer(m)), len(m), 1, 0))
 a, b = socket.socketpair(); socket.send_fds(a, [b"x"], [f]); os.close(f)""",
+    "tcp_reset": """
+import select
+s = socket.create_server(('127.0.0.1', 0)); c = socket.create_connection(s.getsockname()); s.close()
+select.select([c], [], [])""",
     "tcp_waiting": "s = socket.create_server(('127.0.0.1', 0)); socket.create_connection(s.getsockname()).close()",
     "inotify": "i = libc.inotify_init(); assert libc.inotify_add_watch(i, b'/proc/self/mounts', 2) >= 0",
 }
@@ -87,6 +91,8 @@ s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('
     "kernel events": "s = socket.socket(16, 2, 15); s.bind((0, 1))",
     "a watch below a deep directory": """
 os.makedirs('a/b/c'); i = libc.inotify_init(); assert libc.inotify_add_watch(i, b'a/b/c', 2) >= 0""",
+    "its own directory": "f = os.open('/proc/self', 0)",
+    "the directory of one that has ended": "p = child(lambda: 0); os.chdir(f'/proc/{p}'); os.kill(p, 9); os.wait()",
     "a running child": "import subprocess; p = subprocess.Popen(['sleep', '60'])",
 }
 CALLS = {
@@ -174,8 +180,3 @@ def test_a_process_that_is_exiting_has_not_ended_just_its_main_thread() -> None:
         while process.poll() is None:
             assert "main_thread" not in examine(process.pid).holds
             assert time.monotonic() < until
-
-
-def test_the_directory_of_a_process_that_has_ended_is_told_beforehand(tmp_path: Path) -> None:
-    code = "p = child(lambda: 0); os.chdir(f'/proc/{p}'); os.kill(p, 9); os.wait()"
-    assert reasons(code, tmp_path) == {"process_directory"}

@@ -115,3 +115,19 @@ def test_a_pager_cannot_leave_its_pipeline():
                 pager.kill()
     os.close(master)
     os.close(slave)
+
+
+@pytest.mark.parametrize("code", ["socket.socketpair()", "os.eventfd(0)", "select.epoll()"])
+@pytest.mark.parametrize("inherited", [True, False])
+def test_a_child_cannot_leave_with_what_its_parent_has_open_too(code, inherited):
+    own = "" if inherited else f"os.closerange(3, 9); own = {code};"
+    program = f"import os, select, signal, socket; held = {code}; pid = os.fork()\n"
+    program += f"if not pid: {own} print(os.getpid())\nsignal.pause()"
+    with subprocess.Popen([sys.executable, "-uc", program], stdin=-3, stdout=-1, stderr=-3) as parent:
+        child = int(parent.stdout.readline())
+        try:
+            seen = stand(Look(child, "refuse", (0, 0, 0), "/dev/shm", (4, 2), None)).seen
+        finally:
+            os.kill(child, 9)
+            parent.kill()
+    assert ("shared_object" in {check.code for check in seen.checks}) == inherited

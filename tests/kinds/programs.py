@@ -1042,12 +1042,14 @@ TERMINALS = (
     ),
     Program(
         name="emacs",
-        about="Emacs",
+        about="Emacs, without lock files",
         packages="emacs-nox",
         alive=("emacs",),
         terminal=True,
         typed=("", "two\x18\x13\x18\x03"),
-        command="""HOME=$PWD emacs -nw -Q text --eval '(progn (insert "one ") (write-region "" nil "begun"))'""",
+        # Its lock files hold the host name, so after a move it would ask whether to override its own.
+        command="""HOME=$PWD emacs -nw -Q text --eval '(progn (setq create-lockfiles nil) (insert "one ")
+(write-region "" nil "begun"))'""",
         ready="begun",
         compare="cat text",
     ),

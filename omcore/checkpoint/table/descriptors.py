@@ -30,6 +30,7 @@ WITHOUT_QUEUES = {
 ROWS = (
     carried("fd file", "open files, with their flags and positions", kind("files")),
     carried(("fd directory", "fd path"), "open directories, and descriptors opened with `O_PATH`", HELD),
+    carried((), "`/proc/PID` of a process of the job, or of one that has ended", state("process_directories")),
     carried("fd deleted", "deleted files of up to 256 MiB", kind("deleted-file")),
     carried("fd memfd", "memory files", kind("memfd")),
     carried("fd pipe", "pipes with their unread bytes", kind("bash-pipeline")),
@@ -54,6 +55,7 @@ ROWS = (
         "file locks of `fcntl()` and `flock()`, open file description locks, and leases",
         HELD,
     ),
+    carried((), "a lease that is being broken; its time to give way begins anew", state("leases")),
     changed("fd kernel", "open files of `/proc` and `/sys`", "They are opened again, and show the new node.", HELD),
     changed(
         (),
@@ -82,6 +84,13 @@ ROWS = (
         refusal("strange_fd"),
         code="strange_fd",
         never=True,
+    ),
+    refused(
+        "shared_object",
+        "a socket, eventfd, epoll, timerfd or inotify that a part or an adopted process shares with one that stays",
+        "{owner} shares {thing}, and would get a copy of its own",
+        "Close it in the one or the other, or move both as one job.",
+        io("table", "a_child_cannot_leave_with_what_its_parent_has_open_too"),
     ),
     refused(
         "posix_queue",
@@ -157,8 +166,8 @@ ROWS = (
     ),
     refused(
         "process_directory",
-        "`/proc/PID`, open or as the working directory",
-        "{owner} uses {thing}, the directory of a process, which is not there yet when it is restored",
+        "`/proc/PID` of a living process outside the job, open or as the working directory",
+        "{owner} uses {thing}, the directory of a process that does not move with it",
         "It can when it has left or closed that.",
         refusal("process_directory"),
     ),

@@ -238,6 +238,10 @@ ROWS = (
         "start times in other jobs",
         "They are the time of the move. If a program knows its children by them, start it with `OMVIEW_START_TIMES=1`.",
     ),
+    unseen(
+        "a host name that the program has written down",
+        "It is now on another host. Emacs, for one, asks before it overrides its own lock file.",
+    ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )

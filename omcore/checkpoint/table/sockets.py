@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal
+from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, state
 from omcore.checkpoint.table.row import (
     AS_ROOT,
     WITHOUT,
@@ -29,6 +29,8 @@ ROWS = (
         "half-open and half-closed connections in a network of its own",
         "tests/io/test_table.py::test_half_closed_connections_go_along_in_a_network_of_its_own",
     ),
+    carried((), "half-closed connections inside the job", state("half_closed_connection")),
+    carried((), "a connection that is over, with its unread bytes", state("finished_connection")),
     carried("tcp listen", "a listening port in a network of its own", kind("tcp-multipath-own")),
     carried(
         words("socket", "inet/dgram/17 inet/dgram/1 inet/dgram/58 inet/raw packet"),
@@ -92,6 +94,13 @@ ROWS = (
         "{owner} has not accepted a connection that waits at {thing}",
         IN_A_MOMENT,
         refusal("tcp_waiting"),
+    ),
+    refused(
+        "tcp_reset",
+        "an unread error of a broken connection",
+        "{owner} has not read yet why one of its TCP connections broke",
+        IN_A_MOMENT,
+        refusal("tcp_reset"),
     ),
     refused(
         "unix_deleted",
