@@ -96,6 +96,10 @@ class ImageRefused(CheckpointFailed):
     """What was restored is not what had left: the image was tampered with."""
 
 
+class CopyDiffers(CheckpointFailed):
+    """The restored copy is not the same as the original; the text says what differs."""
+
+
 class PodError(OmError):
     """A pod could not be made, or its shim is gone."""
 

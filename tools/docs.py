@@ -15,6 +15,7 @@ import msgspec
 
 from omcore.checkpoint.table import GROUPS, Fate, Row
 from omcore.config import ALLOWED, Config
+from omcore.shim.proof import expected
 from omview import commands
 from omview.cli.root import root
 
@@ -25,6 +26,8 @@ None is needed. An engine reads them when it starts; `omview serve --restart` ap
 Keys that begin with `gossip.` should be the same on all nodes."""
 HOLDINGS = """Before a move, an adoption or a checkpoint, omview lists what each process holds and looks it up in this
 table. `omview can-move JOB` shows the result. [What moves](what-moves.md) has the programs that were tried."""
+DIFFERENCES = """Before the commit, omview [compares the copy with the original](moving.md#the-comparison).
+These differences are accepted. Any other that it finds rolls the move back."""
 FATES = {
     Fate.CARRIED: ("Carried", "A test moves each of these and checks it afterwards.", ""),
     Fate.CHANGED: ("Changed", "These differ after a move. The balancer moves such a job.", "after the move"),
@@ -137,6 +140,8 @@ def made() -> dict[str, str]:
         + "| key | default | meaning | allowed |\n|---|---|---|---|\n"
         + "".join(f"| `{key}` | `{default}` | {meaning} | {allowed} |\n" for key, default, meaning, allowed in known),
         "what-is-carried.md": holdings(),
+        "what-may-differ.md": f"# What may differ\n\n{DIFFERENCES}\n\n{MADE}\n\n| what | why |\n|---|---|\n"
+        + "".join(f"| {row.what} | {row.why} |\n" for row in expected.TABLE),
         "keys.md": f"# Keys of the app\n\n[The app](app.md) says how to change a key by its id. {MADE}\n{keys()}",
         "man/man1/omview.1": man("omview", 1, "use Linux machines as one", verbs_man, "omview-config(5), criu(8)"),
         "man/man5/omview-config.5": man("omview-config", 5, "the settings of omview", settings_man, "omview(1)"),

@@ -53,7 +53,7 @@ from omcore.trust.guard import Verdict
 from omcore.trust.keys import NODE_KEY
 from omcore.trust.state import State, open_state
 from omcore.types import (
-    KNOWS_GPUS,
+    KNOWS_PROOF,
     Drop,
     LoadSample,
     NodeId,
@@ -444,5 +444,5 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_GPUS,
+        knows=KNOWS_PROOF,
     )

@@ -310,6 +310,16 @@ def same_file(one: int, fd: int, other: int, its: int) -> bool:
     return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)
 
 
+def has_mseal() -> bool:
+    """Whether this kernel can seal mappings."""
+    return bool(_libc.syscall(462, *[ctypes.c_long(0)] * 3) == 0)  # the same number on all processors
+
+
+def order_of_files(one: int, fd: int, other: int, its: int) -> int:
+    """Compare the open files behind two descriptors: 0 for the same, else -1 or 1 by the kernel's own order."""
+    return {0: 0, 1: -1}.get(_libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its), 1)
+
+
 def same_memory(one: int, other: int) -> bool:
     """Whether two processes have one address space, as after vfork()."""
     return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 1, 0, 0) == 0)
@@ -384,6 +394,13 @@ def get_option(fd: int, level: int, option: int) -> int:
     size = ctypes.c_uint32(4)
     _check(_libc.getsockopt(fd, level, option, ctypes.byref(value), ctypes.byref(size)), "getsockopt")
     return value.value
+
+
+def unix_path(fd: int) -> str:
+    """The path to which a unix socket is bound, as it was given; "" for none or an abstract name."""
+    address, size = ctypes.create_string_buffer(128), ctypes.c_uint32(128)
+    _check(_libc.getsockname(fd, address, ctypes.byref(size)), "getsockname")
+    return os.fsdecode(address.raw[2:].partition(b"\0")[0])
 
 
 def answers_option(fd: int, level: int, option: int, question: bytes) -> bool:

@@ -36,6 +36,7 @@ from omcore.runtime.node_views import node_views
 from omcore.shim.scratch_files import PLACES
 from omcore.text import mib
 from omcore.types import (
+    KNOWS_PROOF,
     NO_CHOICE,
     PACE,
     Check,
@@ -292,6 +293,8 @@ class Migrator:
             raise Refused(f"Where {why} no images are parked.", "Move it without --park-images.")
         if park and home.meta.checkpoints:  # it could begin again from both
             raise Refused(f"{home.meta.name} has checkpoints in place of parked images.", "Leave --park-images out.")
+        if terms.pace.verify:
+            self._check_verify(lazy, (home.owner, dest))
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
         source, started = home.owner, self._context.now()
@@ -347,7 +350,16 @@ class Migrator:
             forecast_total_s=track.forecast_total_s,
             files_bytes=parcel.lacking_bytes,
             ahead=track.ahead,
+            verified=terms.pace.verify,
         )
+
+    def _check_verify(self, lazy: bool, nodes: tuple[NodeId, NodeId]) -> None:
+        if lazy:
+            raise Refused("A lazy move commits before its memory has arrived.", "Add --plain, or leave out --verify.")
+        for node in nodes:
+            if node != self._context.me and self._context.cluster.infos[node].knows < KNOWS_PROOF:
+                name = self._context.cluster.name(node)
+                raise Refused(f"The omview on {name} is too old to verify a move.", f"Update omview on {name}.")
 
     async def _closed_home(
         self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None

@@ -53,6 +53,6 @@ def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
         return pace
     if error.code == OTHER_FILES and files == "ship":
         return pace  # files are shipped before the freeze, and it may have started another program since
-    if error.code == AFTER_ROUNDS:
+    if error.code == AFTER_ROUNDS and not pace.verify:  # which must report a fault of copying ahead
         return replace(pace, ahead=False)  # it ran on for long after the checks, and may have outgrown its room
     return None

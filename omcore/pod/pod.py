@@ -34,7 +34,15 @@ from omcore.checkpoint.criu import (
     probe_argv,
     restore_argv,
 )
-from omcore.errors import CheckpointFailed, CommandNotExecutable, CommandNotFound, ImageRefused, PodError
+from omcore.errors import (
+    IN_A_MOMENT,
+    CheckpointFailed,
+    CommandNotExecutable,
+    CommandNotFound,
+    CopyDiffers,
+    ImageRefused,
+    PodError,
+)
 from omcore.pod.connection import Counters, PodConnection
 from omcore.pod.events import (
     Continued,
@@ -193,6 +201,7 @@ class Pod(PodConnection):
         freezer: str = "",
         scratch: Scratch | None = None,
         ahead: bool = False,
+        verify: bool = False,
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
@@ -201,6 +210,7 @@ class Pod(PodConnection):
         `freezer`, the cgroup in which the caller has frozen the job, the dump is lazy: most pages stay here, and go
         over the page stream that must have come to the pod already; until then the pod must live.
         `ahead`: rounds have put a store into `images`, whose pages need not be saved again.
+        `verify`: the fingerprint covers all of its memory.
         `scratch`: what of its files in /tmp and its like goes along; None: the destination would take none.  Raises
         CheckpointFailed; the job then runs on as if nothing had been, or has ended.
         """
@@ -213,6 +223,7 @@ class Pod(PodConnection):
             tcp=tcp,
             lazy=bool(freezer),
             ahead=ahead,
+            verify=verify,
             scratch=msgspec.structs.asdict(scratch) if scratch else None,
         )
         if not answer["ok"]:
@@ -242,19 +253,29 @@ class Pod(PodConnection):
         """Let the frozen job go on here.  Raises CheckpointFailed when it is not frozen."""
         await self._simple("undo")
 
-    async def restore(self, images: Path, timeout: float) -> float:
+    async def restore(self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False) -> float:
         """Restore a dumped job into this empty pod, stopped (phase restored); returns criu's own seconds.
 
-        If the dump was lazy `fetching` is true afterwards, until the event Whole.
-        Raises CheckpointFailed; the pod is then empty again, but better retired.
+        If the dump was lazy `fetching` is true afterwards, until the event Whole.  A copy that differs from the
+        original is refused; with `last_copy` it is kept, and `told` says what differs.  `verify`: all of its memory
+        must have been compared.  Raises CheckpointFailed; the pod is then empty again, but better retired.
         """
+        return await self._restore(images, timeout, verify=verify, last_copy=last_copy)
+
+    async def rehearse(self, images: Path, timeout: float) -> None:
+        """Restore a copy only to compare it; the pod is empty afterwards.  Raises CheckpointFailed."""
+        await self._restore(images, timeout, rehearsal=True)
+
+    async def _restore(self, images: Path, timeout: float, **proof: bool) -> float:
         try:
             stdio = await asyncio.to_thread(read_stdio, images)  # another node wrote it: it may be big
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise CheckpointFailed("the image has no readable relay state", "", str(error)) from error
         argv = restore_argv(self._need_criu(), stdio, self._userns)
         fetch = fetch_argv(self._need_criu()) if stdio.lazy else []
-        answer = await self._call("restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout))
+        answer = await self._call(
+            "restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout), **proof
+        )
         if not answer["ok"]:
             raise _checkpoint_error(answer)
         self.told = tuple(answer["told"])
@@ -333,6 +354,9 @@ def _start_error(answer: dict[str, Any]) -> PodError:
 def _checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
     if answer.get("doctored"):
         return ImageRefused(answer["text"], answer["hint"])
+    if answer.get("differs"):
+        hint = IN_A_MOMENT if answer["momentary"] else "Leave it where it is, or try again when it no longer has that."
+        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint)
     log = answer["log"]
     if not log:
         return CheckpointFailed(answer["text"], answer["hint"])

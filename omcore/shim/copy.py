@@ -23,6 +23,7 @@ from omcore.shim.ahead import memory
 from omcore.shim.carried import listings
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
+from omcore.shim.proof import rehearsal
 from omcore.shim.restore import Restoring
 from omcore.shim.scratch_files import DEPUTY
 from omcore.shim.stdio import Relay
@@ -247,6 +248,8 @@ class Copy(Dumping, Restoring):
             else:
                 self._answer(work.call, ok=False, text=f"after criu: {error}", hint="", log="")
         finally:
+            if work.call.get("rehearsal"):
+                rehearsal.remove(work.images)
             os.close(work.images)
         if self.kdat:
             self._share_kdat()

@@ -77,7 +77,7 @@ class Dumping(JobCopy):
         if self.hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
             raise Refused(text, "A job that root starts can move with it.")
-        self.carried = CarriedState(self.root, self.hardening.userns, frozen=call["lazy"])
+        self.carried = CarriedState(self.root, self.hardening.userns, call["lazy"], call.get("verify", False))
         lookups = self.carried.memory.lookups(self.root, found, thorough=self.has_failed)
         began = time.monotonic()  # the job stands still for this, too
         pids, clock = [task.pid for task in found], self._clock()
@@ -109,6 +109,8 @@ class Dumping(JobCopy):
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
+            if self.stood and (ringed or connected):
+                self.carried.look_at_original(self._tasks(), early=True)
             if ringed:
                 self._take_out_rings()
             if connected:
@@ -177,11 +179,12 @@ class Dumping(JobCopy):
         if relay is None:
             raise ValueError("no job")
         faults.point("source.drain.before")
+        found = self._tasks()
+        self.carried.look_at_original(found)
         if self.hardening.home:
             self.hardening.home.flush()
         relay.drain()
         relay.input.pull_back(relay.pty)
-        found = self._tasks()
         kept = tcp.connections(found) if self.silenced is not None else []
         self.deaf.check(kept)
         if self.hardening.tap >= 0:
@@ -201,6 +204,7 @@ class Dumping(JobCopy):
             "rings": self.rings.save(),
             "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],
             "last": processes.last_number(),
+            "outsider": False,
             "stopped": self.stopped,
             "orphans": processes.has_orphans(found, self.root),
             "relay": relay.save(),

@@ -189,6 +189,8 @@ class JobCopy:
             self.deaf.end(tasks)
             tcp.mend(tasks, self.silenced)
             self.silenced = None
+        if self.phase != "restored":
+            self.carried.roll_back()
 
     def _argv(self, call: dict[str, Any]) -> list[str]:
         home = self.hardening.home

@@ -294,6 +294,7 @@ class Departure:
 
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
+        self.carried.roll_back()
         self.carried.memory.exits.arm()
         _forget_stops(self.held, self.carried.asleep, self.carried.waits)
         waking.send_again(self.carried.reports.pending)

@@ -14,6 +14,8 @@ from omcore.shim.carried.descriptors import proc_files
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
+from omcore.shim.proof import rehearsal
+from omcore.shim.proof.check import Comparison
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
@@ -33,6 +35,9 @@ class Restoring(JobCopy):
     def _restore(self, call: dict[str, Any]) -> None:
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
+            if call.get("rehearsal"):
+                real, images = images, rehearsal.lay_out(images)
+                os.close(real)
             saved = podimages.read_relay(images)
             self._fetch_kdat()
             self.stand_ins.end()  # of a restore that did not begin
@@ -49,6 +54,7 @@ class Restoring(JobCopy):
                 round_trips.teach(saved.get("peers", []))
             busy = podimages.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
+            self.carried.before_restore(saved)
         except (ValueError, KeyError, TypeError) as error:
             os.close(images)
             raise Refused(f"the relay state is damaged: {error}") from error
@@ -142,7 +148,11 @@ class Restoring(JobCopy):
             else:
                 self._criu_failed(work, "restore.log", "criu could not restore the job")
             return
+        rehearsed = work.call.get("rehearsal", False)
+        streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
+        comparison = Comparison(work.images, streams, saved["root"] if saved.get("outsider") else 0, rehearsed)
         if saved.get("ahead"):
+            comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
             self.store.fill(work.images, saved["ahead"], {task.pid for task in found})
         self._reconnect(saved, found)
@@ -160,10 +170,37 @@ class Restoring(JobCopy):
         self.carried.load(saved, self._clock())
         self.carried.give(self.missing)
         self.unread = inner_terminals.load(saved.get("terminals", []))
+        if not self._proven(work, comparison, found):
+            return
+        if rehearsed:
+            self._clear()
+            self._answer(work.call, ok=True, criu_s=micro(took), told=[])
+            return
         self.phase = "restored"
         if not work.call["fetch"]:  # what came of its memory since cannot come again
             mark(self.lock, HELD)
         self._answer(work.call, ok=True, criu_s=micro(took), told=self.told)
+
+    def _proven(self, work: CriuRun, comparison: Comparison, found: list[processes.Task]) -> bool:
+        """Compare the copy with the original.  If they differ, empty the pod, answer the call and return False."""
+        try:
+            differs = comparison.result(found)
+        except (OSError, ValueError, LookupError) as error:
+            differs = f"it cannot be compared with the original ({error})"
+        if differs and work.call.get("last_copy"):  # refusing would lose all of the job instead of a detail
+            self.told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
+        elif differs:
+            self._clear()
+            self._answer(
+                work.call, ok=False, text=differs, hint="", log="", differs=True, momentary=comparison.momentary
+            )
+            return False
+        elif work.call.get("verify") and not comparison.has_all_memory:
+            self._clear()
+            text = "its memory cannot be verified, because an older omview started it"
+            self._answer(work.call, ok=False, text=text, hint="Move it once without --verify.", log="")
+            return False
+        return True
 
     def _let_resets_pass(self) -> None:
         resets, self.resets = self.resets, -1
@@ -191,6 +228,7 @@ class Restoring(JobCopy):
     def _clear(self) -> None:
         """Empty the pod after a failed restore."""
         self._kill_all()
+        self.carried.drop_copy()
         self.pages.over()
         self.store.close()
         if self.relay:

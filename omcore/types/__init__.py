@@ -58,6 +58,7 @@ from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView
 from omcore.types.nodes import (
     KNOWS_GPUS,
     KNOWS_NEWS,
+    KNOWS_PROOF,
     VIEW_ONLY,
     DiskView,
     DoctorLine,
@@ -109,6 +110,7 @@ __all__ = [
     "FILES",
     "KNOWS_GPUS",
     "KNOWS_NEWS",
+    "KNOWS_PROOF",
     "Files",
     "Forecast",
     "HomeDoor",

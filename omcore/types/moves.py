@@ -77,12 +77,14 @@ class Pace(msgspec.Struct, frozen=True):
 
     `compress`: "off", "zstd", "auto" (while it makes the stream faster); "": as the source's settings say.
     `ahead`: it may be copied while the job runs, until the freeze is down to `freeze_s`; 0: as short as it gets.
+    `verify`: all of it is compared with the original's before the commit, which lengthens the freeze.
     """
 
     rate: int = 0
     compress: str = ""
     ahead: bool = True
     freeze_s: float = 0.0
+    verify: bool = False
 
     def __repr__(self) -> str:
         """Name later fields only where they are set, so that a value of version 0.1.0 prints as it did there."""
@@ -110,6 +112,7 @@ class MoveResult(msgspec.Struct, frozen=True):
     forecast_total_s: float | None = None
     files_bytes: int = 0  # of files that were taken along; those that were there already do not count
     ahead: CopiedAhead | None = None
+    verified: bool = False  # all of its memory was compared with the original's
 
 
 class Forecast(msgspec.Struct, frozen=True):

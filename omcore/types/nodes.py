@@ -16,6 +16,8 @@ KNOWS_NEWS = 1
 """From this `NodeInfo.knows` on an engine answers questions for news and job output, and renices."""
 KNOWS_GPUS = 2
 """From this one on it reads GPUs in messages of the load board."""
+KNOWS_PROOF = 3
+"""From this one on it compares a restored copy with the original."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""

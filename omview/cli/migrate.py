@@ -73,6 +73,7 @@ Say = Callable[[str], None]
     is_flag=True,
     help="Move it although it holds something of which omview does not know whether it survives a move.",
 )
+@click.option("--verify", is_flag=True, help="Also compare all memory with the original; the freeze is longer.")
 @click.option("--container", is_flag=True, help="PID may be a member of a container.")
 @click.option("--dry-run", is_flag=True, help="Say all that would happen, and do nothing.")
 @click.option("--cancel", is_flag=True, help="Take the running move of JOB back: it goes on where it was.")
@@ -87,6 +88,7 @@ def migrate(
     lazy: bool | None,
     freeze_s: float | None,
     no_ahead: bool,
+    verify: bool,
     park: bool,
     allow_unknown: bool,
     container: bool,
@@ -105,13 +107,13 @@ def migrate(
     """
     if cancel == bool(node):
         raise click.UsageError("Name a NODE, or --cancel." if not node else "--cancel takes no NODE.")
-    paced = limit is not None or compress or freeze_s is not None or no_ahead
+    paced = limit is not None or compress or freeze_s is not None or no_ahead or verify
     if cancel and (tcp or files or paced or lazy is not None or park or allow_unknown or container or dry_run):
         raise click.UsageError("--cancel takes a running move back; it goes with no other option.")
     if cancel:
         click.echo(with_client(lambda client: _cancel(client, job)))
         return 0
-    pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0)
+    pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0, verify)
     if dry_run:
         return foretell(job, node, MoveChoice(files, tcp or "", lazy), container, as_json, allow_unknown)
     watched = sys.stdout.isatty() and not as_json
@@ -133,7 +135,8 @@ def migrate(
         if part is not None or is_process(view, job):
             if tcp or paced or lazy is not None or park:
                 raise UsageError(
-                    "--tcp, --limit, --compress, --freeze, --no-ahead, --lazy and --park-images are for jobs.",
+                    "--tcp, --limit, --compress, --freeze, --no-ahead, --verify, --lazy and --park-images"
+                    " are for jobs.",
                     "Move it without them." if part else "omview migrate PID home, first",
                 )
             if part is None:
@@ -293,4 +296,5 @@ def _summary(name: str, result: MoveResult) -> str:
         why = result.ahead.given_up
         ahead = f", copy ahead given up: {why}" if why else f", {fmt.size(result.ahead.bytes_done)} of it copied ahead"
     files = f", {fmt.size(result.files_bytes)} of files went along" if result.files_bytes else ""
-    return f"moved {name}  {result.source} -> {result.dest}  {frozen}{size} in {result.total_s:.1f} s{ahead}{files}"
+    more = ahead + files + (", all memory verified" if result.verified else "")
+    return f"moved {name}  {result.source} -> {result.dest}  {frozen}{size} in {result.total_s:.1f} s{more}"

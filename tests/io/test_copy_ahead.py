@@ -170,7 +170,7 @@ async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images
 ) -> None:
     held = ash.node.jobs.held[job.id]
 
-    async def fails(pod: Pod, images: Path, _: float) -> float:
+    async def fails(pod: Pod, images: Path, *_: float) -> float:
         monkeypatch.undo()
         assert files_below(images, "ahead.img")
         assert held.pod is not None

@@ -61,8 +61,8 @@ async def test_a_destination_that_restarts_while_it_restores_goes_on(
     job = await attached(stream)
     restore = Pod.restore
 
-    async def never_ends(self: Pod, images: Path, timeout: float) -> float:
-        await restore(self, images, timeout)
+    async def never_ends(self: Pod, images: Path, timeout: float, *more: bool) -> float:
+        await restore(self, images, timeout, *more)
         await asyncio.get_running_loop().create_future()
         return 0.0
 
@@ -147,11 +147,11 @@ async def test_a_doctored_image_is_refused_written_down_and_the_source_goes_on(
     job = await attached(stream)
     restore = Pod.restore
 
-    async def doctored(pod: Pod, images: Path, timeout: float) -> float:
+    async def doctored(pod: Pod, images: Path, timeout: float, *more: bool) -> float:
         state = frames.unpack((images / "relay.img").read_bytes())
         state["papers"].clear()  # so each task that comes is one that did not leave
         (images / "relay.img").write_bytes(frames.pack(state))
-        return await restore(pod, images, timeout)
+        return await restore(pod, images, timeout, *more)
 
     monkeypatch.setattr(Pod, "restore", doctored)
     with pytest.raises(MigrationError, match="tampered with"):

@@ -91,7 +91,7 @@ async def parked(ash: Engine, birch: Engine, root: Path, patch: pytest.MonkeyPat
     machine.timing = replace(machine.timing, resend_most_s=0.05, park_s=0.2)
     await killed(ash, home.id)
 
-    async def fails(self: Pod, images: Path, timeout: float) -> float:
+    async def fails(self: Pod, images: Path, timeout: float, *more: bool) -> float:
         raise CheckpointFailed("no memory")
 
     patch.setattr(Pod, "restore", fails)
@@ -212,7 +212,7 @@ async def test_a_ready_copy_that_cannot_be_restored_again_is_given_back(
     moving = asyncio.create_task(ash.client.migrate(home.id, "birch"))
     await until(lambda: state_at(birch, home.id) is CopyState.READY)
 
-    async def fails(self: Pod, images: Path, timeout: float) -> float:
+    async def fails(self: Pod, images: Path, timeout: float, *more: bool) -> float:
         raise CheckpointFailed("no memory")
 
     monkeypatch.setattr(Pod, "restore", fails)
@@ -253,10 +253,10 @@ async def test_a_lock_goes_along_and_never_do_two_pods_want_it(
     alive: list[bool] = []
     restore = Pod.restore
 
-    async def watched(self: Pod, images: Path, timeout: float) -> float:
+    async def watched(self: Pod, images: Path, timeout: float, *more: bool) -> float:
         found = stat(shim)
         alive.append(found is not None and found.state not in "ZX")
-        return await restore(self, images, timeout)
+        return await restore(self, images, timeout, *more)
 
     monkeypatch.setattr(Pod, "restore", watched)
     assert (await ash.client.migrate(home.id, "birch")).ok

@@ -24,7 +24,7 @@ async def test_a_file_that_is_missing_at_the_restore(
     job = await attached(ash.client.run(spec("sh", "-c", f"exec sleep 600 3>{file}", detach=True)))
     await until(file.exists)
 
-    async def without_it(pod: Pod, images: Path, seconds: float) -> float:
+    async def without_it(pod: Pod, images: Path, seconds: float, *more: bool) -> float:
         monkeypatch.undo()
         away = file.rename(tmp_path / "away")
         try:

@@ -339,10 +339,10 @@ async def test_a_destination_that_fails_gives_it_back(root: Path, ash: Engine, b
         pid = await made.works("bb")
         restore = Pod.restore
 
-        async def refuse(pod: Pod, images: Path, timeout: float) -> float:
+        async def refuse(pod: Pod, images: Path, timeout: float, *more: bool) -> float:
             if birch.places.runtime in pod.directory.parents:
                 raise CheckpointFailed("a test forbids it")
-            return await restore(pod, images, timeout)
+            return await restore(pod, images, timeout, *more)
 
         with monkeypatch.context() as patch:
             patch.setattr(Pod, "restore", refuse)

@@ -38,6 +38,7 @@ class Destination:
         self._context = jobs.context
         self._receiver: BulkReceiver | None = None
         self._sealed_at = 0.0
+        self._verify = False
 
     @property
     def streaming(self) -> bool:
@@ -65,6 +66,7 @@ class Destination:
         try:
             self._jobs.events.reserve(prepare)
             terms = terms_of(prepare.spec)
+            self._verify = terms.pace.verify
             account = self._owner(prepare.uid, terms)
             self._jobs.records.write_ties(self._held.id, terms.ties)
             self._jobs.records.write_owner(self._held.id, account)
@@ -163,9 +165,10 @@ class Destination:
             if pod is None:
                 pod = await self._held.create(action.pod)
             await self._held.buried()
-            await pod.restore(
-                self._jobs.records.images(self._held.id, action.images), RESTORE_S * self._context.patience()
-            )
+            images, record = self._jobs.records.images(self._held.id, action.images), self._held.record
+            # A source that resumes from its own images, or a person who salvages them, has no original to return to.
+            last_copy = record is not None and (record.rebuild or record.move != action.pod)
+            await pod.restore(images, RESTORE_S * self._context.patience(), self._verify and not last_copy, last_copy)
         except (OmError, OSError) as error:
             self._held.kill(action.pod)
             self._jobs.criu_logs.note(self._held.id, self._held.home(), error)

@@ -20,6 +20,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.rehearsal import rehearse
 from omcore.linux import freezer
 from omcore.pod.pod import DumpReport, Pod
 from omcore.transfer.stream import BulkSender, Ticket
@@ -43,6 +44,7 @@ class Source:
         self._sender: BulkSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
+        self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
         self.ahead = CopyAhead(held, jobs)
 
     @property
@@ -142,6 +144,7 @@ class Source:
         await self._sender.watch()
         within_s = DUMP_S * self._context.patience()
         scratch = self._jobs.events.scratch(self._held.id, terms.scratch)
+        self._apart = scratch.elsewhere if scratch else ()
         if pod is None:
             assert self._held.part is not None
             return await self._held.part.save(images, within_s, scratch)
@@ -149,7 +152,7 @@ class Source:
             await self._held.address(pod, self._jobs.addresses.silence)
             await self._held.network.cut(pod, self._held.machine.patience)
         if not terms.lazy:
-            return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None)
+            return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
         cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
         try:
             report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
@@ -182,6 +185,10 @@ class Source:
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent = await self._sender.go(names)
             self._held.shipped_bytes(sent.size_bytes, sent.size_bytes)
+            if self._held.part or holds_what_others_wait_for(directory):  # the original ends before the restore
+                await rehearse(self._held, self._jobs, action.epoch, self._apart)
+                if not self._freezes(action.epoch):
+                    return
             if self._held.part:
                 await self._held.part.replace()  # all of it is here and there; from now on it runs in neither
         except (OmError, OSError) as error:

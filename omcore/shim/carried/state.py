@@ -19,7 +19,9 @@ from omcore.shim.carried import (
     labels,
     listings,
     loopback,
+    reuse,
     settings,
+    socket_names,
     start_times,
     stop_reports,
     stops,
@@ -30,6 +32,7 @@ from omcore.shim.carried import (
 from omcore.shim.carried.descriptors import epoll_sets, leases, proc_files, terminal_files
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.state import Memory
+from omcore.shim.proof.check import Original
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,15 +50,16 @@ def criu_words(found: list[processes.Task], root: int, connections: str = "") ->
 class CarriedState:
     """The state of one process tree that CRIU leaves behind or restores inexactly.
 
-    `rootless`: CRIU runs in a user namespace.  The methods raise OSError or ValueError; those of the destination also
-    KeyError or TypeError for a damaged image.
+    `rootless`: CRIU runs in a user namespace.  `verify`: the fingerprint covers all memory.  The methods raise OSError
+    or ValueError; those of the destination also KeyError or TypeError for a damaged image.
     """
 
-    def __init__(self, root: int = 0, rootless: bool = False, frozen: bool = False) -> None:
+    def __init__(self, root: int = 0, rootless: bool = False, frozen: bool = False, verify: bool = False) -> None:
         self.root = root
         self.rootless = rootless
         self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
         self.memory = Memory(rootless)
+        self._original = Original(rootless, verify)
         self.asleep: list[int] = []  # processes that the user had stopped
         self.owed: list[int] = []  # processes that had a SIGCONT pending
         self.reports = stop_reports.StopReports()
@@ -66,6 +70,8 @@ class CarriedState:
         self._listings: list[listings.Listing] = []
         self._epolls: list[epoll_sets.Row] = []
         self._leases: list[leases.Lease] = []
+        self._reuse: list[reuse.Row] = []
+        self._socket_names: socket_names.Names = {}
         self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose interrupted call has a deadline
 
@@ -87,6 +93,15 @@ class CarriedState:
         if self.rootless and (watched := inotify.watched(pids)):
             inotify.write(images, inotify.names(watched, pids))
 
+    def look_at_original(self, found: list[processes.Task], early: bool = False) -> None:
+        """Take the fingerprint of the stopped tree.  Only the first call counts, and `save` makes one.
+
+        Call it before anything is done to the tree, with `early` if that is before CRIU has run.
+        """
+        if not self._original.seen:
+            self._original.look(found, early)
+            self._reuse = reuse.look([task.pid for task in found])
+
     def fix_images(self, images: int) -> None:
         """Correct the images that CRIU has written."""
         self._restarted = list(interrupted_calls.wait_on(images, self.waits))
@@ -94,17 +109,21 @@ class CarriedState:
         labels.drop(images, labels.own())
 
     def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
-        """Write relay.img for the stopped tree, and return the size of all images.
+        """Write the fingerprint and relay.img for the stopped tree, and return the size of all images.
 
         `own` has the caller's entries: at least "relay" and "last".  The defaults are those of a tree without a pod.
         """
         pids = [task.pid for task in found]
+        self.look_at_original(found)
+        self._original.write(images, found)
         proc_files.correct_names(images, pids)
+        self._socket_names = socket_names.look(images, pids)
         state = {
             "version": 1,
             "root": self.root,
             "pids": processes.numbers(found),
             "papers": processes.papers(found),
+            "outsider": True,
             "stopped": 0,
             "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
             "tcp": "",
@@ -117,10 +136,12 @@ class CarriedState:
             "timers": timers.look(self._timer_fds, clock),
             "listings": listings.look(pids),
             "leases": leases.take_out(images),
+            "reuse": self._reuse,
+            "socket_names": self._socket_names,
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
-            **self.memory.save(images, pids, self.frozen),
+            **self.memory.save(images, self._original.mappings(found), self.frozen),
         }
         state |= own
         state |= _finished_connections(found, state)
@@ -129,7 +150,21 @@ class CarriedState:
         podimages.write_relay(images, state)
         return podimages.sum_of_images(images)
 
+    def roll_back(self) -> None:
+        """Undo what the dump, or the restore of a copy, has changed for the original."""
+        reuse.give(self._reuse)
+        socket_names.put_back(self._socket_names)
+
     # -- at the destination
+
+    def before_restore(self, saved: dict[str, Any]) -> None:
+        """Protect what CRIU would take from an original that still exists; `drop_copy` gives it back."""
+        self._socket_names = socket_names.load(saved.get("socket_names", {}))
+        socket_names.keep(self._socket_names)
+
+    def drop_copy(self) -> None:
+        """Call when a restored copy has been killed."""
+        socket_names.put_back(self._socket_names)
 
     def load(self, saved: dict[str, Any], clock: Clock) -> None:
         """Take over what `save` wrote; an older engine writes fewer entries."""
@@ -139,6 +174,7 @@ class CarriedState:
         self.settings = settings.load(saved.get("settings", {}))
         self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)
         self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
+        self._reuse = podimages.rows(saved.get("reuse", []), reuse.SAVED)
         self.reports.load(saved.get("reports", {}))
         self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
         self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
@@ -147,6 +183,7 @@ class CarriedState:
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
         listings.go_on(self._listings)
+        reuse.give(self._reuse)
         self.reports.give()
         leases.break_again(self._leases)
         epoll_sets.give(self._epolls)
@@ -156,6 +193,7 @@ class CarriedState:
 
     def before_resume(self, clock: Clock) -> None:
         """Start what depends on the time, at the last moment."""
+        socket_names.forget(self._socket_names)
         timers.set_again(self._timers, clock)
         start_times.before_resume(self._starts)
 

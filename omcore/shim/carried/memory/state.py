@@ -37,14 +37,13 @@ class Memory:
             self._lookups = Lookups(root, self._rootless, thorough)
         return self._lookups.serve if self._lookups else None
 
-    def save(self, images: int, pids: list[int], frozen: bool) -> dict[str, Any]:
+    def save(self, images: int, mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> dict[str, Any]:
         """Complete the images of the stopped tree, and return its entries for relay.img; raises OSError, ValueError.
 
         `frozen`: a cgroup holds the tree, so that it cannot make calls.
         """
         lookups = self._lookups
         names.correct(images, lookups.links if lookups else {}, self._rootless)
-        mappings = {pid: its for pid in pids if (its := procfs.smaps(pid))}
         if self._rootless:
             stand_ins.fill(images, mappings, lookups, frozen)
         runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)

@@ -1,0 +1,44 @@
+"""Restores a job's images on its source, only to compare the copy: see `omcore/shim/proof/rehearsal.py`."""
+
+from __future__ import annotations
+
+import logging
+
+from omcore.errors import CopyDiffers, OmError
+from omcore.handoff.records import Epoch
+from omcore.jobs.context import JobContext
+from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.pod.pod import Pod
+from omcore.types import replace
+
+log = logging.getLogger(__name__)
+
+REHEARSAL_S = 120.0
+
+
+async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[str, ...]) -> None:
+    """Raise `CopyDiffers` if the images of this move would not give the original back.
+
+    `apart`: the places whose files travel in the images.  A rehearsal that cannot be made proves nothing and stops
+    nothing: the original may be in its way, and the destination still compares.
+    """
+    records, context = jobs.records, jobs.context
+    if jobs.measuring.rss_bytes(held.id) > jobs.room():
+        log.info("no rehearsal job=%s reason=memory", held.id[:8])
+        return
+    pod = None
+    try:
+        spec = await held.pod_options.spec(move, context.me, None)
+        # In a network of its own the copy finds its ports free, and nobody can reach it.
+        spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
+        pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
+        held.pod_options.tie_to_owner(pod)
+        await pod.rehearse(records.images(held.id, move), REHEARSAL_S * context.patience())
+    except CopyDiffers:
+        raise
+    except (OmError, OSError) as error:
+        log.info("no rehearsal job=%s reason=%s", held.id[:8], error)
+    finally:
+        if pod is not None:
+            await pod.retire()
+        records.drop_pod(held.id, move)

@@ -1,0 +1,89 @@
+"""Gives a unix socket its name back when a move is rolled back.
+
+Where both nodes see one file system, CRIU deletes the socket's file in order to bind the copy.  The original could not
+be reached again, because a socket is bound for good.  So the destination first renames that file.  Whoever rolls
+back renames it again, and a copy that resumes deletes it.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+
+from omcore.linux import procfs
+from omcore.shim import images as podimages
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_IS_UNIX, _AS_UNIX = b"\x08\x05", 16  # how such a file_entry begins in CRIU's images/fdinfo.proto, and its field
+_NAME, _DIRECTORY, _DELETED = 11, 14, 15  # of unix_sk_entry in images/sk-unix.proto
+
+Names = dict[str, int]
+"""The inode number of each socket file, by its path."""
+
+
+def look(images: int, pids: list[int]) -> Names:
+    """The files that still lead to the sockets of these dumped processes; raises OSError or ValueError."""
+    if not any(link.startswith("socket:") for _, _, link in procfs.descriptors(pids)):
+        return {}
+    names = {}
+    for file in podimages.entries(images, "files.img"):
+        entry = dict(podimages.fields(dict(podimages.fields(file))[_AS_UNIX])) if file[:2] == _IS_UNIX else {}
+        name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
+        if name and not entry.get(_DELETED):
+            path = os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name))
+            try:
+                names[path] = os.lstat(path).st_ino
+            except OSError:
+                continue  # deleted just now
+    return names
+
+
+def load(saved: object) -> Names:
+    """Check the entry of relay.img; raises ValueError."""
+    if not isinstance(saved, dict) or not all(type(inode) is int for inode in saved.values()):
+        raise ValueError("the names of its sockets are damaged")
+    return saved
+
+
+def keep(names: Names) -> None:
+    """Before a restore: set aside each of the original's files that this node sees."""
+    for path, inode in names.items():
+        if _is_file_of(path, inode):
+            _try(os.rename, path, _second(path, inode))
+
+
+def put_back(names: Names) -> None:
+    """Before the original resumes: let the names lead to it again."""
+    for path, inode in names.items():
+        if _is_file_of(_second(path, inode), inode):
+            _try(os.rename, _second(path, inode), path)
+
+
+def forget(names: Names) -> None:
+    """Before the copy resumes: delete the files that were set aside."""
+    for path, inode in names.items():
+        if _is_file_of(_second(path, inode), inode):
+            _try(os.unlink, _second(path, inode))
+
+
+def _second(path: str, inode: int) -> str:
+    return os.path.join(os.path.dirname(path), f".omview-socket-{inode}")
+
+
+def _is_file_of(path: str, inode: int) -> bool:
+    try:
+        about = os.lstat(path)
+    except (OSError, ValueError):
+        return False
+    return stat.S_ISSOCK(about.st_mode) and about.st_ino == inode
+
+
+def _try(call: Callable[..., None], *paths: str) -> None:
+    try:
+        call(*paths)
+    except OSError as error:
+        print(f"a rollback may leave a socket without its name: {error}", file=sys.stderr, flush=True)

@@ -1,0 +1,141 @@
+"""Moves whose images are changed on the way, as a fault of CRIU or omview would: run by test_proof.py.
+
+As root in its process, and as an ordinary user with the system's Python: no pytest in here.
+"""
+
+import asyncio
+import os
+import sys
+import tempfile
+
+from omcore.errors import CheckpointFailed, CopyDiffers
+from omcore.shim import images as podimages
+from omcore.shim.proof import fingerprint
+from tests.io.carried import says
+from tests.io.podkit import home
+
+KEEPS = """
+import os, sys, threading, time
+os.umask(0o27)
+file = os.memfd_create("kept")
+os.write(file, b"in a " + b"memory file".upper())
+secret = bytearray(b"only in memory".upper())
+threading.Thread(target=time.sleep, args=(999,), daemon=True).start()
+while sys.stdin.readline():
+    print(f"{os.umask(os.umask(0o27)):o}", os.pread(file, 5, 5).decode(), bytes(secret[8:]).decode(), flush=True)
+"""
+WHOLE = "27 MEMOR MEMORY"
+_UMASK = 3  # of fs_entry in CRIU's images/fs.proto
+
+
+def change_umask(images):
+    fd = os.open(images, os.O_RDONLY)
+    (name,) = (path.name for path in images.glob("fs-*.img"))
+    podimages.rewrite(fd, name, lambda field, value: 0o77 if field == _UMASK else value)
+    os.close(fd)
+
+
+def change_bytes(old):
+    def change(images):
+        for path in images.glob("*.img"):
+            if old in (data := path.read_bytes()):
+                path.write_bytes(data.replace(old, old.lower()))
+
+    return change
+
+
+async def refused(job, change, verify=False):
+    """Try a move with changed images, roll it back, and return the reason."""
+    images = job.home.images()
+    await job.pod.dump(images, 20, verify=verify)
+    change(images)
+    try:
+        await (await job.home.pod(lambda _: None)).restore(images, 20, verify)
+    except CheckpointFailed as error:
+        await job.pod.undo()
+        return error
+    raise AssertionError("the copy was accepted")
+
+
+async def differences():
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", KEEPS])
+        assert await says(job, 1) == WHOLE
+        cases = [
+            (change_umask, False, "from 0027 to 0077"),
+            (change_bytes(b"in a MEMORY FILE"), False, "descriptor 3"),
+            (change_bytes(b"ONLY IN MEMORY"), True, "the memory at 0x"),
+        ]
+        for count, (change, verify, words) in enumerate(cases, 2):
+            error = await refused(job, change, verify)
+            assert isinstance(error, CopyDiffers), error.text
+            assert words in error.text, error.text
+            assert await says(job, count) == WHOLE
+
+
+async def verified():
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", KEEPS])
+        for count in (1, 2):
+            assert await says(job, count) == WHOLE
+            images, other = here.images(), await here.pod(job.sink)
+            await job.pod.dump(images, 20, verify=True)
+            await other.restore(images, 20, verify=True)
+            await job.pod.retire()
+            await job.go_on(other)
+        error = await refused(job, lambda images: (images / fingerprint.FILE).unlink(), verify=True)
+        assert "without --verify" in error.hint
+        assert await says(job, 3) == WHOLE
+
+
+LISTENS = """
+import os, socket, sys
+os.chdir(sys.argv[1])
+server, tcp = socket.socket(socket.AF_UNIX), socket.create_server(("127.0.0.1", 0))
+server.bind("named")
+server.listen()
+caller = socket.create_connection(tcp.getsockname())
+called, _ = tcp.accept()
+while sys.stdin.readline():
+    with socket.socket(socket.AF_UNIX) as client:
+        if not (error := client.connect_ex("named")):
+            server.accept()[0].close()
+    options = (socket.SO_REUSEADDR, socket.SO_REUSEPORT)
+    print(error, *os.listdir(), *(one.getsockopt(1, option) for one in (called, caller) for option in options))
+"""
+
+
+async def sockets():
+    """A copy that was restored and given up has taken nothing from the original."""
+    async with home(own_net=True) as here:
+        with tempfile.TemporaryDirectory() as place:
+            job = await here.start([sys.executable, "-u", "-c", LISTENS, place])
+            assert await says(job, 1) == "0 named 1 0 0 0"
+            for count, rehearsal in enumerate((False, True), 2):
+                images, other = here.images(), await here.pod(lambda _: None)
+                await job.pod.dump(images, 20, "keep")
+                await (other.rehearse if rehearsal else other.restore)(images, 20)
+                await other.retire()
+                await job.pod.undo()
+                assert (said := await says(job, count)) == "0 named 1 0 0 0", said
+            await job.hop("keep")
+            assert (said := await says(job, 4)) == "0 named 1 0 0 0", said
+
+
+async def last_copy():
+    """With no original to return to, the job resumes and its user is told."""
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", KEEPS])
+        assert await says(job, 1) == WHOLE
+        images, other = here.images(), await here.pod(job.sink)
+        await job.pod.dump(images, 20)
+        await job.pod.retire()
+        change_umask(images)
+        await other.restore(images, 20, last_copy=True)
+        assert [told for told in other.told if "umask" in told], other.told
+        await job.go_on(other)
+        assert (await says(job, 2)).endswith("MEMOR MEMORY")
+
+
+if __name__ == "__main__":
+    asyncio.run(globals()[sys.argv[1]]())

@@ -1,0 +1,21 @@
+"""A copy that differs from the original does not run: as root and as an ordinary user."""
+
+import pytest
+
+from tests.io import proof
+from tests.io.podkit import CRIU
+from tests.io.test_pod_rootless import AS_USER, run_as_user
+
+pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+
+
+@pytest.mark.parametrize("scene", ["differences", "verified", "sockets", "last_copy"])
+async def test_the_copy_is_compared(scene):
+    await getattr(proof, scene)()
+
+
+@pytest.mark.parametrize(
+    "scene", [pytest.param(scene, marks=AS_USER) for scene in ("differences", "verified", "sockets")]
+)
+def test_an_ordinary_users_copy_is_compared(scene):
+    run_as_user("proof", scene)
