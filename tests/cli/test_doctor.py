@@ -39,6 +39,7 @@ def test_on_the_real_machine_every_finding_is_one_line_with_a_fix_where_needed(
 
 def test_directories_open_to_others_are_found_and_mended(places: Paths, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "_wants_criu", lambda: False)
+    monkeypatch.setattr(doctor, "wants_passt", lambda _: False)
     places.state.mkdir(parents=True)
     places.state.chmod(0o777)
     found = [line for line in doctor.place_lines(places) if line.subject == "files"]
@@ -138,6 +139,7 @@ def test_fix_gets_a_criu_beside_the_systems(
     monkeypatch.delenv("OMVIEW_CRIU", raising=False)
     monkeypatch.setattr(doctor, "find_criu", lambda: Criu(("/usr/sbin/criu",), version))
     monkeypatch.setattr(doctor, "get_criu", lambda place, _: got.append(place))
+    monkeypatch.setattr(doctor, "wants_passt", lambda _: False)
     doctor.mend(lambda _line: None, places)
     assert got == [places.criu]
 
