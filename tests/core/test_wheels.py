@@ -69,6 +69,7 @@ def test_the_oldest_c_library_is_read_from_their_names() -> None:
     assert platforms(Kind("3.12", "cpython", "aarch64", "")) == ["musllinux_1_2_aarch64", "musllinux_1_1_aarch64"]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_pip_here_gets_them_for_another_kind_and_says_what_it_lacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

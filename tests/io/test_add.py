@@ -49,6 +49,7 @@ async def test_a_machine_is_admitted_over_ssh_and_no_secret_crosses(
     assert [line["via"] for line in mine.audit() if line["event"] == "joined"] == ["ssh", "ssh"]
 
 
+@pytest.mark.long
 async def test_a_member_that_holds_no_key_admits_through_a_keyholder(
     ash: Engine, birch: Engine, there: There, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,6 +64,7 @@ async def test_a_member_that_holds_no_key_admits_through_a_keyholder(
         await engine.names("ash", "birch", "cedar")
 
 
+@pytest.mark.long
 async def test_again_seats_a_node_anew_whose_membership_a_thief_froze(mine: Engine, there: There) -> None:
     await admit()
     view = await mine.names("ash", "cedar")
@@ -86,6 +88,7 @@ async def test_again_seats_a_node_anew_whose_membership_a_thief_froze(mine: Engi
     await seen(mine, lambda: not mine.node.state.roster.open)
 
 
+@pytest.mark.long
 async def test_a_machine_in_another_cluster_is_left_alone_unless_again(
     mine: Engine, there: There, birch: Engine
 ) -> None:
@@ -100,6 +103,7 @@ async def test_a_machine_in_another_cluster_is_left_alone_unless_again(
     await mine.names("ash", "cedar")
 
 
+@pytest.mark.long
 async def test_of_two_people_who_add_it_to_their_clusters_at_once_one_has_it(
     ash: Engine, birch: Engine, there: There
 ) -> None:
@@ -119,12 +123,14 @@ async def test_of_two_people_who_add_it_to_their_clusters_at_once_one_has_it(
     assert [node.name for node in (await loser.client.snapshot()).nodes] == [loser.node.info.name]
 
 
+@pytest.mark.long
 async def test_of_two_seats_at_once_one_is_taken(ash: Engine, birch: Engine, cedar: Engine) -> None:
     seats = [await engine.client.admit_key(cedar.node.me) for engine in (ash, birch)]
     answers = await asyncio.gather(*(cedar.client.take_seat(*seat) for seat in seats), return_exceptions=True)
     assert [type(answer) for answer in answers].count(UsageError) == 1, answers
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("program", "who", "sentence"),
     [
@@ -143,6 +149,7 @@ async def test_what_fails_is_one_sentence_and_admits_nobody(
     assert len(mine.node.state.roster) == 1
 
 
+@pytest.mark.long
 def test_who_has_other_numbers_there_hears_it_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1001)
     monkeypatch.setattr("os.getegid", lambda: 1001)

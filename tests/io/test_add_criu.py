@@ -18,6 +18,7 @@ from tests.io.enginekit import Engine, ash, root
 __all__ = ["ash", "mine", "root", "there"]  # fixtures
 
 pytestmark = [
+    pytest.mark.long,
     *MARKS,
     pytest.mark.criu,
     pytest.mark.skipif(prefix_version(find_paths().criu) < MINIMUM, reason="this user has no CRIU of his own"),

@@ -49,7 +49,11 @@ def fits() -> bool:
     return Path(PYTHON).exists() and len(said) == 1
 
 
-pytestmark = [*MARKS, pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours")]
+pytestmark = [
+    pytest.mark.long,
+    *MARKS,
+    pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+]
 
 
 def version(there: There) -> dict[str, str]:

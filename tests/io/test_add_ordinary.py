@@ -26,6 +26,7 @@ from tests.io.userkit import criu_for_all
 __all__ = ["_packed_once", "root"]  # fixtures
 
 pytestmark = [
+    pytest.mark.long,
     *MARKS,
     pytest.mark.criu,
     pytest.mark.skipif(os.geteuid() != 0 or shutil.which("useradd") is None, reason="only root makes users"),

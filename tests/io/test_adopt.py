@@ -166,6 +166,7 @@ async def test_keys_that_are_signals_reach_it(root: Path, ash: Engine, birch: En
     await shell.ends_with("130")
 
 
+@pytest.mark.long
 async def test_a_pipeline_goes_on_flowing(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
     await pair(ash, birch)
     (root / "piped.py").write_text(PIPED)
@@ -178,6 +179,7 @@ async def test_a_pipeline_goes_on_flowing(root: Path, ash: Engine, birch: Engine
     await shell.ends_with("0 3 0")
 
 
+@pytest.mark.long
 async def test_no_instruction_is_lost_or_done_twice(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
     await pair(ash, birch)
     (root / "count.py").write_text(COUNT)
@@ -191,6 +193,7 @@ async def test_no_instruction_is_lost_or_done_twice(root: Path, ash: Engine, bir
     assert shared == list(range(len(shared)))
 
 
+@pytest.mark.long
 async def test_a_pipeline_stops_and_goes_on_as_one(root: Path, ash: Engine, shell: Shell) -> None:
     code = "import os, sys; open('pid', 'w').write(f'ready {os.getpid()}\\n')\n"
     (root / "middle.py").write_text(code + "for line in sys.stdin: print(line, end='')\n")
@@ -231,6 +234,7 @@ async def test_a_tree_goes_with_its_root(root: Path, ash: Engine, birch: Engine,
     await shell.ends_with("5")
 
 
+@pytest.mark.long
 async def test_a_child_that_nobody_has_waited_for_goes_along(root: Path, ash: Engine, shell: Shell) -> None:
     code = "import os; os.fork() or os._exit(7); os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)\n"
     (root / "parent.py").write_text(code + "print('ready', os.getpid()); input(); exit(os.wait()[1] >> 8)")
@@ -239,6 +243,7 @@ async def test_a_child_that_nobody_has_waited_for_goes_along(root: Path, ash: En
     await shell.ends_with("7")
 
 
+@pytest.mark.long
 async def test_a_shell_in_a_shell_keeps_its_jobs(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
     await pair(ash, birch)
     pid = await shell.run(INNER, r"me=(\d+)")
@@ -262,6 +267,7 @@ async def test_a_shell_in_a_shell_keeps_its_jobs(root: Path, ash: Engine, birch:
     await shell.ends_with("9")
 
 
+@pytest.mark.long
 async def test_a_terminal_that_closes_hangs_up(root: Path, ash: Engine, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     await adopted(ash, pid, "home")
@@ -272,6 +278,7 @@ async def test_a_terminal_that_closes_hangs_up(root: Path, ash: Engine, shell: S
     assert home.status == -signal.SIGHUP
 
 
+@pytest.mark.long
 async def test_streams_that_are_one_pipe_and_an_end_of_input(root: Path, ash: Engine, shell: Shell) -> None:
     code = "import os, sys; print('rea' + 'dy', os.getpid(), flush=True)\n"
     code += "for line in sys.stdin: print('o' + line, end='', flush=True); print('e' + line, end='', file=sys.stderr)\n"
@@ -284,6 +291,7 @@ async def test_streams_that_are_one_pipe_and_an_end_of_input(root: Path, ash: En
     await shell.ends_with("0 0 0")
 
 
+@pytest.mark.long
 async def test_a_daemon_without_a_terminal(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
     await pair(ash, birch)
     code = "import os, time; open('pid', 'w').write(f'ready {os.getpid()}\\n'); time.sleep(1000)"
@@ -298,6 +306,7 @@ async def test_a_daemon_without_a_terminal(root: Path, ash: Engine, birch: Engin
     assert home.status == -signal.SIGTERM
 
 
+@pytest.mark.long
 async def test_in_the_background_it_leaves_the_terminal_alone(root: Path, ash: Engine, shell: Shell) -> None:
     code = "import os, sys, time; print('rea' + 'dy', os.getpid(), flush=True); time.sleep(1000)"
     pid = await shell.run(f'{sys.executable} -c "{code}" &')
@@ -318,6 +327,7 @@ async def test_killed_deputy_killed_job(root: Path, ash: Engine, shell: Shell) -
     assert home.status == -signal.SIGKILL
 
 
+@pytest.mark.long
 async def test_a_deputy_that_ends_as_its_machine_goes_down_takes_no_job_along(
     root: Path, ash: Engine, birch: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -332,6 +342,7 @@ async def test_a_deputy_that_ends_as_its_machine_goes_down_takes_no_job_along(
     assert await ash.client.send_signal(home.id, signal.SIGCONT) == ""  # it is still there to be told
 
 
+@pytest.mark.long
 async def test_a_deputy_that_is_gone_after_a_power_cut_takes_no_job_along(
     root: Path, ash: Engine, birch: Engine, shell: Shell
 ) -> None:
@@ -366,6 +377,7 @@ async def test_a_deputy_outlives_its_engine(root: Path, ash: Engine, shell: Shel
     await shell.ends_with("42")
 
 
+@pytest.mark.long
 async def test_a_deputy_that_is_stopped_stops_its_job(root: Path, ash: Engine, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     await adopted(ash, pid, "home")
@@ -401,6 +413,7 @@ async def test_the_door_is_for_deputies_only(root: Path, ash: Engine, shell: She
     await shell.ends_with("42")
 
 
+@pytest.mark.long
 async def test_a_deputy_that_fails_begins_anew(root: Path, ash: Engine, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     await adopted(ash, pid, "home")
@@ -436,6 +449,7 @@ async def test_without_a_deputy_in_its_place_it_goes_on(
     await goes_on(ash, pid, shell)
 
 
+@pytest.mark.long
 async def test_where_nobody_puts_a_deputy_there_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -446,6 +460,7 @@ async def test_where_nobody_puts_a_deputy_there_it_goes_on(
     await goes_on(ash, pid, shell)
 
 
+@pytest.mark.long
 async def test_two_who_want_the_same(root: Path, ash: Engine, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     answers = await asyncio.gather(*(ash.client.adopt(pid, "home") for _ in range(3)), return_exceptions=True)
@@ -475,6 +490,7 @@ async def test_ports_locks_and_named_pipes_go_along(root: Path, ash: Engine, she
     writer.close()
 
 
+@pytest.mark.long
 async def test_datagrams_come_and_go_as_before(root: Path, ash: Engine, shell: Shell) -> None:
     (root / "datagrams.py").write_text(DATAGRAMS)
     with socket.socket(type=socket.SOCK_DGRAM) as ours, socket.socket(type=socket.SOCK_DGRAM) as far:
@@ -504,6 +520,7 @@ async def test_datagrams_come_and_go_as_before(root: Path, ash: Engine, shell: S
         await shell.ends_with("42")
 
 
+@pytest.mark.long
 async def test_a_lock_that_is_never_released_keeps_it_here(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -118,6 +118,7 @@ async def struck_at(point: str, service: Service, pid: int) -> SocketClient:
     return await service.start()
 
 
+@pytest.mark.long
 async def test_before_the_deputy_stands_the_old_program_goes_on(root: Path, service: Service, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     async with await struck_at("source.adopt.armed", service, pid) as client:
@@ -147,6 +148,7 @@ async def test_after_it_the_new_one_does(root: Path, service: Service, shell: Sh
         await shell.ends_with("42")
 
 
+@pytest.mark.long
 async def test_a_deputy_killed_while_no_engine_is_there(root: Path, service: Service, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     client = await service.start()

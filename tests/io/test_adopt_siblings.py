@@ -58,6 +58,7 @@ async def shell(root: Path) -> AsyncIterator[Shell]:
     made.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("into", [">", ">>"])
 async def test_every_line_of_all_is_in_the_log(root: Path, ash: Engine, birch: Engine, shell: Shell, into: str) -> None:
     await pair(ash, birch)

@@ -20,6 +20,7 @@ from tests.io.enginekit import Engine, ash, birch, pair, root, seen
 __all__ = ["ash", "birch", "root"]
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.criu,
     pytest.mark.slow,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts"),

@@ -44,18 +44,22 @@ def test_a_users_program_becomes_her_job(group: Path) -> None:
     in_own_world(SCENES, "a_users_program_becomes_her_job", limited=True, group=group)
 
 
+@pytest.mark.long
 def test_root_adopts_for_its_owner() -> None:
     in_own_world(SCENES, "root_adopts_for_its_owner")
 
 
+@pytest.mark.long
 def test_an_engine_that_dies_over_it_loses_nothing() -> None:
     in_own_world(SCENES, "an_engine_dies_over_it", "/run", "/var/lib", "/var/cache", "/dev/shm")
 
 
+@pytest.mark.long
 def test_a_process_of_her_job_goes_alone() -> None:
     """With no more privileges than the unit gives the engine."""
     in_own_world(SCENES, "a_process_of_her_job_goes_alone", limited=True)
 
 
+@pytest.mark.long
 def test_balancing_takes_a_program_of_her_shell(group: Path) -> None:
     in_own_world(SCENES, "balancing_takes_a_program_of_her_shell", limited=True, group=group)

@@ -69,6 +69,7 @@ def states(view: ClusterView) -> dict[str, NodeState]:
     return {node.name: node.state for node in view.nodes}
 
 
+@pytest.mark.long
 async def test_one_that_is_off_holds_up_no_other(near: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with looking(monkeypatch, "ana@ash", "off", "odd", "rude") as client:
         view = await until(client, lambda view: states(view)["ash"] is NodeState.UP)
@@ -85,6 +86,7 @@ async def test_one_that_is_off_holds_up_no_other(near: Path, monkeypatch: pytest
         assert set(seen.silent) >= {2, 4}
 
 
+@pytest.mark.long
 async def test_a_cut_line_shows_and_the_machine_comes_back_by_itself(
     near: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,6 +69,7 @@ def test_its_jobs_end_in_order_and_the_next_engine_says_why(machine: Machine) ->
     assert "nap" in machine.omview("drain", "cedar", "--last")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_the_end_of_a_login_leaves_jobs_running(machine: Machine, number: int) -> None:
     machine.tell(number)

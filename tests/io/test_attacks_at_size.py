@@ -29,6 +29,7 @@ from tests.trees import contents_below
 __all__ = ["ash", "root"]  # fixtures
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.slow,
     pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
 ]

@@ -53,6 +53,7 @@ async def test_four_busy_children_of_a_script_use_three_nodes(
     assert said.decode().split() == ["status", "1", "status", "2", "status", "3", "status", "4"]
 
 
+@pytest.mark.long
 async def test_a_new_script_waits_until_its_children_are_told_apart(ash: Engine) -> None:
     jobs = [
         (await ash.client.start(spec("sh", "-c", line, detach=True))).job for line in ("sleep 99; :", "exec sleep 99")
@@ -67,6 +68,7 @@ POOL = "import multiprocessing as m; m.get_context('fork').Pool(2).map(sum, [ran
 TWO = "for child in 1 2; do while :; do :; done & done; wait"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("why", ["job", "node", "shared memory"])
 async def test_what_must_stay_together_moves_whole(ash: Engine, birch: Engine, why: str) -> None:
     await meet(ash, birch)

@@ -32,6 +32,7 @@ async def test_it_has_all_again(scene: str) -> None:
     await getattr(carried, scene)()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scene", [pytest.param(scene, marks=[*marks, *AS_USER]) for scene, marks in SCENES.items()])
 def test_an_ordinary_users_job_has_all_again(scene: str) -> None:
     run_as_user("carried", scene)

@@ -114,6 +114,7 @@ for line in sys.stdin:
 """
 
 
+@pytest.mark.long
 async def test_small_huge_and_locked_pages_arrive_in_mappings_as_they_were(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     job = await Job(ash, spec(sys.executable, "-c", KINDS)).start()
@@ -136,11 +137,13 @@ async def of_an_ordinary_user() -> None:
         await ana.close()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
 def test_it_takes_no_privilege() -> None:
     in_own_world("tests.io.test_copy_ahead", "of_an_ordinary_user", limited=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("word", ["exec", "rewrite"])
 async def test_a_job_that_replaces_all_its_memory_gets_the_plain_move(job: Job, word: str) -> None:
     move = await job.moving("birch", Pace(48 * MIB))
@@ -165,6 +168,7 @@ async def test_a_cancelled_move_leaves_no_trace(job: Job, ash: Engine, birch: En
     await job.do("check", "trap")
 
 
+@pytest.mark.long
 async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images(
     job: Job, ash: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +188,7 @@ async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images
     await job.do("check")
 
 
+@pytest.mark.long
 async def test_plain_for_an_older_engine_and_on_request(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
     for to, pace in (("birch", Pace(ahead=False)), ("home", Pace(freeze_s=600.0))):
         assert (await job.client.migrate(job.id, to, pace=pace)).ahead is None
@@ -198,6 +203,7 @@ async def test_plain_for_an_older_engine_and_on_request(job: Job, monkeypatch: p
     await job.do("check")
 
 
+@pytest.mark.long
 async def test_the_forecast_tells_a_quiet_job_from_a_busy_one(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     found = []
@@ -211,6 +217,7 @@ async def test_the_forecast_tells_a_quiet_job_from_a_busy_one(ash: Engine, birch
     assert "faster than" in found[1].ahead_why_not
 
 
+@pytest.mark.long
 async def test_a_wait_is_not_cut_short_by_the_rounds(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     began = time.monotonic()

@@ -78,6 +78,7 @@ async def test_a_destination_that_restarts_while_it_restores_goes_on(
     assert await ended(stream) == 5
 
 
+@pytest.mark.long
 async def test_an_engine_that_starts_while_criu_works_in_a_pod_does_not_wait_for_it(
     root: Path, ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,6 +166,7 @@ async def test_a_doctored_image_is_refused_written_down_and_the_source_goes_on(
     assert await ended(stream) == 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("when", [CopyState.FROZEN, CopyState.SEALED])
 async def test_a_connection_to_the_pod_that_breaks_in_a_move_harms_nobody(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch, when: CopyState

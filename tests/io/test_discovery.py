@@ -154,6 +154,7 @@ def longest_common(a: bytes, b: bytes) -> bytes:
     return best
 
 
+@pytest.mark.long
 async def test_who_is_alone_says_nothing_and_loads_nothing() -> None:
     script = """
 import asyncio, sys, tempfile
@@ -266,6 +267,7 @@ async def test_engines_that_know_no_address_meet_on_the_lan(room: Room, ear: Ear
     assert ash.finder.state == "on 127.3.1.1"
 
 
+@pytest.mark.long
 async def test_a_map_and_a_name_are_enough_without_the_lan(room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     room.provision("ash", "birch", "cedar")
     ash = await room.engine("ash", listen=("127.3.2.1",), discover=False)
@@ -315,6 +317,7 @@ async def test_joining_finds_the_inviter_at_its_new_address(room: Room, ear: Ear
     await until(ash, all_up({"ash", "birch"}))
 
 
+@pytest.mark.long
 async def test_an_inviter_that_is_nowhere_stays_unreachable(room: Room, ear: Ear) -> None:
     ash = await room.engine("ash", listen=("127.3.4.1",))
     async with await connect(ash.places.socket) as face:

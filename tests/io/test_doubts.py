@@ -140,6 +140,7 @@ async def test_the_destination_goes_down_after_the_commit_and_a_person_says_reru
     assert not list(ash.places.images.glob("*.img"))
 
 
+@pytest.mark.long
 async def test_a_doubt_is_told_to_a_terminal_that_comes_later_and_can_be_dropped(
     ash: Engine, birch: Engine, root: Path
 ) -> None:
@@ -161,6 +162,7 @@ async def test_sigkill_ends_a_job_that_is_in_doubt(ash, birch, root):
     assert state_at(ash, home.id) is CopyState.GONE
 
 
+@pytest.mark.long
 async def test_a_doubt_outlives_the_engine_of_the_home(ash: Engine, birch: Engine, root: Path) -> None:
     home, reader, _ = await lost_after_the_commit(ash, birch, root / "stop")
     job = home.id
@@ -257,6 +259,7 @@ async def test_a_lost_job_whose_owner_turns_up_runs_on(ash: Engine, birch: Engin
     assert (await reader.ended()).status == 6
 
 
+@pytest.mark.long
 async def test_a_person_carries_the_words_of_a_home_that_is_gone(
     ash: Engine, birch: Engine, cedar: Engine, root: Path
 ) -> None:
@@ -286,6 +289,7 @@ async def test_a_person_carries_the_words_of_a_home_that_is_gone(
     await until(lambda: state_at(cedar, home.id) is CopyState.GONE)
 
 
+@pytest.mark.long
 async def test_a_destination_whose_disk_hears_of_grants_settles_its_own_reboot(
     ash: Engine, birch: Engine, root: Path
 ) -> None:

@@ -61,6 +61,7 @@ async def test_a_node_is_emptied_of_its_own_jobs_and_guests_and_gets_them_back(
     await ash.until(lambda view: not view.nodes[1].info.settings.drain)
 
 
+@pytest.mark.long
 async def test_a_job_comes_back_though_the_end_of_its_move_was_not_heard(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     gone, stays = await started(ash, on="birch"), await started(ash, on="birch")
@@ -80,6 +81,7 @@ async def test_a_job_comes_back_though_the_end_of_its_move_was_not_heard(ash: En
     assert owner(ash, gone) == "birch"
 
 
+@pytest.mark.long
 async def test_a_job_that_does_not_run_where_it_went_is_named(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     moved = 'pod=$(readlink /proc/self/ns/pid); while [ "$(readlink /proc/self/ns/pid)" = "$pod" ]; do sleep 0.01; done'
@@ -95,6 +97,7 @@ async def test_a_job_that_does_not_run_where_it_went_is_named(ash: Engine, birch
     }
 
 
+@pytest.mark.long
 async def test_a_machine_that_goes_down_is_open_again_after_the_reboot_and_gets_its_jobs_back_when_told(
     ash: Engine, birch: Engine
 ) -> None:
@@ -115,6 +118,7 @@ async def test_a_machine_that_goes_down_is_open_again_after_the_reboot_and_gets_
     assert owner(birch, job) == "birch"
 
 
+@pytest.mark.long
 async def test_a_drain_that_the_end_of_the_engine_cut_off_goes_on(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,6 +137,7 @@ async def test_a_drain_that_the_end_of_the_engine_cut_off_goes_on(
     assert states((await drained(ash, "birch", "undrain"))[-1]) == {job: Leaving.LEFT}
 
 
+@pytest.mark.long
 async def test_a_drain_whose_time_was_over_when_the_engine_came_back_is_said_to_be_cut_off(
     ash: Engine, birch: Engine
 ) -> None:
@@ -208,6 +213,7 @@ async def test_expel_sends_the_guests_away_and_bring_calls_home(ash: Engine, bir
     assert ash.node.node_settings.settings.words == ("lstay",)
 
 
+@pytest.mark.long
 async def test_isolate_does_both_and_rejoin_ends_it(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     away, guest = await started(birch, on="ash"), await started(ash, on="birch")

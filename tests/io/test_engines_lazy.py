@@ -51,6 +51,7 @@ async def on_its_way(ash: Engine, birch: Engine) -> tuple[Stream, JobId, asyncio
     return stream, job, moving
 
 
+@pytest.mark.long
 async def test_it_runs_and_hears_before_its_memory_is_there(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     stream = ash.client.run(replace(spec(PYTHON, "-c", BIG, "200"), lazy=True))
@@ -69,6 +70,7 @@ async def test_it_runs_and_hears_before_its_memory_is_there(ash: Engine, birch: 
     assert leftovers(job) == []
 
 
+@pytest.mark.long
 async def test_a_child_that_nobody_has_waited_for_goes_along(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     program = "import os\nos.fork() or os._exit(7)\nos.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)\n"
@@ -82,6 +84,7 @@ async def test_a_child_that_nobody_has_waited_for_goes_along(ash: Engine, birch:
     assert leftovers(job) == []
 
 
+@pytest.mark.long
 def test_the_engine_does_not_freeze_itself_in_place_of_a_job_that_has_ended() -> None:
     job, before = JobId(os.urandom(16).hex()), Path("/proc/self/cgroup").read_text()
     with pytest.raises(CheckpointFailed, match="has just ended"):
@@ -111,6 +114,7 @@ async def test_a_source_that_is_lost_in_the_tail_loses_the_job_and_says_so(ash: 
     assert leftovers(job) == []
 
 
+@pytest.mark.long
 async def test_what_is_typed_in_the_tail_is_typed_again_where_a_person_says_rerun(ash: Engine, birch: Engine) -> None:
     stream, job, moving = await on_its_way(ash, birch)
     await until(lambda: ash.node.jobs.homes[job].owner == birch.node.me, 60.0)

@@ -24,6 +24,7 @@ async def grown(engine: Engine) -> JobId:
     return job
 
 
+@pytest.mark.long
 async def test_slow_move_shows_its_progress_and_ends_well(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     job = await grown(ash)

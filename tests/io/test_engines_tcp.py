@@ -63,6 +63,7 @@ async def test_a_connection_forbids_the_move_until_it_may_close(ash: Engine, bir
         assert await ended(stream) == 0
 
 
+@pytest.mark.long
 async def test_connections_inside_a_job_without_network_go_along(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     stream = ash.client.run(replace(spec(PYTHON, "-c", TALK_TO_ITSELF), net="none"))

@@ -35,6 +35,7 @@ def ends(engine: Engine, of: Engine) -> int:
     return entry.expires
 
 
+@pytest.mark.long
 async def test_passes_of_the_living_are_renewed_and_others_hear_of_it(ash: Engine, birch: Engine) -> None:
     await meet(ash, birch)
     assert (await birch.client.keys()).pass_left_s is None
@@ -49,6 +50,7 @@ async def test_passes_of_the_living_are_renewed_and_others_hear_of_it(ash: Engin
     assert ("renewed", "birch") in [(line["event"], line.get("node")) for line in ash.audit()]
 
 
+@pytest.mark.long
 async def test_a_pass_that_ran_out_is_refused_said_and_brought_back_by_an_invitation(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

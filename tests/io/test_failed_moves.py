@@ -15,6 +15,7 @@ async def test_nothing_shows_of_a_move_that_failed() -> None:
     await failed_moves.every_way()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scene", [pytest.param("every_way", marks=AS_USER)])
 def test_nothing_shows_of_one_to_an_ordinary_user(scene: str) -> None:
     run_as_user("failed_moves", scene)

@@ -17,6 +17,7 @@ from omcore.paths import SHARED_MEMORY
 from tools import bench_net
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.slow,
     pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
 ]

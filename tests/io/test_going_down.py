@@ -60,6 +60,7 @@ async def test_what_cannot_change_holds_no_machine_up(ash: Engine, birch: Engine
     assert states(views[-1]) == {job: Leaving.STAYS}
 
 
+@pytest.mark.long
 async def test_a_guest_whose_home_is_gone_is_taken_over_and_leaves(ash: Engine, birch: Engine, cedar: Engine) -> None:
     await meet(ash, birch, cedar)
     job = await started(ash, on="birch")

@@ -78,6 +78,7 @@ async def test_a_guest_that_forks_without_end_finds_one(ash: Engine, birch: Engi
     await _still_usable(birch)
 
 
+@pytest.mark.long
 async def test_a_guest_that_wants_all_memory_is_killed_alone(ash: Engine, birch: Engine, root: Path) -> None:
     reader = await _guest(ash, birch, HOG, root)
     assert (await reader.ended()).status in (-9, 137)

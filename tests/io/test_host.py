@@ -170,6 +170,7 @@ def test_a_stream_without_end_is_cut(there: There) -> None:
     assert there.omview("nodes").returncode == 1
 
 
+@pytest.mark.long
 def test_who_may_only_look_changes_nothing(cedar: There) -> None:
     words = " ".join(f"{name}={value}" for name, value in places(cedar.place / "there").items())
     cedar.leads_to(f"exec env {words} {OMVIEW} stdio --read-only")

@@ -15,6 +15,7 @@ from omcore.setup.systemd_unit import system_unit
 from tests.io.systemkit import ANA, LIMITED, as_child, credentials, in_own_world
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0 or not os.path.exists("/dev/fuse"), reason="needs root and FUSE")
 def test_users_read_and_root_writes() -> None:

@@ -77,6 +77,7 @@ async def test_a_shell_in_a_terminal_of_the_job_keeps_it() -> None:
             await job.hop()
 
 
+@pytest.mark.long
 async def test_a_program_that_blocks_sigcont_moves_again_and_again() -> None:
     async with home() as here:
         job = await here.start([PYTHON, "-c", BLOCKS_CONTINUE])
@@ -86,6 +87,7 @@ async def test_a_program_that_blocks_sigcont_moves_again_and_again() -> None:
             await answers(job, word)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moves", [True, False])
 async def test_a_sleep_that_looks_at_nothing_is_not_cut_short(moves: bool) -> None:
     async with home() as here:

@@ -105,6 +105,7 @@ async def parked(ash: Engine, birch: Engine, root: Path, patch: pytest.MonkeyPat
     return home, reader
 
 
+@pytest.mark.long
 async def test_a_copy_that_cannot_be_restored_is_parked_until_it_can(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +117,7 @@ async def test_a_copy_that_cannot_be_restored_is_parked_until_it_can(
     await well(reader, root)
 
 
+@pytest.mark.long
 async def test_only_a_person_gives_up_what_is_parked(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -127,6 +129,7 @@ async def test_only_a_person_gives_up_what_is_parked(
     assert ash.node.jobs.records.whole_images(home.id) is None
 
 
+@pytest.mark.long
 async def test_a_copy_frozen_and_whole_is_rebuilt_from_its_images(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -142,6 +145,7 @@ async def test_a_copy_frozen_and_whole_is_rebuilt_from_its_images(
     await well(reader, root)
 
 
+@pytest.mark.long
 async def test_an_engine_that_starts_beside_a_killed_copy_rebuilds_it(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,6 +182,7 @@ async def test_a_ready_copy_is_restored_again(ash: Engine, birch: Engine, root: 
     await well(reader, root)
 
 
+@pytest.mark.long
 async def test_a_copy_killed_in_the_instant_of_its_grant_is_restored_again(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -202,6 +207,7 @@ async def test_a_copy_killed_in_the_instant_of_its_grant_is_restored_again(
     await well(reader, root)
 
 
+@pytest.mark.long
 async def test_a_ready_copy_that_cannot_be_restored_again_is_given_back(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -68,6 +68,7 @@ def _kill_criu(pod: Pod, after_s: float) -> None:
     raise AssertionError("CRIU never held the job")
 
 
+@pytest.mark.long
 async def test_criu_killed_at_any_moment_of_a_restore_leaves_nothing_running() -> None:
     killed = 0
     async with home() as here:
@@ -94,6 +95,7 @@ async def test_criu_killed_at_any_moment_of_a_restore_leaves_nothing_running() -
     assert killed > 2
 
 
+@pytest.mark.long
 async def test_criu_killed_while_a_signal_stops_it_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch) -> None:
     """The shim, about to let it on from there, must not let it out of the door at which it stops when it dies."""
     async with home() as here:

@@ -45,6 +45,7 @@ def place() -> Iterator[Path]:
         yield Path(directory)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGTERM])
 def test_a_signal_ends_the_app_and_leaves_the_terminal_as_it_was(place: Path, number: int) -> None:
     terminal = Terminal(place)
@@ -59,6 +60,7 @@ def test_a_signal_ends_the_app_and_leaves_the_terminal_as_it_was(place: Path, nu
     assert LEFT in terminal.seen
 
 
+@pytest.mark.long
 def test_an_app_whose_terminal_is_gone_ends_though_no_signal_reaches_it(place: Path) -> None:
     terminal = Terminal(place)
     terminal.read(DRAWN)

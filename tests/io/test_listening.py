@@ -16,6 +16,7 @@ from omcore.paths import SHARED_MEMORY
 from tools import bench_net
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.slow,
     pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
     pytest.mark.skipif(shutil.which("nsenter") is None or shutil.which("ip") is None, reason="needs util-linux, ip"),

@@ -34,6 +34,7 @@ async def all_turns(queue: Queue) -> AsyncIterator[None]:
         yield
 
 
+@pytest.mark.long
 @pytest.mark.criu
 @pytest.mark.skipif(CRIU is None, reason="no CRIU")
 async def test_more_moves_than_the_dest_takes_in_at_once_all_end_well(ash: Engine, birch: Engine) -> None:
@@ -45,6 +46,7 @@ async def test_more_moves_than_the_dest_takes_in_at_once_all_end_well(ash: Engin
         await ash.client.signal(job, 9)
 
 
+@pytest.mark.long
 async def test_a_move_that_is_ended_while_it_waits_leaves_the_line() -> None:
     queue = Queue()
     waiting = track(4)
@@ -65,6 +67,7 @@ async def test_a_move_that_is_ended_while_it_waits_leaves_the_line() -> None:
                 pass
 
 
+@pytest.mark.long
 @pytest.mark.criu
 @pytest.mark.skipif(CRIU is None, reason="no CRIU")
 async def test_one_users_slow_moves_hold_up_no_other_user(ash: Engine, birch: Engine) -> None:

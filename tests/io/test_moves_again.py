@@ -12,7 +12,7 @@ from tests.io.podkit import CRIU
 
 __all__ = ["ash", "birch", "root"]
 
-pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+pytestmark = [pytest.mark.long, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 
 @pytest.mark.parametrize("files", ["ship", "check"])

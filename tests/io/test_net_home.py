@@ -122,6 +122,7 @@ async def test_only_the_node_that_runs_a_job_gets_into_its_network(ash: Engine, 
         await talk.answers()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can tell whose relay is whose")
 async def test_a_connection_outlives_the_relay_of_a_guest(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
@@ -154,6 +155,7 @@ def with_tun_for_all() -> None:
     in_own_world(__name__, "a_users_connection_moves", limited=True)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
 def test_with_an_engine_for_all_users_the_network_has_the_rights_of_its_owner() -> None:
     in_own_world("tests.io.test_net_home", "with_tun_for_all", "/dev/net")
@@ -178,6 +180,7 @@ async def output(client: SocketClient, run: RunSpec) -> bytes:
     return b"".join([getattr(item, "data", b"") async for item in client.run(run)])
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
 def test_a_users_ssh_accepts_the_files_of_root_that_its_configuration_includes() -> None:
     in_own_world("tests.io.test_net_home", "a_user_runs_ssh", "/etc/ssh")

@@ -68,6 +68,7 @@ async def test_who_has_not_heard_of_a_block_yet_is_refused_by_the_node_itself(as
     assert birch.node.jobs.homes[here].owner == birch.node.me
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("setting", ["stay", "lstay", "quiet"])
 async def test_the_balancer_sends_nothing_from_a_node_that_keeps_its_jobs(
     ash: Engine, birch: Engine, setting: str

@@ -57,6 +57,7 @@ def parked_files(engine: Engine, home: HomeJob) -> list[Path]:
     return list((engine.places.state / "jobs" / home.id).glob("parked-*"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("source", "dest"), [("", "cedar"), ("birch", "cedar"), ("birch", "home")])
 async def test_home_has_the_images_before_the_copy_is_killed_and_no_longer_than_needed(
     ash: Engine, birch: Engine, cedar: Engine, root: Path, source: str, dest: str, monkeypatch: pytest.MonkeyPatch
@@ -123,6 +124,7 @@ async def test_a_job_whose_nodes_both_lost_power_goes_on_from_what_home_has(
     assert seen[-1] - 1 <= first <= seen[-1] + 50
 
 
+@pytest.mark.long
 async def test_a_disk_that_does_not_take_the_images_leaves_the_job_where_it_is(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -55,10 +55,12 @@ cd $1
 wait $!; echo "status $?"
 """
 POOL = """
-import multiprocessing, time
+import multiprocessing, os, time
 if __name__ == "__main__":
     with multiprocessing.get_context("fork").Pool(2) as pool:
-        print("sum", sum(pool.imap(abs, range(-200000, 0))), flush=True)
+        while not os.path.exists("stop"):
+            pool.map(time.sleep, [0.02, 0.02])
+        print("sum", sum(pool.map(abs, range(-200000, 0))), flush=True)
 """
 JOINED = f"""
 cd $1
@@ -172,6 +174,7 @@ async def test_a_child_goes_on_elsewhere_and_comes_home(root: Path, ash: Engine,
     assert made.complete("a", "bb", "ccc") == ["bb heard", "status 1", "status 2", "status 3"]
 
 
+@pytest.mark.long
 async def test_the_rest_moves_while_parts_are_away(root: Path, ash: Engine, birch: Engine, cedar: Engine) -> None:
     await meet(ash, birch, cedar)
     async with job(ash, root) as made:
@@ -193,6 +196,7 @@ async def test_the_rest_moves_while_parts_are_away(root: Path, ash: Engine, birc
     await until(lambda: list(ash.node.jobs.homes) == [made.id])
 
 
+@pytest.mark.long
 async def test_parts_have_parts_and_the_lock_of_the_job_holds_them(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     async with job(ash, root, FAMILY) as made:
@@ -207,6 +211,7 @@ async def test_parts_have_parts_and_the_lock_of_the_job_holds_them(root: Path, a
     assert made.complete("bb") == ["inner 2", "status 43"]
 
 
+@pytest.mark.long
 async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     script = f"cd $1; {sys.executable} -c 'import subprocess as s, sys; print(\"status\", s.call(sys.argv[1:]))' "
@@ -217,6 +222,7 @@ async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Eng
     assert made.said.endswith(b"status -9\n")
 
 
+@pytest.mark.long
 async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     async with job(ash, root) as made:
@@ -233,6 +239,7 @@ async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path
     assert made.complete("a", "bb", "ccc") == ["status 1", "status 2", "status 3"]
 
 
+@pytest.mark.long
 async def test_lost_pieces_lose_no_line_and_no_signal(root: Path, ash: Engine, birch: Engine, monkeypatch: Any) -> None:
     await pair(ash, birch)
     dice, received = Random(1), Tunnels.received
@@ -247,6 +254,7 @@ async def test_lost_pieces_lose_no_line_and_no_signal(root: Path, ash: Engine, b
     assert made.complete("a", "bb", "ccc") == [*["bb heard"] * 15, "status 1", "status 2", "status 3"]
 
 
+@pytest.mark.long
 async def test_a_child_goes_with_all_below_it(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     async with job(ash, root, FAMILY) as made:
@@ -291,6 +299,7 @@ async def test_what_is_shared_stays_and_says_why(root: Path, ash: Engine, birch:
     assert made.complete("bb") == ["over"]
 
 
+@pytest.mark.long
 async def test_a_child_that_made_a_terminal_is_refused_beforehand(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     async with job(ash, root, f"cd $1; {sys.executable} works.py bb 7<>/dev/ptmx; echo over") as made:
@@ -299,6 +308,7 @@ async def test_a_child_that_made_a_terminal_is_refused_beforehand(root: Path, as
     assert made.complete("bb") == ["over"]
 
 
+@pytest.mark.long
 async def test_a_blocked_sigcont_is_still_pending_elsewhere(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     blocks = "import atexit, os, signal as s; s.pthread_sigmask(s.SIG_BLOCK, [18]); os.kill(os.getpid(), 18)"
@@ -355,6 +365,7 @@ async def test_a_destination_that_fails_gives_it_back(root: Path, ash: Engine, b
     assert made.complete("a", "bb", "ccc") == ["status 1", "status 2", "status 3"]
 
 
+@pytest.mark.long
 async def test_it_outlives_the_engine_of_its_home(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     (root / "run.sh").write_text(SCRIPT.replace("cd $1", f"cd {root}; exec >log"))
@@ -375,6 +386,7 @@ async def test_it_outlives_the_engine_of_its_home(root: Path, ash: Engine, birch
     )
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
 def test_an_ordinary_user_needs_no_privilege() -> None:
     place, which = Path(__file__).parents[2], "elsewhere_and_comes_home or the_rest_moves"

@@ -202,6 +202,7 @@ async def test_a_job_that_waits_for_a_page_inside_a_pipe_dies_like_any_other() -
         assert job.sink.ended.lost
 
 
+@pytest.mark.long
 async def test_children_born_meanwhile_see_their_memory_too() -> None:
     script = BIG.replace("for line in sys.stdin:", "for line in sys.stdin:\n    if os.fork(): os.wait(); continue")
     async with home() as here:

@@ -51,6 +51,7 @@ for _ in range(3):
     print(time.monotonic() - began, flush=True)
     os.read(clock, 8)
     print(time.monotonic() - began, flush=True)
+    input()  # it must not end before a late move
 for now in (uptime(), time.clock_gettime(time.CLOCK_BOOTTIME), time.monotonic() + apart):
     print(now - uptime())
 """
@@ -117,13 +118,14 @@ async def test_criu_and_the_shim_are_the_owners(here: HomeOfUser) -> None:
 
 async def test_its_clocks_and_timers_go_on_whatever_the_uptime_of_the_next_node(here: HomeOfUser) -> None:
     job = await here.start([SYSTEM_PYTHON, "-c", CLOCKS])
-    for uptime_s in (1_000_000, 0, 2_000_000):
-        await job.sink.until(lambda: job.sink.out().endswith(b"up\n") or job.sink.ended)
+    for hop, uptime_s in enumerate((1_000_000, 0, 2_000_000)):
+        await job.sink.until(lambda hop=hop: job.sink.out().count(b"up\n") > hop or job.sink.ended)
         here.helper.close()  # the next one, and its pod, are born on a node that has been up for so much longer
         assert ns.shift_uptime(uptime_s)  # for what this thread starts
         here.helper.ask(ANA, "who")
         ns.shift_uptime(0)
         await job.hop()
+        job.type(b"\n")
     assert await job.sink.status() == 0, job.sink.out("err").decode()
     *waited, uptime, boot, monotonic = (float(line) for line in job.sink.out().splitlines() if line != b"up")
     assert len(waited) == 9

@@ -17,6 +17,7 @@ import pytest
 from omcore.checkpoint.criu import find_criu
 from omcore.files.home_mount import sftp_server
 from omcore.paths import find_paths
+from tests.tiers import long_except
 
 ROOT = Path(__file__).parents[2]
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -50,28 +51,29 @@ AS_USER = [
 pytestmark = AS_USER
 
 
-@pytest.mark.parametrize(
-    "scenario",
-    [
-        "counting",
-        "numbered",
-        "scratched",
-        "terminal",
-        "undone",
-        "privileges",
-        "doctored",
-        "threads",
-        "shared",
-        "replaced",
-        "probed",
-        "system_v",
-        "system_v_memory",
-        "breaking_out",
-        "own_net",
-        "brought",
-        "homes_files",
-    ],
-)
+SCENARIOS = [
+    "counting",
+    "numbered",
+    "scratched",
+    "terminal",
+    "undone",
+    "privileges",
+    "doctored",
+    "threads",
+    "shared",
+    "replaced",
+    "probed",
+    "system_v",
+    "system_v_memory",
+    "breaking_out",
+    "own_net",
+    "brought",
+    "homes_files",
+]
+ALWAYS = "terminal", "undone", "privileges", "doctored", "breaking_out", "own_net"
+
+
+@pytest.mark.parametrize("scenario", long_except(SCENARIOS, *ALWAYS))
 def test_an_ordinary_user_needs_no_privilege(scenario: str) -> None:
     if scenario == "homes_files" and not (shutil.which("sshfs") and sftp_server() and system_python_encrypts()):
         pytest.skip("no sshfs, no sftp-server, or no cryptography for the system's Python")

@@ -86,6 +86,7 @@ async def dialled(engine: Engine, other: NodeId, key: NodeId) -> None:
     await seen(engine, lambda: engine.node.transport._dials.open[other].keys[1] == key)
 
 
+@pytest.mark.long
 async def test_a_new_key_while_everything_goes_on(
     ash: Engine, birch: Engine, cedar: Engine, short: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,6 +175,7 @@ async def test_a_key_that_was_signed_for_is_taken_though_the_answer_was_lost(
         await engine.names("ash", "birch")
 
 
+@pytest.mark.long
 async def test_a_node_whose_key_was_replaced_while_it_slept_finds_back(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -109,12 +109,12 @@ def test_cpu_is_measured_and_falls_back_to_nothing(start: Start) -> None:
         sensor.forget()
         sensor.scan()
     await_cpu(pid, 0.3)
-    changed, _ = sensor.scan()
-    view = next(view for view in changed if view.key.pid == pid)
-    assert 1 <= view.cpu_percent <= 200  # the machine may be busy, or hold us up between clock and file
+    sensor.scan()
+    assert 1 <= row(sensor, pid).cpu_percent <= 200  # the machine may be busy, or hold us up between clock and file
     os.kill(pid, signal.SIGSTOP)
     await_state(pid, "T")
-    sensor.scan()
+    changed, _ = sensor.scan()
+    assert pid in {view.key.pid for view in changed}
     sensor.scan()
     assert row(sensor, pid).cpu_percent == 0
     assert row(sensor, pid).state == "T"

@@ -133,6 +133,7 @@ async def test_a_home_that_is_heard_is_not_taken_over_unless_that_is_said(
     await until(lambda: birch.node.jobs.homes[job].end is not None)
 
 
+@pytest.mark.long
 async def test_a_takeover_goes_on_where_an_engine_died_over_it(
     ash: Engine, birch: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +176,7 @@ async def test_a_takeover_goes_on_where_an_engine_died_over_it(
     assert home.end.status == 5
 
 
+@pytest.mark.long
 async def test_an_heir_that_goes_down_says_so_and_never_that_it_has_no_copy(
     ash: Engine, birch: Engine, tmp_path: Path
 ) -> None:
@@ -194,6 +196,7 @@ async def test_an_heir_that_goes_down_says_so_and_never_that_it_has_no_copy(
     assert old.end.how is How.SUPERSEDED
 
 
+@pytest.mark.long
 async def test_the_next_node_learns_who_ruled_before(ash: Engine, birch: Engine, cedar: Engine, tmp_path: Path) -> None:
     """Taken over twice: the first home comes back after the second is gone, and hears it of the third."""
     await meet(ash, birch, cedar)

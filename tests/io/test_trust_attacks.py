@@ -200,6 +200,7 @@ async def test_a_member_speaks_for_nobody_else(ash: Engine, birch: Engine, cedar
     await ash.names("ash", "birch", "cedar")
 
 
+@pytest.mark.long
 async def test_spoilt_messages_of_every_kind_change_nothing(ash: Engine, birch: Engine) -> None:
     """SECURITY case 42: an engine that is told nonsense stays as it was, and goes on."""
     await meet(ash, birch)
@@ -228,6 +229,7 @@ async def test_spoilt_messages_of_every_kind_change_nothing(ash: Engine, birch: 
 # -- keys and ports
 
 
+@pytest.mark.long
 async def test_one_key_at_two_places_is_said_and_the_later_one_stops(ash: Engine, birch: Engine) -> None:
     """SECURITY case 38: ash has heard birch, and then another engine under birch's key."""
     await meet(ash, birch)

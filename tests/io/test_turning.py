@@ -101,6 +101,7 @@ async def test_two_new_cluster_keys_freeze_everything_until_a_person_decides(ash
     assert {"rotated", "frozen", "accepted"} <= {line["event"] for line in ash.audit()}
 
 
+@pytest.mark.long
 async def test_who_followed_the_thief_first_freezes_too_and_says_so(ash: Engine, birch: Engine) -> None:
     """What the right key signed does not verify there, which must not hide that there are two."""
     await meet(ash, birch)
@@ -118,6 +119,7 @@ async def test_who_followed_the_thief_first_freezes_too_and_says_so(ash: Engine,
         assert set((await engine.client.keys()).turns) == {right, thiefs.fingerprint}
 
 
+@pytest.mark.long
 async def test_a_keyholder_says_each_minute_what_the_roster_is(ash: Engine, birch: Engine, cedar: Engine) -> None:
     await meet(ash, birch, cedar)
     ash.node.roster_freshness._next_head = 0.0  # a minute later: it may have said it before cedar came
@@ -143,6 +145,7 @@ async def test_a_keyholder_says_each_minute_what_the_roster_is(ash: Engine, birc
     assert parse_head(head).count == 3
 
 
+@pytest.mark.long
 async def test_a_node_that_slept_obeys_nobody_before_it_has_heard_of_removals(
     ash: Engine, birch: Engine, cedar: Engine
 ) -> None:

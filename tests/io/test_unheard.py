@@ -90,6 +90,7 @@ async def test_a_job_whose_node_is_not_heard_of_may_be_lost_until_it_is_back(
     assert reader.numbers() == list(range(len(reader.numbers())))
 
 
+@pytest.mark.long
 async def test_a_job_that_was_given_up_is_ended_where_it_turns_up(ash: Engine, birch: Engine, root: Path) -> None:
     await pair(ash, birch)
     home, reader = await away(ash, birch, root / "stop")
@@ -120,6 +121,7 @@ async def test_sigkill_does_not_wait_for_a_lost_node(ash, birch, root):
     await until(lambda: not alive(pid))
 
 
+@pytest.mark.long
 async def test_who_knows_that_the_node_is_off_is_believed_until_it_turns_up(
     ash: Engine, birch: Engine, root: Path
 ) -> None:
@@ -167,6 +169,7 @@ async def test_a_move_says_at_once_that_it_waits_for_a_node_that_is_lost(
     await moving
 
 
+@pytest.mark.long
 async def test_other_nodes_say_so_too_also_where_the_home_itself_is_gone(
     ash: Engine, birch: Engine, cedar: Engine, root: Path
 ) -> None:

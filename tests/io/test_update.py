@@ -24,6 +24,7 @@ def omview(there: There, *words: str, **env: str) -> str:
     return (done.stdout + done.stderr).decode("latin-1")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.protocol.codec.PROTO = 4"])
 def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(cedar: There, change: str) -> None:

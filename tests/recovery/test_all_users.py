@@ -40,10 +40,12 @@ def test_a_users_job_goes_on_after_a_power_failure_with_his_rights_alone() -> No
     in_own_world(HERE, "power_failures", DISK, limited=True)
 
 
+@pytest.mark.long
 def test_checkpoints_stay_with_their_owner_and_with_trusted_nodes() -> None:
     in_own_world(HERE, "who_gets_them", DISK, limited=True)
 
 
+@pytest.mark.long
 def test_one_users_checkpoints_leave_room_for_anothers() -> None:
     in_own_world(HERE, "a_small_disk", limited=True)
 

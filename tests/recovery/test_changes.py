@@ -87,6 +87,7 @@ async def test_changes_go_to_keepers_and_a_spoilt_base_comes_from_another(
     assert await job.do("state()") == state
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.criu
 async def test_it_is_whole_again_each_sixth_time_after_many_changes_and_without_its_base(

@@ -41,6 +41,7 @@ async def test_after_its_node_rebooted_it_goes_on_at_the_same_terminal_with_the_
     assert any("sim goes on on birch from checkpoint 1" in notice for notice in reader.notices)
 
 
+@pytest.mark.long
 async def test_home_restarts_its_own_job_three_times_and_then_asks(ash: Engine, work: Path) -> None:
     job = await Job.start(ash, work)
     await job.checkpoint()
@@ -82,6 +83,7 @@ async def test_an_older_checkpoint_replaces_the_later_ones(ash: Engine, work: Pa
     assert [one.number for one in await ash.client.checkpoints()] == [3, 1]
 
 
+@pytest.mark.long
 async def test_silence_needs_a_word_and_a_wrong_word_is_mended(ash: Engine, birch: Engine, work: Path) -> None:
     await meet(ash, birch)
     job = await Job.start(ash, work, "log = open('log', 'ab', 0)", on="birch")
@@ -103,6 +105,7 @@ async def test_silence_needs_a_word_and_a_wrong_word_is_mended(ash: Engine, birc
     assert await job.do("6 * 7") == "42"
 
 
+@pytest.mark.long
 async def test_a_keeper_takes_over_and_the_old_home_waits_for_it(ash: Engine, birch: Engine, work: Path) -> None:
     await meet(ash, birch)
     old = await Job.start(ash, work, "log = open('log', 'ab', 0)")
@@ -128,6 +131,7 @@ async def test_a_keeper_takes_over_and_the_old_home_waits_for_it(ash: Engine, bi
     assert (work / "log").read_text() == "onetwo"
 
 
+@pytest.mark.long
 async def test_a_guest_without_its_home_is_not_restored_but_taken_over_with_its_checkpoints(
     ash: Engine, birch: Engine, work: Path
 ) -> None:

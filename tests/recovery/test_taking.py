@@ -55,6 +55,7 @@ async def test_three_nodes_keep_the_newest_encrypted_until_the_job_ends(
         await birch.client.restore(requests.Restore(job.id, sure=True))
 
 
+@pytest.mark.long
 async def test_a_keeper_passes_it_on_and_the_jobs_node_steps_in(
     ash: Engine, birch: Engine, cedar: Engine, work: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,6 +127,7 @@ def test_at_means_a_number_or_the_last_one_up_to_a_time(word: str, number: int) 
             number_at(kept, wrong, now)
 
 
+@pytest.mark.long
 async def test_they_are_taken_by_the_clock(ash: Engine, work: Path) -> None:
     job = await Job.start(ash, work, every_s=1)
     await until(lambda: len(job.protected.ledger.counted) == 2)
