@@ -243,9 +243,12 @@ class Wanted:
         """Whether others work there, and the job does not."""
         return path in self._rooms and path not in self._leads
 
-    def is_new(self, path: str, info: os.stat_result) -> bool:
-        """Whether the job may have made or changed it."""
-        mine = info.st_uid in self._users and (path not in self._theirs or path in self._leads)
+    def is_new(self, path: str, info: os.stat_result, inside: bool) -> bool:
+        """Whether the job may have made or changed it.
+
+        `inside` a new directory of the job's that others cannot write to, the owner says nothing: root's tar sets it.
+        """
+        mine = (inside or info.st_uid in self._users) and (path not in self._theirs or path in self._leads)
         return mine and info.st_ctime_ns >= self._since
 
     def uses_older(self, root: str, directory: str) -> bool:
@@ -341,15 +344,16 @@ def _made(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
 
 def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[Entry]:
     """A name with what is below it, as far as that is the job's; an older directory is looked into for two levels."""
-    waiting = [(top, info, 0)]
+    waiting = [(top, info, 0, False)]
     above: list[tuple[Entry, int]] = []  # older directories on the way, which go along only if something in them does
     while waiting:
-        path, info, depth = waiting.pop()
+        path, info, depth, inside = waiting.pop()
         while above and above[-1][1] >= depth:
             above.pop()
         if wanted.is_theirs(path):
             continue
-        new, named, directory = wanted.is_new(path, info), wanted.names(path, info), stat.S_ISDIR(info.st_mode)
+        new, named = wanted.is_new(path, info, inside), wanted.names(path, info)
+        directory = stat.S_ISDIR(info.st_mode)
         above.append((Entry(path, info, path in wanted.used), depth))
         if new or named or path in wanted.used or (directory and wanted.uses(path)):
             yield from (entry for entry, _ in above)
@@ -357,4 +361,5 @@ def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted)
         if directory and named:
             yield from _below(root, path, device, wanted.used)
         elif directory and (new or depth < 2 or wanted.uses(path)):
-            waiting += [(below, its, depth + 1) for below, its in reversed(_entries(root, path, device))]
+            inside = new and not info.st_mode & (0o002 if inside else 0o022)
+            waiting += [(below, its, depth + 1, inside) for below, its in reversed(_entries(root, path, device))]

@@ -60,8 +60,8 @@ class Handle:
             os.chmod(self.path, stat.S_IMODE(self.info.st_mode))
 
     def state(self, read: bool = True) -> State:
-        """Return its state; without the checksum if a file is not to be `read`, or may not be."""
-        info = self.info = os.fstat(self.fd)
+        """Return its state when it was opened; without the checksum if a file is not to be `read`, or may not be."""
+        info = self.info
         state = State.of(info.st_mode, info.st_size, info.st_mtime_ns, info.st_uid, info.st_gid)
         state.attributes = attributes_of(self.path)
         try:

@@ -87,7 +87,10 @@ class State:
 
     def copy(self) -> State:
         """Return an equal state that may be changed."""
-        return State.unpack(self.pack())
+        other = State(self.kind, self.size, self.mtime)
+        other.mode, other.uid, other.gid, other.content = self.mode, self.uid, self.gid, self.content
+        other.attributes = dict(self.attributes)
+        return other
 
     def pack(self) -> list[Any]:
         """Return plain values."""

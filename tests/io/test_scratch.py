@@ -272,3 +272,13 @@ def test_a_watched_file_is_found_below_a_mount_point_with_a_blank(tmp_path):
         assert list(inotify.names(wanted, pids, f"/proc/{program.pid}/root").values()) == [f"{point}/file"]
         assert unopened_paths._can_be_found(pids, wanted)
         program.communicate(b"\n")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+async def test_files_that_root_has_given_away_in_its_own_directory_go_along(place):
+    async with home() as here:
+        trip = await setting_out(here)
+        await trip.ask(f"sleep 0.03; cd {place}; mkdir -p ours/dir; mkdir -m 1777 open; touch ours/dir/file open/file")
+        await trip.ask("chown -R 5:6 ours/dir open/file; cd /")
+        await trip.go()
+        assert await trip.ask(f"cd {place}; find * -type f -printf '%p %U:%G\\n'") == "ours/dir/file 5:6"
