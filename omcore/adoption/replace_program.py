@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import os
 
-from omcore.linux import robust_lists
+from omcore.linux import procfs
 from omcore.linux.ptrace import MACHINES, SeizeError
 from omcore.linux.seizure import Seizure, open_as
 from omcore.protocol.frames import pack, unpack
+from omcore.shim.carried.memory.exits import Exits
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,14 +28,14 @@ def seize(task: dict[str, Any]) -> str:
     if machine is None:
         return f"this kind of processor is not known: {os.uname().machine}"
     hold = Seizure(task["root"], task["pids"], task["uid"])
-    lists: list[list[int]] = []
+    exits = Exits()
     try:
         hold.take(task["freeze"])
-        lists = robust_lists.in_use(hold.hold.threads)
-        robust_lists.empty(lists)
+        exits.find({pid: procfs.maps(pid) for pid in hold.pids}, None)
+        exits.disarm_original(frozen=False)
         hold.replace(task["path"], task["argv"], task["env"], machine)
     except (SeizeError, OSError) as error:
-        robust_lists.refill(lists)
+        exits.arm()
         hold.leave()
         return str(error) or "it cannot be taken hold of"
     hold.kill_others()

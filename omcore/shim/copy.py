@@ -18,7 +18,7 @@ import termios
 import time
 
 from omcore.linux import ptrace
-from omcore.shim import exec, network, part, processes, scratch, tap
+from omcore.shim import criu_calls, exec, network, part, processes, scratch, tap
 from omcore.shim.ahead import memory
 from omcore.shim.carried import listings
 from omcore.shim.dump import Dumping
@@ -107,7 +107,7 @@ class Copy(Dumping, Restoring):
 
     def _memory(self, call: dict[str, Any]) -> None:
         found = processes.tasks()
-        sizes = {} if self.pages.fetching or memory.filtered(found) else memory.candidates(found)
+        sizes = {} if self.pages.fetching or criu_calls.filtered(found) else memory.candidates(found)
         touched = sum(memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
         self._answer(call, ok=True, bytes=sum(sizes.values()), touched=touched)
 

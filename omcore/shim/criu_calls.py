@@ -12,12 +12,24 @@ import sys
 import time
 
 from omcore.linux import call_trap, syscalls, written_pages
+from omcore.shim import processes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     Handler = Callable[[call_trap.Call], None]
+
+
+def filtered(found: list[processes.Task]) -> bool:
+    """Whether a thread filters its system calls.  CRIU cannot save it while CRIU has a filter itself."""
+    for thread in (thread for task in found for thread in processes.threads(task.pid)):
+        try:
+            if processes.filters_calls(thread):
+                return True
+        except OSError:
+            continue  # it has ended
+    return False
 
 
 class CriuCalls:

@@ -8,9 +8,8 @@ import time
 
 from omcore import faults
 from omcore.linux import ptrace, syscalls
-from omcore.shim import exec, part, processes
+from omcore.shim import criu_calls, exec, part, processes
 from omcore.shim import images as podimages
-from omcore.shim.ahead import memory
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
     both_ends,
@@ -83,7 +82,7 @@ class Dumping(JobCopy):
         pids, clock = [task.pid for task in found], self._clock()
         waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting())
         self.rounds.waits = interrupted_calls.Waits()
-        skipping = Skipping(self.rounds.watches) if call.get("ahead") and not memory.filtered(found) else None
+        skipping = Skipping(self.rounds.watches) if call.get("ahead") and not criu_calls.filtered(found) else None
         if call["lazy"]:
             waits.use_remainders()
         self.carried.collect(found, waits, self.usual)

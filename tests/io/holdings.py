@@ -212,7 +212,7 @@ async def held() -> None:
                 assert now == before, {name: (was, now[name]) for name, was in before.items() if now[name] != was}
                 assert [check.text for check in judge(found)[1] if check.fatal] == []
                 assert made - inventory(found).keys() == set(), made - inventory(found).keys()
-                made -= {"vm lf", "map named"}  # the table says that these change
+                made -= {"map named"}  # the table says that it changes
                 if moves:
                     images, other = here.images(), await here.pod(job.sink)
                     await job.pod.dump(images, 20)

@@ -132,7 +132,10 @@ fcntl.fcntl(sealed, fcntl.F_ADD_SEALS, SEALS)
 fixed = call("mmap", 0, P, R, SHARED, sealed, 0)  # fails before Linux 6.7
 checks["seals"] = lambda: fcntl.fcntl(sealed, fcntl.F_GET_SEALS) == SEALS
 checks["sealed mapping"] = lambda: fixed < 0 or (byte(fixed), call("mprotect", fixed, P, RW)) == (1, -errno.EACCES)
+serve()
+"""
 
+LOCKS = """
 locked = numbered(deleted(), 1)
 fcntl.flock(locked, fcntl.LOCK_EX)
 mapped(locked, 1)
@@ -238,6 +241,20 @@ checks["advice"] = lambda: "dd" in flags(cut + P)
 serve()
 """
 
+ALL_LOCKED = """
+if not call("mlockall", 6):  # MCL_FUTURE and MCL_ONFAULT
+    early = mapped(-1, 2, how=PRIVATE)
+    checks["locked"] = lambda: {"lo", "lf"} <= flags(early) & flags(mapped(-1, 1, how=PRIVATE))
+serve()
+"""
+
+UPDATED = """
+fd = os.open(sys.argv[2], os.O_RDONLY)
+cache = mapped(fd, 1, 1, R)
+checks["replaced file"] = lambda: (byte(cache), os.pread(fd, 1, 0)) == (2, b"\\1")
+serve()
+"""
+
 MUTEXES = """
 fd = os.open("locks", os.O_RDWR | os.O_CREAT)
 os.ftruncate(fd, P)
@@ -265,12 +282,12 @@ OWNER_DIED = 0x40
 
 
 @asynccontextmanager
-async def running(program):
+async def running(program, *words):
     """A home, the job that runs the program, and its working directory."""
     place = Path(tempfile.mkdtemp(dir="/var/tmp"))
     try:
         async with home() as here:
-            job = await here.start([sys.executable, "-X", "faulthandler", "-c", TOOLS + program, str(place)])
+            job = await here.start([sys.executable, "-X", "faulthandler", "-c", TOOLS + program, str(place), *words])
             await job.sink.until(lambda: job.sink.out() or job.sink.ended)
             yield here, job, place
     finally:
@@ -309,12 +326,29 @@ async def files():
     await survives(FILES)
 
 
+async def locks():
+    await survives(LOCKS)
+
+
 async def sparse():
     await survives(SPARSE)
 
 
 async def attributes():
     await survives(ATTRIBUTES)
+
+
+async def all_locked():
+    await survives(ALL_LOCKED)
+
+
+async def updated(place):
+    """Root removes a file of the system, which the job has open and mapped, when we open the named pipe beside it."""
+    async with running(UPDATED, f"{place}/cache") as (_, job, _):
+        await asyncio.to_thread(Path(place, "pipe").read_bytes)
+        for _ in range(2):
+            await job.hop()
+            await right(job)
 
 
 async def segments():
@@ -334,11 +368,15 @@ async def mutexes():
             if moves:
                 await job.hop()
                 await right(job)
-            job.kill(signal.SIGKILL)
-            await job.sink.status()
-            await job.pod.retire()
-            words = (place / "locks").read_bytes()
-            assert [words[at + 3] & OWNER_DIED for at in (0, 64, 128)] == [OWNER_DIED] * 3
+            await releases_when_killed(job, place)
+
+
+async def releases_when_killed(job, place):
+    job.kill(signal.SIGKILL)
+    await job.sink.status()
+    await job.pod.retire()
+    words = (place / "locks").read_bytes()
+    assert [words[at + 3] & OWNER_DIED for at in (0, 64, 128)] == [OWNER_DIED] * 3
 
 
 async def held_outside():
@@ -355,4 +393,5 @@ async def held_outside():
 
 
 if __name__ == "__main__":
-    asyncio.run(globals()[sys.argv[1]]())
+    scene, *words = sys.argv[1].split()
+    asyncio.run(globals()[scene](*words))

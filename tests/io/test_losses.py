@@ -14,16 +14,13 @@ from tests.io.podkit import CRIU, PYTHON, home
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None or os.geteuid() != 0, reason="takes CRIU and root")]
 
 PROGRAM = """
-import ctypes, fcntl, mmap, os, socket, struct, sys
+import ctypes, fcntl, os, socket, struct, sys
 libc = ctypes.CDLL(None)
 os.chdir(sys.argv[1])
 os.mkdir("place")
 directory, watch = os.open("place", 0), libc.inotify_init()
 libc.inotify_add_watch(watch, b".", 0x100)
 four = socket.socket(type=socket.SOCK_DGRAM)
-secret = ctypes.create_string_buffer(9999)
-assert libc.mlock(secret, 9999) == 0
-page = ctypes.byref(ctypes.c_char.from_buffer(memory := mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)))
 print("before", flush=True)
 input()
 try:
@@ -42,18 +39,11 @@ CASES = [
     ),
     ("inotify_unread", "inotify", "os.mkdir('new')"),
     ("dnotify", "/place", "fcntl.fcntl(directory, fcntl.F_NOTIFY, fcntl.DN_CREATE)"),
-    ("memory_lock", "mlockall", "if libc.mlockall(3): raise OSError('mlockall')"),
     ("mount", "/place", "assert libc.mount(b'own', b'place', b'tmpfs', 0, None) == 0"),
     ("asked", "ulimit -t", "import resource; resource.setrlimit(resource.RLIMIT_CPU, (999, 999))"),
     ("speculation", "speculative", "if libc.prctl(53, 0, 4, 0, 0): raise OSError('no such switch')"),
     ("landlock", "Landlock", "assert libc.prctl(38, 1, 0, 0, 0) == 0"),
     ("fanotify", "fanotify", "if libc.fanotify_init(0, 0) < 0: raise OSError('fanotify')"),
-    ("sealed", "mseal", "if libc.syscall(462, page, 4096, 0): raise OSError('mseal')"),
-    (
-        "protection_key",
-        "key",
-        "if libc.pkey_mprotect(page, 4096, 3, libc.pkey_alloc(0, 0) % 999): raise OSError('key')",
-    ),
 ]
 
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from omcore.checkpoint.table.descriptors import WITHOUT_QUEUES
-from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, kind, loss, refusal, scene
+from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, kind, memory, refusal
 from omcore.checkpoint.table.row import (
     AS_ROOT,
     WITHOUT,
     carried,
     changed,
-    lost,
     refused,
     unknown,
     unseen,
@@ -32,7 +31,7 @@ ROWS = (
     carried(
         "map nameless",
         "memory shared inside the job, mapped memory files and deleted files, POSIX semaphores",
-        scene("sharing"),
+        memory("files"),
     ),
     carried("map sysv", "System V memory; in a job of root also queues and semaphores", kind("system-v")),
     carried("map aio", "asynchronous I/O of the kernel (`io_setup`) in a job of root", kind("aio")),
@@ -51,7 +50,9 @@ ROWS = (
         "The new kernel keeps its own.",
         HELD,
     ),
-    changed("vm lf", "memory locked by `MLOCK_ONFAULT`", "It is locked at once.", HELD),
+    carried(("vm lf", "memory_lock"), "memory locked by `MLOCK_ONFAULT` or `mlockall()`", memory("all_locked")),
+    carried("vm sl", "sealed memory (`mseal`), if the other kernel has seals", memory("attributes")),
+    carried("protection_key", "protection keys, and each thread's rights to them", memory("attributes")),
     changed(
         "vm dp",
         "droppable memory, as `getrandom()` of glibc uses",
@@ -59,9 +60,7 @@ ROWS = (
         HELD,
     ),
     changed("vm bt", "branch target identification on aarch64", "Mapped code may run without that check.", HELD),
-    changed(
-        "map named", "names of anonymous memory (`PR_SET_VMA`)", "The content comes along; the name may not.", HELD
-    ),
+    changed("map named", "names of anonymous memory (`PR_SET_VMA`)", "Shared memory loses its name.", HELD),
     refused(
         "shared_memory",
         "memory shared with a process outside the job",
@@ -130,32 +129,15 @@ ROWS = (
         refusal("on_demand"),
         code="on_demand",
     ),
-    lost(
-        "memory_lock",
-        "`mlockall()`",
-        "{owner} has locked all its memory (mlockall): what it allocates after the move is not locked",
-        "Keep it here (omview lock), or move it to a node without swap.",
-        loss("memory_lock"),
-    ),
-    lost(
-        "vm sl",
-        "sealed memory (`mseal`)",
-        "{owner} has sealed memory (mseal), which is no longer sealed after the move",
-        "Keep it here (omview lock) if it depends on that.",
-        loss("sealed"),
-        code="sealed",
-    ),
-    lost(
-        "protection_key",
-        "protection keys",
-        "{owner} guards memory with a protection key, and no longer after the move",
-        "Keep it here (omview lock) if it depends on that.",
-        loss("protection_key"),
-    ),
     unknown("vm ss", "a shadow stack"),
     unknown("vm mt", "tagged memory (MTE)"),
     unknown("map socket", "a mapped socket"),
-    unseen("`mlockall()` with `MCL_FUTURE` alone", "New memory is not locked."),
+    unseen("`mlockall(MCL_FUTURE)` before anything is locked", "New memory is not locked."),
+    unseen(
+        "in an ordinary user's job, the unmapped part of a closed, deleted file that is mapped only privately",
+        "`mremap()` cannot reach it any more, and a written page that is dropped reads as zeros.",
+    ),
+    unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",
         "The new node places the memory as it likes.",

@@ -33,6 +33,11 @@ def io(file: str, name: str) -> str:
     return f"tests/io/test_{file}.py::test_{name}"
 
 
+def memory(name: str) -> str:
+    """A program that checks its memory after a rollback and after moves."""
+    return f"tests/io/test_memory.py::test_memory_is_exact[{name}]"
+
+
 def state(name: str) -> str:
     """A program that compares the state of its processes and descriptors before and after moves."""
     return f"tests/io/test_process_state.py::test_it_is_the_same[{name}]"

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.shim import processes
-from omcore.shim.ahead import spans
+from omcore.shim import processes, spans
 from omcore.shim.ahead.line import MOST_PROCESSES
 
 _LEAST_PROCESS = 8 << 20
@@ -51,17 +50,6 @@ def _sizes(pid: int, name: str) -> dict[str, int]:
 def written_unseen(pid: int, mappings: Mappings) -> bool:
     """Whether the kernel or a device may write to a process's pages past their protection; raises OSError."""
     return mappings.rings or _sizes(pid, "status").get("VmPin", 0) > 0
-
-
-def filtered(found: list[processes.Task]) -> bool:
-    """Whether a thread filters its system calls.  CRIU cannot save it while CRIU has a filter itself."""
-    for thread in (thread for task in found for thread in processes.threads(task.pid)):
-        try:
-            if processes.filters_calls(thread):
-                return True
-        except OSError:
-            continue  # it has ended
-    return False
 
 
 def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:

@@ -11,8 +11,8 @@ import os
 from omcore import faults
 from omcore.linux import syscalls
 from omcore.linux.ptrace import SeizeError
-from omcore.shim import processes
-from omcore.shim.ahead import line, memory, spans
+from omcore.shim import criu_calls, processes, spans
+from omcore.shim.ahead import line, memory
 from omcore.shim.ahead.watch import Protected, Watch
 from omcore.shim.carried.clocks import Clock
 from omcore.shim.carried.holding import Still
@@ -91,7 +91,7 @@ class Rounds:
 
     def _protect(self, wanted: list[int], held: set[int]) -> dict[int, Protected]:
         """Protect the memory of the held job."""
-        if memory.filtered(processes.tasks()):
+        if criu_calls.filtered(processes.tasks()):
             raise SeizeError("it filters its system calls")
         for pid in [pid for pid, watch in self.watches.items() if pid not in held or not watch.alive()]:
             self.watches.pop(pid).close()

@@ -1,4 +1,4 @@
-"""Carries what CRIU drops of a mapping: its protection key, its seal, its name, and locking on fault.
+"""Carries what CRIU drops of a mapping: its protection key, its seal, its name, locking on fault, and mlockall().
 
 CRIU itself carries the advice of madvise(), plain locks and guard regions.
 """
@@ -11,7 +11,7 @@ import sys
 
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
-from omcore.shim.carried.agent import CallFailed
+from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, CallFailed
 from omcore.shim.carried.memory import keys
 from omcore.shim.carried.memory.calls import Inside
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 _SEALED, _ON_FAULT = 1, 2
 _MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000
+_FUTURE, _FUTURE_ON_FAULT, _DONT_NEED = 2, 6, 4  # of mlockall(), and of madvise()
 _NAMED, _LONGEST_NAME = "[anon:", 80
 _VMAS, _START, _FLAGS, _ACCESS = 14, 1, 6, 10  # fields of mm_entry and vma_entry in CRIU's images/*.proto
 
@@ -59,35 +60,59 @@ def save(images: int, pid: int, mappings: list[Mapping], frozen: bool) -> dict[s
             rows.append([one.start, one.size, one.protection, key, marks])
         if one.path.startswith(_NAMED):
             names.append([one.start, one.size, one.path[len(_NAMED) : -1]])
-    if not (allocated or rows or names):
+    future = _future_locking(pid, mappings, frozen) if any("lo" in one.flags for one in mappings) else 0
+    if not (allocated or rows or names or future):
         return {}
-    return {"mappings": rows, "names": names, "keys": [[allocated, keys.rights(images, pid)]]}
+    return {"mappings": rows, "names": names, "process": [[allocated, keys.rights(images, pid), future]]}
+
+
+def _future_locking(pid: int, mappings: list[Mapping], frozen: bool) -> int:
+    """The flags of mlockall() that hold for new mappings.  The kernel does not show them, so one is made."""
+    if not frozen:
+        try:
+            with Inside(pid) as agent:
+                page = agent.map(0, 1, 1, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
+                if not _fails(errno.EINVAL, agent, "madvise", page, 1, _DONT_NEED):
+                    return 0
+                vector = agent.argument(b"\0")
+                agent.call("mincore", page, 1, vector)
+                return _FUTURE if agent.read(vector, 1)[0] & 1 else _FUTURE_ON_FAULT
+        except (SeizeError, OSError):
+            pass
+    own = [one.flags for one in mappings if not one.path.startswith("[v")]
+    if not all("lo" in flags for flags in own):
+        return 0
+    return _FUTURE_ON_FAULT if "lf" in own[-1] else _FUTURE
 
 
 def give(pid: int, saved: dict[str, Any]) -> None:
     """Give them to a restored process; raises OSError, and ValueError, KeyError or TypeError for a bad image."""
-    rows, ((allocated, rights),) = podimages.rows(saved["mappings"], 5), podimages.rows(saved["keys"], 2)
+    rows, ((allocated, rights, future),) = podimages.rows(saved["mappings"], 5), podimages.rows(saved["process"], 3)
     try:
         with Inside(pid) as agent:
             keys.give(agent, allocated, rights, [row[:4] for row in rows if row[3]])
             for start, size, name in saved["names"]:
                 ((start, size),) = podimages.rows([[start, size]], 2)
                 text = agent.argument(os.fsencode(name)[:_LONGEST_NAME] + b"\0")
-                _unless(errno.EINVAL, agent, "prctl", _SET_VMA, 0, start, size, text)
+                _fails(errno.EINVAL, agent, "prctl", _SET_VMA, 0, start, size, text)  # on a kernel without names
             for start, size, _, _, marks in rows:
                 if marks & _ON_FAULT:
                     agent.call("mlock2", start, size, _MLOCK_ONFAULT)
                 if marks & _SEALED:
-                    _unless(errno.ENOSYS, agent, "mseal", start, size, 0)
+                    _fails(errno.ENOSYS, agent, "mseal", start, size, 0)
+            if future:
+                agent.call("mlockall", future & _FUTURE_ON_FAULT)
     except SeizeError as error:
         # The original may be gone already.  Where it is not, the comparison with it rolls the move back.
         print(f"keys, seals or locks of memory are missing: {error}", file=sys.stderr, flush=True)
 
 
-def _unless(lacking: int, agent: Agent, name: str, *arguments: int) -> None:
-    """Make a call that fails with the error `lacking` on a kernel without the feature; no program can rely on it."""
+def _fails(expected: int, agent: Agent, name: str, *arguments: int) -> bool:
+    """Make a call, and return whether it fails with this error; raises SeizeError for any other."""
     try:
         agent.call(name, *arguments)
     except CallFailed as error:
-        if error.errno != lacking:
+        if error.errno != expected:
             raise
+        return True
+    return False

@@ -13,7 +13,7 @@ import struct
 
 from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
-from omcore.shim.ahead import spans
+from omcore.shim import spans
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.shim.carried.memory import system_v
 from omcore.shim.carried.memory.calls import Inside

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 # Fields in CRIU's images/core*.proto: the part of core_entry, and the field in that part
 _LIST_SIZE = (5, 2)
 _WORDS = ((2, 1), (8, 1))  # clear_tid_addr of x86-64 and of ARM
+_GET_TID_ADDRESS = 40
 
 
 class Exits:
@@ -32,14 +33,14 @@ class Exits:
         self._emptied = False
         self._calls: list[tuple[int, str, tuple[int, ...]]] = []  # that arm it again: thread, name, arguments
 
-    def find(self, images: int, mappings: dict[int, list[procfs.Mapping]]) -> None:
-        """Look at the dumped original; raises OSError or ValueError."""
+    def find(self, mappings: dict[int, list[procfs.Mapping]], images: int | None) -> None:
+        """Look at the stopped original; without its images each thread is asked.  Raises OSError or ValueError."""
         for pid, its in mappings.items():
             if shared := [one for one in its if one.shared and "w" in one.permissions]:
                 threads = procfs.threads(pid)
                 self._lists += robust_lists.in_use(threads)
                 for thread in threads:
-                    word = _word(images, thread)
+                    word = _asked_word(thread) if images is None else _word(images, thread)
                     self._words += [[thread, word] for one in shared if one.start <= word < one.end]
 
     def save(self) -> dict[str, Any]:
@@ -88,6 +89,16 @@ def _call(thread: int, name: str, arguments: tuple[int, ...]) -> None:
             agent.call(name, *arguments)
     except (SeizeError, OSError) as error:  # it was killed
         print(f"{name} in thread {thread}: {error}", file=sys.stderr, flush=True)
+
+
+def _asked_word(thread: int) -> int:
+    try:
+        with Inside(thread) as agent:
+            place = agent.argument(bytes(8))
+            agent.call("prctl", _GET_TID_ADDRESS, place)
+            return int.from_bytes(agent.read(place, 8), sys.byteorder)
+    except (SeizeError, OSError):
+        return 0  # it may not make that call
 
 
 def _word(images: int, thread: int) -> int:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
-from omcore.shim.ahead.memory import filtered
 from omcore.shim.carried.memory import attributes, nameless, names, record_locks, stand_ins, system_v, unreadable
 from omcore.shim.carried.memory.exits import Exits
 from omcore.shim.carried.memory.lookups import Lookups
+from omcore.shim.criu_calls import filtered
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class Memory:
             attributes.fix_images(images, pid, its)
             if saved := attributes.save(images, pid, its, frozen):
                 own[str(pid)] = saved
-        self.exits.find(images, mappings)
+        self.exits.find(mappings, images)
         segments = system_v.save(mappings if self._rootless else {})
         return {"memory": own, "system_v": segments, "unreadable": runs, **self.exits.save()}
 
