@@ -233,4 +233,4 @@ def _spec(words: tuple[str, ...], name: str, on: str) -> RunSpec:
     """What `omview run --detach --on` would ask for here; its terminal is a new one, not as this app has set ours."""
     from omview.terminal.caller import make_spec
 
-    return replace(make_spec(words, name=name, on=on, detach=True, tty=True), term=b"")
+    return replace(make_spec(words, name=name, on=on, detach=True, tty=True), term=b"", ignored=(), blocked=())
