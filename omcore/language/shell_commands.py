@@ -21,6 +21,7 @@ _IN_QUOTES = re.compile(r"""[^"`\\$]*+""")
 _IN_BRACES = re.compile(r"""[^}'"`\\$]*+""")
 _IN_ARITHMETIC = re.compile(r"""[^()`\\$]*+""")
 _BACKQUOTES = re.compile(r"`(?:[^`\\]|\\.)*+`", re.DOTALL)
+_SPOILT_CONTINUATION = re.compile(r"(?<=[ \t])\\[ \t]+\n[ \t]+\S")
 _PATTERN_REMOVAL = re.compile(r"\w+[#%]")
 _QUOTING = re.compile(r"""\\\n|\\(.)|'([^']*)'|"([^"]*)\"""")
 _CLOSERS = {"if": "fi", "while": "done", "until": "done", "for": "done", "select": "done", "{": "}"}
@@ -179,6 +180,8 @@ class _Scanner:
         text, opened = self._text, self._at
         self._at += 1
         if sign == "\\":
+            if not in_quotes and _SPOILT_CONTINUATION.match(text, opened):
+                raise self._error(opened, "blanks follow the backslash, so it does not continue the line")
             self._at += 1
             if self._at >= len(text):
                 raise self._error(opened, "the last line ends in a backslash")

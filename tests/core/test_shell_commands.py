@@ -30,6 +30,7 @@ WHOLE = [
     "greet()\n{\necho a\n}",
     "echo if for { case done",
     "true &",
+    "echo a b | cut -f1 -d\\ ",
 ]
 
 
@@ -45,7 +46,7 @@ def test_a_command_is_kept_whole_and_takes_nothing_of_its_neighbours(command):
     [
         *("echo \\", "echo a\\\n", "echo don't\necho b", 'echo "a', "echo `a", "echo $(a\nb", "echo ${a", "echo $((1"),
         *("a |\n\n", "a &&\n# b", "cat <<A\n A", "if a; then\nb", "for a in b", "case a in", "case a in b) c", "{ a }"),
-        *("(a", "f()", "fi", "do a", "a)", "| b", "&& b", "(" * 5000),
+        *("(a", "f()", "fi", "do a", "a)", "| b", "&& b", "echo a \\ \n  b", "(" * 5000),
     ],
     ids=lambda rest: rest[:20],
 )
