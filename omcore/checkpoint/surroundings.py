@@ -238,6 +238,7 @@ def _habits(found: Standing) -> None:
 def _pipes(found: Standing, part: bool) -> None:
     """What leads out of the tree: pipes, named ones, terminals of others, files that it writes in turns with others."""
     own: dict[int, set[bool]] = {}
+    ends: dict[int, str] = {}
     terminals: list[str] = []
     fifos: list[str] = []
     files: list[Position] = []
@@ -246,6 +247,7 @@ def _pipes(found: Standing, part: bool) -> None:
             if path.startswith("pipe:["):
                 inode = int(path[6:-1])
                 own.setdefault(inode, set()).add(_reads(pid, fd))
+                ends[inode] = f"/proc/{pid}/fd/{fd}"
                 found.places.setdefault(inode, f"Descriptor {fd} of {_name(pid)} {pid}")
             elif path.startswith("socket:["):
                 found.sockets = True
@@ -268,9 +270,27 @@ def _pipes(found: Standing, part: bool) -> None:
         found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids, others)
         _outputs(found, files, turns, part)
     if part:
+        for inode in own.keys() - found.outside.keys() - stdio:
+            if len(own[inode]) == 1 and _has_other_end(ends[inode], reads=True in own[inode]):
+                # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
+                found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
         outputs = {end.path for end in found.ends if end.kind == "output"}
         copied = [file for file in files if (file.unlinked or place_of(file.path)) and file.path not in outputs]
         found.scratch_shared = tuple(_open_elsewhere(copied, set(others) - set(found.pids)))
+
+
+def _has_other_end(path: str, reads: bool) -> bool:
+    """Whether anybody has the other end of this pipe open."""
+    try:
+        fd = os.open(path, (os.O_RDONLY if reads else os.O_WRONLY) | os.O_NONBLOCK | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        poll = select.poll()
+        poll.register(fd, 0)  # a hang-up or an error is reported all the same
+        return not poll.poll(0)
+    finally:
+        os.close(fd)
 
 
 def neighbours(pid: int, part: bool) -> list[int]:

@@ -150,6 +150,7 @@ class Restoring(JobCopy):
             return
         rehearsed = work.call.get("rehearsal", False)
         streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
+        streams += [channel.job_end for channel in relay.channels.all()]
         comparison = Comparison(work.images, streams, saved["root"] if saved.get("outsider") else 0, rehearsed)
         if saved.get("ahead"):
             comparison.read_mappings(found)

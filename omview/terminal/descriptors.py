@@ -146,6 +146,8 @@ def _way(
     for other in (*((0, 1, 2) if access == os.O_RDONLY else (1, 2, 0)), *(one.number for one in passed)):
         if _same(fd, other) and not (spec.detach and other <= 2 and not direct):
             return Descriptor(fd, "same", same_as=other)
+    if path == "/dev/tty" and spec.tty and not spec.detach:
+        return Descriptor(fd, "same", same_as=spec.tty[0])
     stream = Descriptor(fd, "in" if access == os.O_RDONLY else "out")
     if path in EVERYWHERE:
         return Descriptor(fd, "path", path=path, flags=flags)

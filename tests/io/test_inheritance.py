@@ -5,11 +5,15 @@ import os
 import signal
 import socket
 import sys
+from pathlib import Path
 
 import pytest
 
+from omcore.errors import NotMovable
 from omcore.protocol import messages
 from tests.io.enginekit import WAIT_S, ash, birch, pair, root, until
+from tests.io.systemkit import ANA, in_own_world, omview, system_engines
+from tests.io.userkit import as_nobody
 
 pytestmark = pytest.mark.xdist_group("engines")
 __all__ = ["ash", "birch", "root"]
@@ -17,6 +21,12 @@ __all__ = ["ash", "birch", "root"]
 LINES = 150_000
 COPY = """
 import os
+os.set_blocking(6, False)
+try:
+    while True:
+        os.write(5, bytes(100_000))
+except BrokenPipeError:
+    pass
 while data := os.read(3, 30_011):
     os.write(4, data)
     if os.path.exists("slowly"):
@@ -115,7 +125,8 @@ async def test_no_byte_is_lost_or_repeated_by_moves_a_new_engine_and_lost_messag
     birch.node.jobs.received = lossy
     (tmp_path / "slowly").touch()
     out = tmp_path / "out"
-    child = await shell(f"omview run --on birch -- {sys.executable} -ISc '{COPY}' 3< <(seq {LINES}) 4>out")
+    redirections = f"3< <(seq {LINES}) 4>out 5> >(head -c 500000 >/dev/null) 6< <(echo unread)"
+    child = await shell(f"omview run --on birch -- {sys.executable} -ISc '{COPY}' {redirections}")
     await until(lambda: out.exists() and out.stat().st_size)
     (job,) = ash.node.jobs.homes
     for node in ("ash", "birch"):
@@ -170,3 +181,43 @@ async def test_a_job_ends_although_nobody_takes_its_output(ash, shell, tmp_path,
         os.kill(pid, signal.SIGKILL)
     await until(home.ended.is_set)
     assert home.status != 0
+
+
+@pytest.mark.long
+@pytest.mark.criu
+async def test_a_child_that_alone_holds_a_served_pipe_stays(ash, birch, shell, tmp_path):
+    await pair(ash, birch)
+    os.mkfifo(tmp_path / "go")
+    child = await shell("omview run -- sh -c '(read x <go; echo kept >&3) & exec 3>&-; echo $!; wait' 3>out")
+    pid = int(await child.stdout.readline())
+    (job,) = ash.node.jobs.homes
+    with pytest.raises(NotMovable, match=r"Descriptor 3 of sh \d+ is a pipe to omview-pod"):
+        await ash.client.move_part(job, pid, "birch")
+    await asyncio.to_thread((tmp_path / "go").write_text, "\n")
+    assert (await said(child), (tmp_path / "out").read_text()) == ((0, "", ""), "kept\n")
+
+
+@pytest.mark.long
+@pytest.mark.criu
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+def test_an_ordinary_user_gets_the_same():
+    which = "are_the_callers or no_byte or alone_holds"
+    words = [sys.executable, "-m", "pytest", "-n", "0", "-q", "-p", "no:cacheprovider", __file__, "-k", which]
+    done = as_nobody(words, Path(__file__).parents[2], 300)
+    assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-2000:]
+
+
+async def under_system_engines():
+    async with system_engines() as (one, _):
+        job = "cat $0 >&3; grep SigIgn /proc/self/status >&2"
+        before = ("bash", "-c", 'trap "" USR1; "$@" <(seq 200000) 3> >(wc -l); wait $!', "bash")
+        words = ("run", "--on", "birch", "--", "sh", "-c", job)
+        lines, _, mask = (await omview(one, ANA, *words, before=before)).split()
+        assert (lines, bool(int(mask, 16) >> signal.SIGUSR1 - 1 & 1)) == ("200000", True)
+
+
+@pytest.mark.long
+@pytest.mark.criu
+@pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
+def test_a_user_of_a_system_engine_gets_the_same():
+    in_own_world(__name__, "under_system_engines")

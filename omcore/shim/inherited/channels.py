@@ -196,13 +196,18 @@ class Channels:
         self._say = say
         self._saved_inodes: dict[int, int] = {}
         self._give_up = _NEVER
+        self._broken: list[Channel] = []  # their reader has left; what is still in them need not come along
 
     def add(self, number: int, kind: str, offset: int = 0) -> Input | Output:
         """Make the pipe for a descriptor of the kind "in" or "out"; raises ValueError or OSError."""
-        if len(self.open) >= pieces.MOST_DESCRIPTORS or number in self.open or not 2 < number < 1 << 31:
+        if len(self.all()) >= pieces.MOST_DESCRIPTORS or number in self.open or not 2 < number < 1 << 31:
             raise ValueError(f"descriptor {number} is one too many")
         channel = self.open[number] = Input(number, offset) if kind == "in" else Output(number, offset)
         return channel
+
+    def all(self) -> list[Channel]:
+        """Return the pipes that a restore makes again."""
+        return [*self.open.values(), *self._broken]
 
     def watched(self) -> dict[int, int]:
         """Return the events to poll for, by descriptor."""
@@ -252,6 +257,9 @@ class Channels:
                     channel.hurry()
                     self._cut_off(channel, "it cannot go back to where the job was restarted")
             if channel.over:
+                if isinstance(channel, Output) and channel.fd >= 0:
+                    channel.kept.clear()
+                    self._broken.append(channel)
                 self.open.pop(channel.number).close()
 
     def _cut_off(self, channel: Channel, why: str) -> None:
@@ -266,7 +274,7 @@ class Channels:
 
     def close_job_ends(self) -> None:
         """Close our copies of the job's ends."""
-        for channel in self.open.values():
+        for channel in self.all():
             if channel.job_end >= 0:
                 os.close(channel.job_end)
                 channel.job_end = -1
@@ -279,7 +287,8 @@ class Channels:
 
     def save(self) -> list[list[Any]]:
         """Return the state for relay.img; the job is frozen."""
-        return [channel.save() for channel in self.open.values()]
+        broken = [[channel.number, "broken", channel.inode, 0, 0, b""] for channel in self._broken]
+        return [channel.save() for channel in self.open.values()] + broken
 
     def load(self, saved: list[list[Any]]) -> None:
         """Make new pipes that continue the saved ones; raises ValueError or TypeError if the state is damaged."""
@@ -288,7 +297,10 @@ class Channels:
                 raise ValueError("a descriptor's counters are no numbers")
             channel = self.add(number, kind, offset)
             self._saved_inodes[number] = inode
-            if isinstance(channel, Output):
+            if kind == "broken":
+                self._broken.append(self.open.pop(number))
+                channel.close()
+            elif isinstance(channel, Output):
                 channel.sent = mark
                 channel.kept += kept
             else:
@@ -297,7 +309,7 @@ class Channels:
     def for_criu(self) -> tuple[dict[int, int], list[str]]:
         """Return the job's ends by the numbers that they get in a restoring CRIU, and the arguments that name them."""
         ends, words = {}, []
-        for slot, channel in enumerate(self.open.values(), CHANNEL_FDS):
+        for slot, channel in enumerate(self.all(), CHANNEL_FDS):
             ends[slot] = channel.job_end
             words += ["--inherit-fd", f"fd[{slot}]:pipe:[{self._saved_inodes[channel.number]}]"]
         return ends, words
