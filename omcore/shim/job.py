@@ -15,6 +15,7 @@ from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
     both_ends,
     clocks,
+    ignored_traps,
     inner_terminals,
     loopback,
     rings,
@@ -168,6 +169,7 @@ class JobCopy:
 
     def _wake(self, stopped: list[processes.Task], half: str = "", frozen: bool = False) -> None:
         was, reports = self.carried, self.carried.reports
+        ignored_traps.ignore_again([] if frozen else was.trapless)
         waking.go_on(stopped, was.asleep, was.owed, was.waits, half, frozen, reports.continued, reports.pending)
 
     def _clock(self) -> clocks.Clock:

@@ -21,7 +21,7 @@ from omcore.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import clocks, inner_terminals, interrupted_calls, settings, stops, waking
+from omcore.shim.carried import clocks, ignored_traps, inner_terminals, interrupted_calls, settings, stops, waking
 from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.criu_calls import CriuCalls
@@ -296,6 +296,7 @@ class Departure:
         """It goes on as if nothing had been."""
         self.carried.roll_back()
         self.carried.memory.exits.arm()
+        ignored_traps.ignore_again(self.carried.trapless, self.held.threads)
         _forget_stops(self.held, self.carried.asleep, self.carried.waits)
         waking.send_again(self.carried.reports.pending)
         for pid in self.carried.owed:

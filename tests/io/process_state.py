@@ -92,10 +92,11 @@ def scene():
     [os.close(fd) for fd in (*files[:4], asks)]
     yield found
 """
+TERMINAL_FILES_FINDS = [2048, 2049, 2050, 2049, 2], "/dev/tty", True, 0
 
 
 async def terminal_files() -> None:
-    await same_every_way(TERMINAL_FILES, ([2048, 2049, 2050, 2049, 2], "/dev/tty", True, 0), tty=(0, 1, 2))
+    await same_every_way(TERMINAL_FILES, TERMINAL_FILES_FINDS, tty=(0, 1, 2))
 
 
 async def pager() -> None:
@@ -167,18 +168,23 @@ def scene():
     os.closerange(signals + 1, 999)
     yield found
 """
+EPOLL_FINDS = [
+    ["armed", "level", "new", "new alone", "seen and new", "signal", "twice", "twin"],
+    ["level", "twice", "twin"],
+    b"",
+    ["hung up", "level", "seen", "spent and renumbered", "twin"],
+]
 
 
 async def epoll() -> None:
-    levels = ["level", "twice", "twin"]
-    first = sorted([*levels, "armed", "new", "new alone", "seen and new", "signal"])
-    await same_every_way(EPOLL, [first, levels, b"", ["hung up", "level", "seen", "spent and renumbered", "twin"]])
+    await same_every_way(EPOLL, EPOLL_FINDS)
 
 
 STOPS = """
 import os, signal, threading
 from signal import SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU
 signal.pthread_sigmask(signal.SIG_BLOCK, {SIGCHLD})
+signal.signal(signal.SIGTRAP, signal.SIG_IGN)
 def child(*signals, collect=False):
     ready, tell = os.pipe()
     if not (pid := os.fork()):
@@ -205,6 +211,7 @@ def scene():
     signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTTOU})
     os.kill(os.getpid(), SIGTTOU)
     yield
+    os.kill(os.getpid(), signal.SIGTRAP)
     found = [sorted(map(int, signal.sigpending())), *map(news, children)]
     for pid in children[:4]:
         os.kill(pid, SIGCONT)
@@ -217,11 +224,11 @@ def scene():
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {SIGTTOU})
     yield found
 """
+STOPS_FINDS = [[22], (20, True), (21, True), (19, True), (None, True), (18, False), (None, False), *[True] * 4]
 
 
 async def stops() -> None:
-    reports = [(20, True), (21, True), (19, True), (None, True), (18, False), (None, False)]
-    await same_every_way(STOPS, [[22], *reports, True, True, True, True])
+    await same_every_way(STOPS, STOPS_FINDS)
 
 
 STARTS = """
@@ -270,10 +277,11 @@ def scene():
     child.kill()
     yield [*found, started.wait()]
 """
+PSUTIL_FINDS = [True, True, True, True, True, -9]
 
 
 async def psutil() -> None:
-    await same_every_way(PSUTIL, [True, True, True, True, True, -9])
+    await same_every_way(PSUTIL, PSUTIL_FINDS)
 
 
 JAVA = """
@@ -368,10 +376,11 @@ def scene():
     [end.close() for end in ends]
     yield found
 """
+SHUT_DOWN_FINDS = [True, [b"from 1", b""], [b"from 0", b""], 32, 32]
 
 
 async def finished_connection() -> None:
-    await same_every_way(SHUT_DOWN, [True, [b"from 1", b""], [b"from 0", b""], 32, 32])
+    await same_every_way(SHUT_DOWN, SHUT_DOWN_FINDS)
 
 
 async def half_closed_connection() -> None:

@@ -14,6 +14,7 @@ from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
+    ignored_traps,
     inotify,
     interrupted_calls,
     labels,
@@ -62,6 +63,7 @@ class CarriedState:
         self._original = Original(rootless, verify)
         self.asleep: list[int] = []  # processes that the user had stopped
         self.owed: list[int] = []  # processes that had a SIGCONT pending
+        self.trapless: list[int] = []  # processes that ignore SIGTRAP
         self.reports = stop_reports.StopReports()
         self.waits = Waits()
         self.settings: dict[int, settings.Settings] = {}
@@ -85,6 +87,7 @@ class CarriedState:
         self._timer_fds = timers.find(pids)
         self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
         self.reports.collect(found)
+        self.trapless = ignored_traps.find(pids)
 
     def prepare_images(self, images: int, found: list[processes.Task]) -> None:
         """Write what CRIU must find among the images when it starts."""
@@ -131,6 +134,7 @@ class CarriedState:
             "connections": [],
             "asleep": self.asleep,
             "owed": [[pid] for pid in self.owed],
+            "trapless": [[pid] for pid in self.trapless],
             "waits": self.waits.save(self._restarted),
             "settings": {str(thread): values for thread, values in self.settings.items()},
             "timers": timers.look(self._timer_fds, clock),
@@ -170,6 +174,7 @@ class CarriedState:
         """Take over what `save` wrote; an older engine writes fewer entries."""
         self.asleep = saved["asleep"]
         self.owed = [pid for (pid,) in podimages.rows(saved.get("owed", []), 1)]
+        self.trapless = [pid for (pid,) in podimages.rows(saved.get("trapless", []), 1)]
         self.waits = Waits.load(podimages.rows(saved.get("waits", []), interrupted_calls.SAVED), clock)
         self.settings = settings.load(saved.get("settings", {}))
         self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)

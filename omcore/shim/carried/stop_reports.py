@@ -30,7 +30,7 @@ _WALL = 0x40000000
 
 
 class StopReports:
-    """The reports of one process tree, without those of its root: the pod is the parent of that."""
+    """The reports of one process tree.  The next pod is the parent of its root, and needs none about that."""
 
     def __init__(self) -> None:
         self.continued: list[int] = []  # children whose parent has not collected that they go on
@@ -43,7 +43,7 @@ class StopReports:
         pids = {task.pid for task in found}
         children = [task for task in found if task.ppid in pids and not task.ended]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
-        self.continued = _continued([task.pid for task in children if task.state != "T"])
+        self.continued = _continued([task.pid for task in found if task.ppid > 1 and task.state not in "TZX"])
         self.pending = [[task.pid, number] for task in found for number in _blocked_stops(task.pid)]
 
     def save(self) -> dict[str, list[list[int]]]:
