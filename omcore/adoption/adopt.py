@@ -362,6 +362,7 @@ class Adoptions:
             "path": os.fsencode(program.interpreter),
             "argv": [os.fsencode(word) for word in words],
             "env": [b"LC_ALL=C.UTF-8", b"PATH=/usr/bin:/bin"],
+            "signals": image.signals(self._jobs.records.images(job, FIRST), standing.pid),
             "cgroups": [path for pid, path in adopted.back if pid == standing.pid],
         }
         said = b""

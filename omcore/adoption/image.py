@@ -17,7 +17,7 @@ from omcore.linux.proc import visible_pids
 from omcore.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim import images as podimages
 from omcore.shim import outsider, processes
-from omcore.shim.carried import clocks, interrupted_calls, settings
+from omcore.shim.carried import clocks, interrupted_calls, settings, stops
 from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.state import CarriedState, criu_words
 
@@ -65,6 +65,17 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
         carried.fix_images(directory)
         last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others
         return carried.save(directory, found, clock, {"last": last, "papers": papers, "relay": relay_state(standing)})
+    finally:
+        os.close(directory)
+
+
+def signals(images: Path, pid: int) -> list[int]:
+    """The pending signals of a process that are in its image; raises OSError."""
+    directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        return stops.saved_signals(directory, pid)
+    except (PermissionError, ValueError, LookupError):
+        return []  # the image is its owner's, who may have changed it
     finally:
         os.close(directory)
 

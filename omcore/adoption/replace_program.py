@@ -38,6 +38,7 @@ def seize(task: dict[str, Any]) -> str:
         exits.arm()
         hold.leave()
         return str(error) or "it cannot be taken hold of"
+    hold.drop_signals(task.get("signals", []))
     hold.kill_others()
     _move_back(task["root"], task["cgroups"])
     hold.leave()

@@ -14,6 +14,7 @@ import time
 from omcore.linux import procfs
 from omcore.linux.ptrace import (
     ALL_SIGNALS,
+    CONT,
     Machine,
     SeizeError,
     mask,
@@ -21,6 +22,7 @@ from omcore.linux.ptrace import (
     ptrace,
     registers,
     set_registers,
+    stop_of,
 )
 from omcore.linux.thread_hold import ThreadHold
 
@@ -174,6 +176,23 @@ class Seizure:
                 if what != _SYSCALL_STOP and 0 < what < 65 and what != _SIGTRAP:
                     self.late.append(what)
                 ptrace(_CONT_SYSCALL, root)
+
+    def drop_signals(self, saved: list[int]) -> None:
+        """Take from the new program the pending signals that went along in the image; it would pass them on again."""
+        root = self.root
+        try:
+            for number in saved:
+                fields = procfs.status(root)
+                bit = 1 << number - 1 if 0 < number <= 64 and number not in (_SIGKILL, _SIGSTOP) else 0
+                if not (int(fields["SigPnd"], 16) | int(fields["ShdPnd"], 16)) & bit:
+                    continue
+                mask(root, ALL_SIGNALS & ~bit)
+                ptrace(CONT, root)
+                if (stop_of(root) or 0) >> 8 == _SIGSTOP:
+                    self.late.append(_SIGSTOP)
+                mask(root, ALL_SIGNALS)
+        except (SeizeError, OSError):
+            return  # it was killed
 
     def kill_others(self) -> None:
         """Kill all processes of the tree except its root; they go on elsewhere."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import struct
 
 from omcore.protocol.frames import pack, unpack
@@ -181,9 +182,11 @@ def log_of(images: int, name: str) -> str:
 
 def read(images: int, name: str, tail: int = 0) -> bytes:
     """A file of the images, or just its last `tail` bytes; raises OSError, or ValueError if it is too large."""
-    fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+    fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
     with open(fd, "rb") as file:
-        size = os.fstat(fd).st_size
+        size = (about := os.fstat(fd)).st_size
+        if not stat.S_ISREG(about.st_mode):
+            raise OSError(22, "not a regular file", name)
         if tail:
             file.seek(max(0, size - tail))
         elif size > MAX_RELAY:

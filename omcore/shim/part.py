@@ -130,6 +130,7 @@ class Departure:
         self.criu_calls = CriuCalls()
         self.pids: list[int] = []
         self.carried = CarriedState(root, hardening.userns)
+        self.signals: list[int] = []  # pending for the root, and in its image
         self.gone = self.stopping = False
         self._line = line
         self._splitter = frames.Splitter()
@@ -262,6 +263,7 @@ class Departure:
         terminal_files.correct(images, self.pids, call["key"], keys_come=0 in call["tty"])
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
         self.carried.fix_images(images)
+        self.signals = stops.saved_signals(images, self.root)
         tty = call["tty"]
         pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=True) if tty else None
         wanted = Wanted(**call["scratch"])
@@ -288,6 +290,7 @@ class Departure:
         self.carried.memory.exits.disarm_original(frozen=False)
         seizure.replace(DEPUTY.encode(), words, [], machine)
         self.gone = True
+        seizure.drop_signals(self.signals)
         seizure.kill_others()
         seizure.leave()
         return {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 
@@ -40,6 +41,17 @@ while not os.path.exists("go"):
     time.sleep(0.01)
 print("found", os.WIFCONTINUED(os.waitpid(child, os.WCONTINUED | os.WNOHANG)[1]), flush=True)
 os.kill(child, signal.SIGKILL)
+"""
+QUEUED = """
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, {40, 41, 42})
+def scene():
+    for number in (40, 40):
+        os.kill(os.getpid(), number)
+    signal.raise_signal(41)
+    yield
+    signal.sigwait({42})
+    yield sorted(info.si_signo for info in iter(lambda: signal.sigtimedwait({40, 41}, 0), None))
 """
 PROGRAMS = {
     "epoll": (scenes.EPOLL, scenes.EPOLL_FINDS),
@@ -87,3 +99,16 @@ async def test_the_parent_still_learns_that_a_part_was_continued(root: Path, ash
         assert (await ash.client.adopt(made.find("leaver"), "birch")).ok
         (root / "go").touch()
     assert made.said == b"ready\nfound True\n"
+
+
+async def test_a_deputy_does_not_pass_on_signals_that_went_along(root: Path, ash: Engine, birch: Engine) -> None:
+    """It passes signals on in the order of their numbers, so the last one shows that all have come."""
+    await pair(ash, birch)
+    (root / "scene.py").write_text(QUEUED + ONCE)
+    async with job(ash, root, f"cd $1; {sys.executable} scene.py; echo over") as made:
+        await until(lambda: b"\n" in made.said)
+        pid = made.find("scene.py")
+        assert (await ash.client.adopt(pid, "birch")).ok
+        os.kill(pid, 42)
+        (root / "go").touch()
+    assert made.said.decode().splitlines()[1:] == ["found [40, 40, 41] end", "over"]

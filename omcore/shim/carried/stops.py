@@ -55,6 +55,14 @@ def _quiet(signals: int | bytes) -> bytes:
     )
 
 
+def saved_signals(images: int, pid: int) -> list[int]:
+    """The signals that an image has as pending for a process or its main thread; raises OSError or ValueError."""
+    core = dict(podimages.messages(images, f"core-{pid}.img")[0])
+    queues = (dict(podimages.fields(core.get(part, b""))).get(queue, b"") for part, queue in _CORE_SIGNALS)
+    infos = (bytes(dict(podimages.fields(one))[1]) for queue in queues for _, one in podimages.fields(queue))
+    return [int.from_bytes(info[:4], "little") for info in infos]
+
+
 def parent_listens(found: list[processes.Task]) -> bool:
     """Whether a parent attends to SIGCHLD.  CRIU stops all at once, so its handler could start before its own stop."""
     return any(processes.notices(pid, SIGCHLD) for pid in {task.ppid for task in found} - {0, 1})

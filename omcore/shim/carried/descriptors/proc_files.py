@@ -14,6 +14,7 @@ from omcore.shim import images as podimages
 from omcore.shim import processes
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
+_NOTE = "ended-processes.img"  # the PIDs taken out of the remaps, for another restore from the same images
 _AS_REGULAR, _NAME = 3, 6  # fields of CRIU's file_entry and reg_file_entry
 _REMAP_ID, _REMAP_KIND, _OF_PROCESS = 2, 3, 2  # images/remap-file-path.proto
 _KILL = 9
@@ -57,11 +58,15 @@ class StandIns:
             remaps = [dict(entry) for entry in podimages.messages(images, _REMAPS)]
         except FileNotFoundError:
             return
-        for pid in {int(one[_REMAP_ID]) for one in remaps if one.get(_REMAP_KIND) == _OF_PROCESS}.difference(used):
+        wanted = {int(one[_REMAP_ID]) for one in remaps if one.get(_REMAP_KIND) == _OF_PROCESS}
+        if _NOTE in os.listdir(images):
+            wanted.update(map(int, podimages.read(images, _NOTE).split()))
+        for pid in wanted.difference(used):
             processes.count_from(pid - 1)
             self._pids.append(_fork_idle())
         left = [one for one in remaps if one.get(_REMAP_KIND) != _OF_PROCESS or one[_REMAP_ID] not in self._pids]
         if len(left) < len(remaps):
+            podimages.write(images, _NOTE, " ".join(map(str, wanted)).encode())
             podimages.write_entries(images, _REMAPS, [podimages.message(one.items()) for one in left])
 
     def end(self) -> None:
