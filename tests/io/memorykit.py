@@ -126,6 +126,25 @@ def child_sees():
     return os.read(answers, 2) == bytes([turn, 4])
 checks["halves"] = child_sees
 
+sender, receiver = socket.socketpair()
+passed = numbered(os.memfd_create("passed"), 2)
+sent = mapped(passed, 1, 1)
+socket.send_fds(sender, [b"x"], [passed]), os.close(passed)
+def in_flight():
+    (fd,) = socket.recv_fds(receiver, 1, 1)[1]
+    put(sent, turn)
+    found = os.pread(fd, 2, P - 1)
+    socket.send_fds(sender, [b"x"], [fd]), os.close(fd)
+    return found == bytes([1, turn])
+checks["descriptor in a socket"] = in_flight
+
+os.mkdir("below")
+first = numbered(os.open("first", os.O_RDWR | os.O_CREAT), 1)
+linked = mapped(first, 1)
+os.link("first", "below/second"), os.unlink("first"), os.close(first)
+second = os.open("below/second", os.O_RDONLY)
+checks["name in another directory"] = lambda: put(linked, turn) or os.pread(second, 1, 0)[0] == turn
+
 sealed = numbered(os.memfd_create("sealed", os.MFD_ALLOW_SEALING), 1)
 SEALS = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SHRINK
 fcntl.fcntl(sealed, fcntl.F_ADD_SEALS, SEALS)
@@ -241,6 +260,29 @@ checks["advice"] = lambda: "dd" in flags(cut + P)
 serve()
 """
 
+MANY = """
+starts = [mapped(-1, 1) for _ in range(1500)]
+for number, start in enumerate(starts):
+    put(start, number % 251)
+checks["bytes"] = lambda: all(ctypes.string_at(start, 1)[0] == number % 251 for number, start in enumerate(starts))
+serve()
+"""
+
+HUGE_PAGES = """
+H = 2 << 20  # each kind is left out where the machine has no huge page to give
+def keep(name, start):
+    if start > 0:
+        put(start + H - 1, 7)
+        checks[name] = lambda: byte(start + H - 1) == 7 and "ht" in flags(start)
+keep("private", call("mmap", 0, H, RW, PRIVATE | ANONYMOUS | 0x40000, -1, 0))
+if (start := call("mmap", 0, 2 * H, RW, SHARED | ANONYMOUS | 0x40000, -1, 0)) > 0:
+    call("munmap", start, H), keep("shared", start + H)
+fd = os.memfd_create("huge", os.MFD_HUGETLB)
+keep("closed memfd", call("mmap", 0, H, RW, SHARED, fd, 0)), os.close(fd)
+keep("segment", call("shmat", call("shmget", 0, H, 0o5600), 0, 0))
+serve()
+"""
+
 ALL_LOCKED = """
 if not call("mlockall", 6):  # MCL_FUTURE and MCL_ONFAULT
     early = mapped(-1, 2, how=PRIVATE)
@@ -336,6 +378,14 @@ async def sparse():
 
 async def attributes():
     await survives(ATTRIBUTES)
+
+
+async def many():
+    await survives(MANY)
+
+
+async def huge_pages():
+    await survives(HUGE_PAGES)
 
 
 async def all_locked():

@@ -13,7 +13,7 @@ import pytest
 
 from omcore.linux import procfs
 from omcore.shim.carried.memory import contents, nameless
-from omcore.shim.carried.memory.calls import Inside
+from omcore.shim.carried.memory.calls import Helpers, Inside
 from tests.io import memorykit, test_parts, test_pod_lazy
 from tests.io.enginekit import ash, birch, pair, root, until
 from tests.io.memorykit import FILES, MUTEXES, TOOLS
@@ -36,6 +36,8 @@ SCENES = {
     "held_outside": [],
     "all_locked": [LONG],
     "sparse": [LONG],
+    "many": [LONG],
+    "huge_pages": [LONG],
 }
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
@@ -134,7 +136,7 @@ def test_the_file_of_a_frozen_process_is_read_from_its_mappings():
         (file,) = nameless.find({pid: procfs.smaps(pid)}).values()
         pages = {}
         reading = contents.Reading(True, lambda at, data: pages.update(enumerate(data[::4096], at // 4096)))
-        reading.read(file, frozen=True)
+        reading.read(file, Helpers(frozen=True))
     assert (reading.size, pages) == (4 * 4096, {0: 1, 2: 3, 3: 4})
 
 

@@ -137,6 +137,10 @@ ROWS = (
         "in an ordinary user's job, the unmapped part of a closed, deleted file that is mapped only privately",
         "`mremap()` cannot reach it any more, and a written page that is dropped reads as zeros.",
     ),
+    unseen(
+        "in an ordinary user's job, a closed, mapped file whose only remaining name is in another directory",
+        "The mapping becomes a copy, unless the job has the file open by that name.",
+    ),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",

@@ -180,6 +180,11 @@ class Agent:
         self._mapped = [*(one for one in self._mapped if one != (start, size)), (new, new_size)]
         return new
 
+    def unmap(self, start: int, size: int) -> None:
+        """Remove a mapping made here now."""
+        self.call("munmap", start, size)
+        self._mapped.remove((start, size))
+
     def move(self, start: int, size: int, place: int) -> None:
         """Move a mapping over another one."""
         self.call("mremap", start, size, size, _MOVE_THERE, place)

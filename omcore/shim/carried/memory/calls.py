@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.linux import procfs, ptrace
+from omcore.linux.ptrace import SeizeError
 from omcore.shim.carried import stops
 from omcore.shim.carried.agent import Agent
 
@@ -39,3 +40,33 @@ class Inside:
         if self._taken:
             ptrace.let_go(self._thread)
             stops.stands(self._thread)  # it runs in the kernel for a moment
+
+
+class Helpers:
+    """A context that keeps one agent in each process that is asked for.  `frozen`: none can make calls."""
+
+    def __init__(self, frozen: bool) -> None:
+        self._frozen = frozen
+        self._agents: dict[int, Agent | None] = {}
+        self._entered: list[Inside] = []
+
+    def __enter__(self) -> Helpers:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        while self._entered:
+            try:
+                self._entered.pop().__exit__()
+            except SeizeError:
+                continue  # it was killed
+
+    def agent(self, pid: int) -> Agent | None:
+        """The agent in a process; None if it cannot have one."""
+        if pid not in self._agents and not self._frozen:
+            self._agents[pid], inside = None, Inside(pid)
+            try:
+                self._agents[pid] = inside.__enter__()
+            except SeizeError:
+                return None
+            self._entered.append(inside)
+        return self._agents.get(pid)

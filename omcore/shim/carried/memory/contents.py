@@ -16,12 +16,12 @@ from omcore.linux.ptrace import SeizeError
 from omcore.shim import spans
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.shim.carried.memory import system_v
-from omcore.shim.carried.memory.calls import Inside
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from omcore.shim.carried.memory.calls import Helpers
     from omcore.shim.carried.memory.nameless import NamelessFile
 
     Write = Callable[[int, bytes], None]  # offset in the file, and whole pages
@@ -31,6 +31,7 @@ _CHUNK = 256 << 10
 _SMALL = 1 << 20  # filling the holes of less than this costs less than finding them
 _VECTOR = 1 << 20  # pages that one mincore() is asked about
 _PRESENT, _SWAPPED, _OF_FILE, _GUARD = 1 << 63, 1 << 62, 1 << 61, 1 << 58  # of an entry in /proc/PID/pagemap
+_OF_DEVICES = {"io", "pf"}  # words of VmFlags
 _LOWEST_BIT = bytes(number & 1 for number in range(256))
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -80,8 +81,10 @@ class Reading:
         self._write = write
         self._done: spans.Spans = []
 
-    def read(self, file: NamelessFile, frozen: bool) -> None:
-        """Read it all.  `frozen`: its processes cannot make calls.  Raises OSError or ValueError."""
+    def read(self, file: NamelessFile, helpers: Helpers) -> None:
+        """Read it all; raises OSError or ValueError."""
+        if any(_OF_DEVICES.intersection(mapping.flags.split()) for _, mapping in file.mappings):
+            raise ValueError(f"{file.path} is the memory of a device")
         if file.system_v:
             self._of_segment(file.inode)
             return
@@ -89,10 +92,9 @@ class Reading:
         for view in sorted(views, key=lambda view: (not view.shared, view.offset)):
             if not spans.without([(view.offset, view.offset + view.size)], self._done):
                 continue
-            if not frozen and (view.shared or (self._in_memory and view.size > _SMALL)):
+            if (view.shared or (self._in_memory and view.size > _SMALL)) and (agent := helpers.agent(view.pid)):
                 try:
-                    with Inside(view.pid) as agent:
-                        self._with_help(view, agent)
+                    self._with_help(view, agent)
                     continue
                 except SeizeError:
                     pass  # it has ended, or may not make these calls; what was read counts
@@ -102,7 +104,8 @@ class Reading:
         """A System V segment needs no help, because we can attach it ourselves."""
         with system_v.Attached(number) as segment:
             self.size = -(-segment.size // PAGE) * PAGE
-            data = _with_data(View(os.getpid(), segment.start, self.size, 0), self.size, _own_vector)
+            view = View(os.getpid(), segment.start, self.size, 0)
+            data = _with_data(view, self.size, _own_vector) if self._in_memory else None
             for start, end in [(0, self.size)] if data is None else data:
                 for at in range(start, end, _CHUNK):
                     self._write(at, ctypes.string_at(segment.start + at, min(_CHUNK, end - at)))
@@ -118,11 +121,14 @@ class Reading:
 
         try:
             whole = _to_the_end(view, agent) if view.shared else None
-        except SeizeError:  # the mapping is sealed, or the process may have no more address space
+        except SeizeError:  # the mapping is sealed or has huge pages, or the process may have no more address space
             whole = None
         self._through(whole or view, vector)
         if whole:
             self._done = spans.joined([*self._done, (view.offset, 1 << 64)])
+            agent.unmap(whole.start, whole.size)
+        for buffer in buffers:
+            agent.unmap(buffer, _VECTOR)
 
     def _through(self, view: View, vector: Callable[[int, int], bytes] | None) -> None:
         size = view.extent()

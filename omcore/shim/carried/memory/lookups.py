@@ -22,8 +22,6 @@ from omcore.shim.carried.memory.system_v import MARK
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import BinaryIO
-
     from omcore.linux.call_trap import Call
 
 _LONGEST_PATH, _LONGEST_MEMFD_NAME = 4096, 249
@@ -40,9 +38,8 @@ class Lookups:
         self.disguised: dict[int, set[int]] = {}  # the starts of unreadable mappings, by process
         self._files: dict[nameless.Key, nameless.NamelessFile] = {}
         self._by_address: dict[tuple[int, int], nameless.Key] = {}
-        self._stand_ins: dict[nameless.Key, BinaryIO] = {}  # closed with this object
         self.answered: set[nameless.Key] = set()
-        self.empty: dict[nameless.Key, int] = {}  # the inode of the memfd that CRIU got for each of these files
+        self.empty: dict[nameless.Key, list[int]] = {}  # the inodes of the memfds that CRIU got for these files
         self.links: dict[str, str] = {}  # the links that CRIU believes it has made, and a real name for each
 
     def serve(self, call: Call) -> None:
@@ -89,11 +86,11 @@ class Lookups:
             return os.open(file.name, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         if file.handle:
             return _borrow(*file.handle)
-        if key not in self._stand_ins:
-            name = f"{MARK}{file.inode}" if file.system_v else file.path
-            fd = os.memfd_create(os.fsdecode(os.fsencode(name.removeprefix(nameless.MEMFD))[-_LONGEST_MEMFD_NAME:]))
-            self._stand_ins[key], self.empty[key] = open(fd, "rb", buffering=0), os.fstat(fd).st_ino  # noqa: SIM115
-        return os.dup(self._stand_ins[key].fileno())
+        name = os.fsencode(f"{MARK}{file.inode}" if file.system_v else file.path).removeprefix(nameless.MEMFD.encode())
+        huge = file.never_named and file.device != nameless.memory_device()
+        fd = os.memfd_create(os.fsdecode(name[-_LONGEST_MEMFD_NAME:]), os.MFD_CLOEXEC | huge * os.MFD_HUGETLB)
+        self.empty.setdefault(key, []).append(os.fstat(fd).st_ino)  # a new one each time, as there may be thousands
+        return fd
 
     def _smaps(self, call: Call) -> None:
         if not self._is_ours(process := _directory(call).rpartition("/")[2]):
@@ -126,7 +123,7 @@ class Lookups:
     def _link(self, call: Call) -> None:
         """Spare CRIU the link to an open file that has another name; `names.py` puts that name into the images."""
         opened = f"/proc/{call.pid}/fd/{call.arguments[0] & 0xFFFFFFFF}"
-        if name := nameless.other_name(os.stat(opened).st_ino, [os.path.dirname(os.readlink(opened))]):
+        if name := nameless.name_of(os.stat(opened), os.path.dirname(os.readlink(opened)), self._tree):
             self.links[_text(call, 3).removeprefix(".")] = name
             call.answer(0)
 

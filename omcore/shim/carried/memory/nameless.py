@@ -18,8 +18,9 @@ if TYPE_CHECKING:
     Key = tuple[str, int, bool]  # device, inode, and whether that is the number of a System V segment
 
 MEMFD, SYSTEM_V, _NAMED_ANONYMOUS = "/memfd:", "/SYSV", "[anon_shmem:"
-_OF_THE_KERNEL = ("/[aio]", "/anon_hugepage", "/secretmem", "/dmabuf:")
-_NO_OTHER_NAME = (MEMFD, SYSTEM_V, "/dev/zero", _NAMED_ANONYMOUS)
+_OF_THE_KERNEL = ("/[aio]", "/secretmem", "/dmabuf:")
+_HUGE = "/anon_hugepage"
+_NO_OTHER_NAME = (MEMFD, SYSTEM_V, "/dev/zero", _HUGE, _NAMED_ANONYMOUS)
 _NOT_TO_STAY = ("link_remap.", ".nfs")  # names that CRIU and NFS give to deleted files
 
 
@@ -33,6 +34,11 @@ class NamelessFile:
         self.name = ""  # another one, which it still has
         self.handle: tuple[int, int] | None = None  # a process that has it open, and the descriptor; -1: its program
 
+    @property
+    def never_named(self) -> bool:
+        """Whether it is of no mounted file system."""
+        return self.path.startswith(_NO_OTHER_NAME)
+
 
 def key(mapping: procfs.Mapping) -> Key:
     """What the mappings of one file have in common."""
@@ -43,6 +49,8 @@ def is_nameless(mapping: procfs.Mapping) -> bool:
     """Whether a mapping is of such a file."""
     if mapping.path.startswith(_NAMED_ANONYMOUS):
         return True
+    if mapping.path.startswith(_HUGE) and not mapping.shared:
+        return False
     return mapping.deleted and mapping.path.startswith("/") and not mapping.path.startswith(_OF_THE_KERNEL)
 
 
@@ -55,7 +63,7 @@ def any_in(pids: list[int]) -> bool:
             continue
         if procfs.DELETED.encode() in data or _NAMED_ANONYMOUS.encode() in data:
             return True
-    return any(about.st_nlink for _, _, _, about in _deleted_and_open(pids))
+    return any(about.st_nlink for _, _, _, about in _open_files(pids, only_deleted=True))
 
 
 def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
@@ -70,20 +78,32 @@ def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
         for mapping in its:
             if (file := found.get(key(mapping))) and not is_nameless(mapping):
                 file.name = mapping.path
-    opened = list(_deleted_and_open(mappings))
+    opened: dict[int, list[tuple[int, int, str, os.stat_result]]] = {}
+    for row in _open_files(mappings, only_deleted=False):
+        opened.setdefault(row[3].st_ino, []).append(row)
     for file in found.values():
         lost = {mapping.path for _, mapping in file.mappings}
-        for pid, fd, link, about in opened if not file.system_v else ():
+        for pid, fd, link, about in opened.get(file.inode, ()) if not file.system_v else ():
             # Btrfs and overlayfs show one device in stat() and another in /proc/PID/maps.
-            if about.st_ino == file.inode and (link in lost or device_of(about) == file.device):
+            if link in lost or device_of(about) == file.device:
                 file.handle = pid, fd
-        if not file.name and not file.path.startswith(_NO_OTHER_NAME):
-            places = {os.path.dirname(path) for path in lost}
-            file.name = other_name(file.inode, places)
+                file.name = file.name if link.endswith(procfs.DELETED) else link
+        if not (file.name or file.never_named) and (file.handle or any(one.shared for _, one in file.mappings)):
+            file.name = _name_in(file.inode, {os.path.dirname(path) for path in lost})
     return found
 
 
-def other_name(inode: int, directories: Iterable[str]) -> str:
+def name_of(about: os.stat_result, directory: str, pids: list[int]) -> str:
+    """A name of a file that has lost one in `directory`: there, or one by which these processes use it; or ""."""
+    if name := _name_in(about.st_ino, [directory]):
+        return name
+    used = [link for _, _, link, one in _open_files(pids, only_deleted=False) if os.path.samestat(one, about)]
+    wanted = device_of(about), about.st_ino
+    used += [one.path for pid in pids for one in procfs.maps(pid) if (one.device, one.inode) == wanted]
+    return next((path for path in used if not path.endswith(procfs.DELETED)), "")
+
+
+def _name_in(inode: int, directories: Iterable[str]) -> str:
     """A name in these directories of the regular file with this inode; "" if there is none."""
     for directory in directories:
         try:
@@ -96,16 +116,22 @@ def other_name(inode: int, directories: Iterable[str]) -> str:
     return ""
 
 
+def memory_device() -> str:
+    """The device of memfds, shared anonymous memory and System V segments, unless they have huge pages."""
+    with open(os.memfd_create("probe"), "rb") as probe:
+        return device_of(os.fstat(probe.fileno()))
+
+
 def device_of(about: os.stat_result) -> str:
     """A file's device as /proc/PID/maps spells it."""
     return f"{os.major(about.st_dev):02x}:{os.minor(about.st_dev):02x}"
 
 
-def _deleted_and_open(pids: Iterable[int]) -> Iterable[tuple[int, int, str, os.stat_result]]:
-    """Process, descriptor, link and status of the regular files that are open or executed under a lost name."""
+def _open_files(pids: Iterable[int], only_deleted: bool) -> Iterable[tuple[int, int, str, os.stat_result]]:
+    """Process, descriptor, link and status of the regular files that are open or executed."""
     pids = list(pids)
     for pid, fd, link in [*((pid, -1, _program(pid)) for pid in pids), *procfs.descriptors(pids)]:
-        if link.endswith(procfs.DELETED):
+        if link.endswith(procfs.DELETED) or (link.startswith("/") and not only_deleted):
             try:
                 about = os.stat(link_of(pid, fd))
             except OSError:

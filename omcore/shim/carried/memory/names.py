@@ -24,7 +24,7 @@ _UID, _GID, _MODE = 1, 2, 3  # of ghost_file_entry
 _HEADER = struct.Struct("<8sI")
 
 
-def correct(images: int, links: dict[str, str], rootless: bool) -> None:
+def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool) -> None:
     """`links`: a real name for each link that CRIU only believes it has made.  Raises OSError or ValueError."""
     try:
         remaps = [dict(entry) for entry in podimages.messages(images, _REMAPS)]
@@ -38,7 +38,7 @@ def correct(images: int, links: dict[str, str], rootless: bool) -> None:
         original = files[remap[_ORIGINAL]]
         if remap.get(_KIND) == _LINKED:
             link = _name(files[remap[_REMAP]])
-            if name := links.get(link) or _instead_of(link, _name(original)):
+            if name := links.get(link) or _instead_of(link, _name(original), pids):
                 _rename(original, name)
                 del files[remap[_REMAP]]
                 continue
@@ -53,11 +53,11 @@ def correct(images: int, links: dict[str, str], rootless: bool) -> None:
     page_images.write_messages(images, "files.img", [list(entry.items()) for entry in files.values()])
 
 
-def _instead_of(link: str, lost: str) -> str:
+def _instead_of(link: str, lost: str, pids: list[int]) -> str:
     """Another name of the file that CRIU has really linked, whose link is then removed; "" if none is found."""
     if os.path.basename(lost).startswith(".nfs"):
         return ""
-    name = nameless.other_name(os.stat(link).st_ino, [os.path.dirname(link)])
+    name = nameless.name_of(os.stat(link), os.path.dirname(link), pids)
     if name:
         os.unlink(link)
     return name

@@ -19,14 +19,17 @@ _PRESENT = 4
 _LONGEST_RUN = 1 << 30
 
 
-class Writer:
-    """Adds a file to finished images; raises OSError."""
+def last_number(images: int) -> int:
+    """The highest M.  New ones must follow it and only be appended to, because they are sent while they grow."""
+    return sum(name.startswith("pages-") for name in os.listdir(images))
 
-    def __init__(self, images: int, shmid: int) -> None:
-        self._images, self._shmid = images, shmid
+
+class Writer:
+    """A context that adds a file to finished images; raises OSError."""
+
+    def __init__(self, images: int, shmid: int, number: int) -> None:
+        self._images, self._shmid, self._id = images, shmid, number
         self._runs: list[list[int]] = []
-        # The next number, and only appended to: pages are sent while they are written.
-        self._id = 1 + sum(name.startswith("pages-") for name in os.listdir(images))
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         self._pages = open(os.open(f"pages-{self._id}.img", flags, 0o600, dir_fd=images), "wb")  # noqa: SIM115
         os.fchmod(self._pages.fileno(), 0o640)
@@ -39,8 +42,10 @@ class Writer:
         else:
             self._runs.append([offset, len(data)])
 
-    def close(self) -> None:
-        """Write the list."""
+    def __enter__(self) -> Writer:
+        return self
+
+    def __exit__(self, *_: object) -> None:
         self._pages.close()
         entries: list[podimages.Fields] = [[(_PAGES_ID, self._id)]]
         for offset, size in self._runs:

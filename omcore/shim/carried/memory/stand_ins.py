@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
-
 from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim.carried.memory import contents, nameless, page_images
+from omcore.shim.carried.memory.calls import Helpers
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,7 +14,6 @@ if TYPE_CHECKING:
 _SIZE, _SHMID, _INODE_ID = 4, 5, 7  # fields of memfd_inode_entry in CRIU's images/memfd.proto
 _MEMFD, _ITS_INODE = 20, 5  # of file_entry, and of the memfd_file_entry in it
 _SHMID_BITS = 0xFFFFFFFF
-_NO_PLAIN_PAGES = {"io", "pf", "mm"}
 
 
 def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookups | None, frozen: bool) -> None:
@@ -23,38 +21,35 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
     files = nameless.find(mappings)
     if not files:
         return
-    with open(os.memfd_create("probe"), "rb") as probe:
-        memory = nameless.device_of(os.fstat(probe.fileno()))
+    memory = nameless.memory_device()
     for key, file in files.items():
         if not (lookups and key in lookups.answered) and not _needs_no_help(file, memory):
             raise Unanswered(f"CRIU could not be shown the file of its mapping of {file.path}")
-    empty = [(files[key], inode & _SHMID_BITS) for key, inode in (lookups.empty if lookups else {}).items()]
-    if not empty:
+    if not (lookups and lookups.empty):
         return
     in_memory = {memory, *(_spelled(mount.device) for mount in procfs.mounts() if mount.kind in ("tmpfs", "devtmpfs"))}
     inodes = {entry[_SHMID]: entry for entry in map(dict, podimages.messages(images, "memfd.img"))}
     same: dict[int | bytes, int | bytes] = {}
-    for file, shmid in empty:
-        if file.device == memory and not file.system_v and file.inode & _SHMID_BITS in inodes:
-            # CRIU has found a descriptor on its way through a socket.
-            same[inodes[shmid][_INODE_ID]] = inodes[file.inode & _SHMID_BITS][_INODE_ID]
-            continue
-        if any(_NO_PLAIN_PAGES.intersection(mapping.flags.split()) for _, mapping in file.mappings):
-            raise ValueError(f"{file.path} is the memory of a device")
-        writer = page_images.Writer(images, shmid)
-        try:
-            reading = contents.Reading(file.device in in_memory, writer.write)
-            reading.read(file, frozen)
-        finally:
-            writer.close()
-        inodes[shmid][_SIZE] = reading.size
+    number = page_images.last_number(images)
+    with Helpers(frozen) as helpers:
+        for key, stand_ins in lookups.empty.items():
+            file, entries = files[key], [inodes[inode & _SHMID_BITS] for inode in stand_ins]
+            # CRIU has saved the file itself if a descriptor of it is on its way through a socket.
+            saved = inodes.get(file.inode & _SHMID_BITS) if file.device == memory and not file.system_v else None
+            if saved is None:
+                saved, number = entries.pop(), number + 1
+                with page_images.Writer(images, int(saved[_SHMID]), number) as writer:
+                    reading = contents.Reading(file.device in in_memory, writer.write)
+                    reading.read(file, helpers)
+                saved[_SIZE] = reading.size
+            same |= {entry[_INODE_ID]: saved[_INODE_ID] for entry in entries}
     page_images.write_messages(images, "memfd.img", [list(entry.items()) for entry in inodes.values()])
     if same:
         podimages.rewrite(images, "files.img", lambda field, entry: _joined(entry, same) if field == _MEMFD else entry)
 
 
 class Unanswered(ValueError):
-    """The job mapped a nameless file just before the dump, or no trap can be set on this machine."""
+    """The job mapped a nameless file after we had decided to set no trap."""
 
 
 def _needs_no_help(file: nameless.NamelessFile, memory: str) -> bool:

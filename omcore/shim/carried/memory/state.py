@@ -43,7 +43,7 @@ class Memory:
         `frozen`: a cgroup holds the tree, so that it cannot make calls.
         """
         lookups = self._lookups
-        names.correct(images, lookups.links if lookups else {}, self._rootless)
+        names.correct(images, list(mappings), lookups.links if lookups else {}, self._rootless)
         if self._rootless:
             stand_ins.fill(images, mappings, lookups, frozen)
         runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 MARK = "/memfd:omview-system-v-"
 _CREATE, _EXCLUSIVE, _REMOVE = 0o1000, 0o2000, 0
 _DESTROYED = 0o1000  # of the mode: it goes with the last process that has it
-_READ_ONLY = 0o10000
+_HUGE_PAGES, _READ_ONLY, _IN_PLACE_OF = 0o4000, 0o10000, 0o40000
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # for madvise(), by the word in VmFlags
 _VMAS, _START, _SHMID, _STATUS, _OF_MEMFD = 14, 1, 4, 7, 1 << 14  # of mm_entry and vma_entry in CRIU's images/*.proto
@@ -84,43 +84,49 @@ def restore(images: int, saved: Any, pids: list[int]) -> None:
     places = [place for place in podimages.rows(places, 5) if place[0] in pids]
     if not places:
         return
+    restored = {pid: procfs.smaps(pid) for pid in {place[0] for place in places}}
+    huge = {(pid, one.start) for pid, its in restored.items() for one in its if "ht" in one.flags}
     sizes = {number: -(-size // _PAGE) * _PAGE for _, number, size, _ in known}
     first = {number: (pid, start) for pid, start, _, number, _ in places}
     for key, number, size, mode in known:
-        _make(key, number, size, mode)
+        _make(key, number, size, mode & 0o777 | _HUGE_PAGES * (first.get(number) in huge))
         if number in first:
             _fill(number, images, _shmid(images, *first[number]))
-    for pid in {place[0] for place in places}:
-        restored = procfs.smaps(pid)
+    for pid, its in restored.items():
         attachments: dict[tuple[int, int, int], list[procfs.Mapping]] = {}  # mprotect() and munmap() make pieces
         for _, start, size, number, writes in (place for place in places if place[0] == pid):
-            for piece in (one for one in restored if start <= one.start < start + size):
+            for piece in (one for one in its if start <= one.start < start + size):
                 attachments.setdefault((number, writes, piece.start - piece.offset), []).append(piece)
         with Inside(pid) as agent:
             for (number, writes, _), pieces in attachments.items():
-                _attach(agent, agent.call("shmat", number, 0, 0 if writes else _READ_ONLY), sizes[number], pieces)
+                _attach(agent, number, 0 if writes else _READ_ONLY, sizes[number], pieces)
     for _, number, _, mode in known:
         if mode & _DESTROYED:
             _libc.shmctl(number, _REMOVE, None)
 
 
-def _attach(agent: Agent, whole: int, size: int, pieces: list[procfs.Mapping]) -> None:
-    """Move the parts of an attached segment over the mappings of its memfd."""
+def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procfs.Mapping]) -> None:
+    """Put a segment in place of the mappings of its memfd; shmat() itself can attach only all of it."""
+    if pieces[0].offset == 0 and sum(piece.size for piece in pieces) >= size:
+        agent.call("shmat", number, pieces[0].start, flags | _IN_PLACE_OF)
+    else:
+        whole = agent.call("shmat", number, 0, flags)
+        for piece in pieces:
+            agent.move(whole + piece.offset, piece.size, piece.start)
+        agent.call("munmap", whole, size)
     for piece in pieces:
-        agent.move(whole + piece.offset, piece.size, piece.start)
         agent.call("mprotect", piece.start, piece.size, piece.protection)
         for word in piece.flags.split():
             if word in _ADVICE:
                 agent.call("madvise", piece.start, piece.size, _ADVICE[word])
             elif word == "lo":
                 agent.call("mlock2", piece.start, piece.size, 0)
-    agent.call("munmap", whole, size)
 
 
 def _make(key: int, number: int, size: int, mode: int) -> None:
     with open("/proc/sys/kernel/shm_next_id", "w", encoding="ascii") as file:
         file.write(str(number))
-    got = _libc.shmget(int(key), ctypes.c_size_t(size), _CREATE | _EXCLUSIVE | mode & 0o777)
+    got = _libc.shmget(int(key), ctypes.c_size_t(size), _CREATE | _EXCLUSIVE | mode)
     if got != number:
         raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be made again")
 
