@@ -21,7 +21,7 @@ from omcore import paths, startup
 from omcore.client import SocketClient, connect
 from omcore.config import Config, load_config
 from omcore.errors import ConfigError, EngineUnreachable, OmError
-from omcore.linux import systemd
+from omcore.linux import procfs, systemd
 from omcore.linux.proc import inside_job
 from omcore.patience import patience
 from omcore.setup.linger import ALL_ENDS, linger
@@ -237,11 +237,7 @@ async def _start_background(
 
 def _cpu_seconds(pid: int) -> float:
     """What a child of ours has computed so far; 0 once it has ended."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return 0.0
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return sum(child.busy for child in procfs.stats([pid])) / os.sysconf("SC_CLK_TCK")
 
 
 async def wait_until_ended(system: bool = False) -> None:

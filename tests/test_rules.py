@@ -137,6 +137,17 @@ def test_the_ban_lets_the_rest_pass() -> None:
     assert banned(ast.parse("subprocess.run(words, shell=False); os.execve(p, a, e); re.compile(x)")) == []
 
 
+def test_the_files_of_proc_have_one_parser() -> None:
+    may = {
+        "omcore/linux/procfs.py",
+        "omcore/paths.py",  # lies below `linux` in the layers
+        "omcore/shim/carried/stat_files.py",  # passes the text on
+        *("omcore/linux/proc.py", "omcore/sensors/processes.py", "omcore/checkpoint/shared_memory.py"),  # for speed
+    }
+    reads = re.compile(r'(?:open|Path)\(f?"/proc/[^"]+/(?:stat|status|maps|smaps|mountinfo|fdinfo/[^"]+)"')
+    assert [path for path in TREES if path not in may and reads.search((ROOT / path).read_text())] == []
+
+
 def test_every_file_says_what_it_is_for() -> None:
     assert [path for path, tree in TREES.items() if tree.body and not ast.get_docstring(tree)] == []
 

@@ -24,7 +24,7 @@ from omcore.handoff.records import FIRST
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import replace_file, valid_job_id
-from omcore.linux import freezer, systemd
+from omcore.linux import freezer, procfs, systemd
 from omcore.linux.proc import read_bytes, stat
 from omcore.pod.pod import Pod
 from omcore.protocol.codec import from_json, to_json
@@ -204,7 +204,7 @@ def deputy_stands(pid: int, start: int, job: JobId) -> bool:
             return False
         try:
             words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            traced = b"TracerPid:\t0\n" not in Path(f"/proc/{pid}/status").read_bytes()
+            traced = procfs.status(pid)["TracerPid"] != "0"
         except OSError:
             return False
         small = words[0] == SMALL.encode()

@@ -14,7 +14,7 @@ import stat as st
 
 import msgspec
 
-from omcore.linux.proc import read_bytes
+from omcore.linux import procfs
 
 _KCMP = {"x86_64": 312, "aarch64": 272}  # numbers of the system call
 _DELETED = " (deleted)"
@@ -66,9 +66,8 @@ def position(pid: int, fd: int, path: str) -> Position | None:
     s = os.stat(f"/proc/{pid}/fd/{fd}")  # the size first: a file that only grows is then never behind the position
     if not st.S_ISREG(s.st_mode):
         return None
-    lines = (read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024) or b"").splitlines()
-    info = {name: value.strip() for name, _, value in (line.partition(b":") for line in lines)}
-    flags, offset = int(info.get(b"flags", b"0"), 8), int(info.get(b"pos", b"0"))
+    info = procfs.fdinfo(pid, fd)
+    flags, offset = int(info["flags"], 8), int(info["pos"])
     return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0)
 
 

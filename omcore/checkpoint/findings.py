@@ -14,7 +14,7 @@ from omcore.checkpoint.mappings import Mappings
 from omcore.checkpoint.process_state import ends
 from omcore.checkpoint.shared_memory import find_sharers
 from omcore.checkpoint.table import Fate, row_of
-from omcore.linux import procfs
+from omcore.linux import proc, procfs
 from omcore.linux.proc import PAGE_BYTES, Stat, cpu_ns, parse_stat, read_bytes, task_ids, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.procfs import DELETED
@@ -164,8 +164,7 @@ class _Examination:
                     found.hold("mount", _name(root), path)
             ours: set[int] = set()  # what sends a part of the job off just now, and the CRIU below it
             for pid in tree(stat.ppid, skip=self._pids)[1:]:
-                data = read_bytes(f"/proc/{pid}/stat", 1024)
-                stray = parse_stat(data) if data else None
+                stray = proc.stat(pid)
                 if stray is not None and (stray.comm == "omview-part" or stray.ppid in ours):
                     ours.add(pid)
                 elif stray is not None and stray.state not in "ZX":

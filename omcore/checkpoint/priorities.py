@@ -9,7 +9,8 @@ import os
 import resource
 from collections.abc import Iterable, Iterator
 
-from omcore.linux.proc import read_bytes, stat
+from omcore.linux import procfs
+from omcore.linux.proc import stat
 from omcore.shim.carried import settings
 from omcore.text import clean
 from omcore.types import Check
@@ -75,8 +76,7 @@ def _lacks(name: str, value: str) -> str:
 
 
 def _may(capability: int) -> bool:
-    lines = (read_bytes("/proc/self/status", 8192) or b"").splitlines()
-    return any(line.startswith(b"CapEff:") and int(line[7:], 16) >> capability & 1 for line in lines)
+    return procfs.is_capable(capability)
 
 
 def _limit(number: int) -> int:

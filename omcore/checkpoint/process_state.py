@@ -9,7 +9,6 @@ import resource
 from collections.abc import Iterator, Mapping
 
 from omcore.linux import kcmp, procfs
-from omcore.linux.proc import read_bytes
 
 _SIGTRAP = 1 << 4
 _EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
@@ -93,8 +92,7 @@ def ends(thread: int) -> bool:
 def thread_filters(pid: int, most: int = 64) -> bool:
     """Whether one of a process's first threads, other than the main one, has a seccomp filter."""
     tasks = os.listdir(f"/proc/{pid}/task")[1:most]
-    found = (read_bytes(f"/proc/{pid}/task/{task}/status") or b"" for task in tasks)
-    return any(b"\nSeccomp:\t" in text and b"\nSeccomp:\t0" not in text for text in found)
+    return any(procfs.status_or_empty(f"{pid}/task/{task}").get("Seccomp", "0") != "0" for task in tasks)
 
 
 def _waits(pid: int) -> bool:

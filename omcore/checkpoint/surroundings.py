@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
+from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
 from omcore.shim.scratch_files import place_of
 
@@ -144,8 +145,7 @@ def _who(found: Standing, now: Stat) -> None:
     found.name, found.start, found.state = now.comm, now.start, now.state
     found.ppid, found.session, found.nice = now.ppid, now.session, now.nice
     found.kernel = bool(now.flags & KERNEL_THREAD)
-    fields = (read_bytes(f"/proc/{pid}/stat", 1024) or b"").rpartition(b")")[2].split()
-    found.group, found.tty_group = int(fields[2]), int(fields[5])
+    found.group, found.tty_group = now.group, now.front
     found.tty = _device(now.tty_nr)
     parent = stat(now.ppid) if now.ppid else None
     found.parent = parent.comm if parent else ""
@@ -153,7 +153,7 @@ def _who(found: Standing, now: Stat) -> None:
     found.command = tuple(word.decode("utf-8", "replace") for word in words[:-1]) or (now.comm,)
     found.pids = tuple(tree(pid))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
-    papers = _status(pid)
+    papers = procfs.status_or_empty(pid)
     found.uids = _uids(pid)
     found.gid = int(papers["Gid"].split()[0]) if "Gid" in papers else 0
     found.groups = tuple(map(int, papers.get("Groups", "").split()))
@@ -161,7 +161,7 @@ def _who(found: Standing, now: Stat) -> None:
 
 def _where(found: Standing, machine: Mapping[str, str]) -> None:
     pid = found.pid
-    status = _status(pid)
+    status = procfs.status_or_empty(pid)
     found.seccomp = status.get("Seccomp", "0").strip() != "0"
     found.cwd = _link(f"/proc/{pid}/cwd")
     found.exe = _link(f"/proc/{pid}/exe")
@@ -300,7 +300,9 @@ def neighbours(pid: int, part: bool) -> list[int]:
 
 def _in_pod(pid: int) -> list[int]:
     """Return all processes of the pod that this one is in, but for those that send parts off."""
-    while (now := stat(pid)) is not None and now.ppid and _status(pid).get("NSpid", "1").split()[-1] != "1":
+    while (
+        (now := stat(pid)) is not None and now.ppid and procfs.status_or_empty(pid).get("NSpid", "1").split()[-1] != "1"
+    ):
         pid = now.ppid
     return [one for one in tree(pid) if _name(one) != "omview-part"]
 
@@ -382,17 +384,11 @@ def _named_only(pid: int, fd: str) -> bool:
 
 
 def _flags(pid: int, fd: str) -> int:
-    data = read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024) or b""
-    return next((int(line.split()[1], 8) for line in data.splitlines() if line.startswith(b"flags:")), 0)
+    return int(procfs.parse_table(read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024) or b"").get("flags", "0"), 8)
 
 
 def _uids(pid: int) -> tuple[int, ...]:
-    return tuple(map(int, _status(pid).get("Uid", "").split()))
-
-
-def _status(pid: int) -> dict[str, str]:
-    lines = (read_bytes(f"/proc/{pid}/status", 8192) or b"").decode("utf-8", "replace").splitlines()
-    return {name: value for name, _, value in (line.partition(":") for line in lines)}
+    return tuple(map(int, procfs.status_or_empty(pid).get("Uid", "").split()))
 
 
 def _device(number: int) -> int:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from omcore.linux import procfs
+
 _NETWORK = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2", "9p", "virtiofs", "glusterfs")
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
@@ -29,8 +31,8 @@ def is_shared(directory: str) -> bool:
 
 def _network(device: int) -> str:
     wanted = f"{os.major(device)}:{os.minor(device)}"
-    for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
-        if line.split()[2] == wanted:
-            kind = line.partition(" - ")[2].removeprefix("fuse.")
+    for mount in procfs.mounts():
+        if mount.device == wanted:
+            kind = mount.kind.removeprefix("fuse.")
             return next((one for one in _NETWORK if kind.startswith(one)), "")
     return ""

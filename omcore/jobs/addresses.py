@@ -30,7 +30,7 @@ import msgspec
 from omcore import remedies
 from omcore.config import address_range
 from omcore.errors import PodError, Refused
-from omcore.linux import arp
+from omcore.linux import arp, procfs
 from omcore.shim.network import LINK
 
 log = logging.getLogger(__name__)
@@ -291,9 +291,7 @@ def _exists(link: str) -> bool:
 
 
 def _may_administer() -> bool:
-    with open("/proc/self/status", encoding="ascii", errors="replace") as file:
-        held = next((int(line.split()[1], 16) for line in file if line.startswith("CapEff:")), 0)
-    return os.geteuid() == 0 and bool(held >> _CAP_NET_ADMIN & 1)
+    return os.geteuid() == 0 and procfs.is_capable(_CAP_NET_ADMIN)
 
 
 def _ip_command() -> str:

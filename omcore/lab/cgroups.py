@@ -15,6 +15,8 @@ from contextlib import suppress
 
 import msgspec
 
+from omcore.linux import procfs
+
 PERIOD_US = 20_000  # short, so that a host that used up its share waits 20 ms at most, not 100
 Limits = dict[str, float | int | None]
 _REMOVE_SECONDS = 3.0  # a group stays busy for a moment after its last process died
@@ -45,19 +47,12 @@ def hierarchies() -> tuple[Hierarchy, ...]:
             for name in names.split(","):
                 memberships[name] = path
     found: list[Hierarchy] = []
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file:
-            head, _, tail = line.partition(" - ")
-            root, point = head.split()[3:5]
-            kind, _, options = tail.rstrip("\n").split(" ", 2)
-            if kind == "cgroup2" and "" in memberships:
-                place = _upwards(point, root, memberships[""])
-                found.append(Hierarchy(2, _controllers_v2(place[-1]), place))
-            elif kind == "cgroup":
-                controllers = frozenset(options.split(",")) & set(memberships)
-                if controllers:
-                    place = _upwards(point, root, memberships[min(controllers)])
-                    found.append(Hierarchy(1, controllers, place))
+    for mount in procfs.mounts():
+        if mount.kind == "cgroup2" and "" in memberships:
+            place = _upwards(mount.point, mount.root, memberships[""])
+            found.append(Hierarchy(2, _controllers_v2(place[-1]), place))
+        elif mount.kind == "cgroup" and (controllers := frozenset(mount.super_options) & set(memberships)):
+            found.append(Hierarchy(1, controllers, _upwards(mount.point, mount.root, memberships[min(controllers)])))
     return tuple(sorted(found, key=lambda one: -one.version))
 
 

@@ -20,9 +20,10 @@ from omcore.errors import LabError
 from omcore.lab.cluster import host_environment
 from omcore.lab.host import go_to
 from omcore.lab.manage import status
-from omcore.lab.plumbing import leave, start_time
+from omcore.lab.plumbing import leave
 from omcore.lab.record import HostStatus, LabStatus
 from omcore.linux import namespaces as ns
+from omcore.linux.procfs import start_of
 
 _KINDS = (
     ("net", ns.CLONE_NEWNET),
@@ -108,7 +109,7 @@ def _join(lab: LabStatus, host: HostStatus) -> None:
             doors.append((os.open(f"/proc/{host.pid}/ns/{kind}", os.O_RDONLY), flag))
         if lab.rootless:
             doors.append((os.open(f"/proc/{host.pid}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
-        if not host.pid or start_time(host.pid) != host.started:
+        if not host.pid or start_of(host.pid) != host.started:
             raise LabError(f"{host.name} is gone", f"omview lab down --name {lab.name}, and up again")
         for door, flag in doors:
             ns.setns(door, flag)

@@ -27,9 +27,10 @@ import msgspec
 from omcore.lab import cgroups, record
 from omcore.lab.cluster import Plan, host_address, host_name
 from omcore.lab.holder import hold
-from omcore.lab.plumbing import PROCESS_NAME, receive, start_time
+from omcore.lab.plumbing import PROCESS_NAME, receive
 from omcore.lab.record import HostStatus, LabStatus
 from omcore.linux import namespaces as ns
+from omcore.linux.procfs import start_of
 from omcore.types import replace
 
 
@@ -131,7 +132,7 @@ class Keeper:
             self._tell(message)
             self._end()
         elif kind == "init":
-            self._update_host(number, pid=pid, started=start_time(pid))
+            self._update_host(number, pid=pid, started=start_of(pid))
         elif kind == "engine":
             self._update_host(number, engine_pid=pid, engine_alive=True)
         elif kind == "running":

@@ -65,15 +65,6 @@ def leave(code: int) -> NoReturn:
     os._exit(code)
 
 
-def start_time(pid: int) -> int:
-    """When this process started, in clock ticks since boot; 0 when there is no such process."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return int(file.read().rpartition(b")")[2].split()[19])
-    except OSError:
-        return 0
-
-
 def name_of(pid: int) -> str:
     """What ps calls this process; "" when there is none."""
     try:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from omcore.errors import CheckpointFailed
+from omcore.linux import procfs
 from omcore.linux.proc import tree
 from omcore.types import JobId
 
@@ -143,8 +144,7 @@ def _mount() -> str | None:
 
 
 def _capabilities() -> int:
-    with open("/proc/self/status", encoding="ascii", errors="replace") as file:
-        return next((int(line.split()[1], 16) for line in file if line.startswith("CapEff:")), 0)
+    return int(procfs.status("self")["CapEff"], 16)
 
 
 def why_not_hold() -> str:

@@ -11,6 +11,8 @@ import mmap
 import os
 import struct
 
+from omcore.linux import procfs
+
 LINK = "anon_inode:[io_uring]"
 _SETUP, _ENTER = 425, 426  # the same numbers on every architecture
 PARAMS = struct.Struct("10I8IQ8IQ")  # struct io_uring_params
@@ -143,8 +145,7 @@ class State:
 
 
 def _about(fd: int) -> dict[str, str]:
-    with open(f"/proc/self/fdinfo/{fd}", encoding="utf-8", errors="replace") as file:
-        return {name: value.strip() for name, _, value in (line.partition(":") for line in file)}
+    return procfs.fdinfo("self", fd)
 
 
 def _read(fd: int, size: int, offset: int) -> bytes:

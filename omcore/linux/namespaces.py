@@ -6,6 +6,7 @@ import ctypes
 import os
 
 from omcore import remedies
+from omcore.linux import procfs
 from omcore.linux.syscalls import mount as mount
 from omcore.linux.syscalls import unshare as unshare
 
@@ -55,8 +56,8 @@ def unmount(target: str) -> None:
 def name_process(name: str, arguments: str = "") -> None:
     """The name that top shows for this process (at most 15 bytes), and with `arguments` its command line in ps."""
     _libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0)
-    with open("/proc/self/stat", "rb") as file:
-        start, end = map(int, file.read().rpartition(b")")[2].split()[45:47])
+    own = procfs.stat("self")
+    start, end = own.field(48), own.field(49)  # where the arguments lie
     room = end - start
     title = f"{name} {arguments}".strip().encode()[: room - 2]
     if start and room > 2:
@@ -66,12 +67,7 @@ def name_process(name: str, arguments: str = "") -> None:
 
 def may_administer() -> bool:
     """Whether this process may make namespaces and links without a user namespace (root outside containers)."""
-    with open("/proc/self/status", encoding="ascii", errors="replace") as file:
-        for line in file:
-            if line.startswith("CapEff:"):
-                held = int(line.split()[1], 16)
-                return bool(held >> _CAP_SYS_ADMIN & 1 and held >> _CAP_NET_ADMIN & 1)
-    return False
+    return procfs.is_capable(_CAP_SYS_ADMIN, _CAP_NET_ADMIN)
 
 
 def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:

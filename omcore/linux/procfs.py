@@ -106,6 +106,14 @@ def stats(pids: Iterable[int]) -> list[Stat]:
     return found
 
 
+def start_of(pid: int) -> int:
+    """When a process was forked, in clock ticks since boot; 0 if there is none."""
+    try:
+        return stat(pid).start
+    except OSError:
+        return 0
+
+
 def state(thread: int) -> str:
     """The state letter of a thread; X if it is gone."""
     try:
@@ -131,6 +139,25 @@ def parse_table(data: bytes) -> dict[str, str]:
 def status(of: int | str) -> dict[str, str]:
     """Read /proc/OF/status."""
     return parse_table(read(of, "status"))
+
+
+def status_or_empty(of: int | str) -> dict[str, str]:
+    """The same; empty if the process has ended or may not be read."""
+    try:
+        return status(of)
+    except OSError:
+        return {}
+
+
+def is_capable(*capabilities: int) -> bool:
+    """Whether this process has all of these capabilities in its user namespace."""
+    held = int(status("self")["CapEff"], 16)
+    return all(held >> one & 1 for one in capabilities)
+
+
+def inner_pid(pid: int | str) -> int:
+    """The number of a process in its own PID namespace; 0 if it has ended."""
+    return int(status_or_empty(pid).get("NSpid", "0").split()[-1])
 
 
 def fdinfo(of: int | str, fd: int | str) -> dict[str, str]:
@@ -185,6 +212,11 @@ class Mapping:
         """Its protection key; from smaps only."""
         at = self._details.rfind(_KEY)
         return int(self._details[at + len(_KEY) :].split(None, 1)[0]) if at >= 0 else 0
+
+    @property
+    def may_get_huge_pages(self) -> bool:
+        """Whether a fault in it can make a huge page; from smaps only."""
+        return self.amount("THPeligible") > 0
 
     def amount(self, name: str) -> int:
         """A size such as Rss or Swap, in bytes; from smaps only."""

@@ -25,6 +25,7 @@ from omcore.migration.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.migration.forecast import Target, crowding, forecast, plan_targets
 from omcore.migration.home_files import HomeFiles
 from omcore.migration.move_times import MoveTimes
+from omcore.migration.options import check_options
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
@@ -36,7 +37,6 @@ from omcore.runtime.node_views import node_views
 from omcore.shim.scratch_files import PLACES
 from omcore.text import mib
 from omcore.types import (
-    KNOWS_PROOF,
     NO_CHOICE,
     PACE,
     Check,
@@ -288,13 +288,7 @@ class Migrator:
         job, lazy, park = home.id, terms.lazy, terms.park
         self._check_request(home, dest, by)
         check_leaves(self._jobs, home, dest, lazy)
-        if park and (lazy or self._jobs.permissions.system):
-            why = "memory that follows is in two places" if lazy else "one engine serves all users"
-            raise Refused(f"Where {why} no images are parked.", "Move it without --park-images.")
-        if park and home.meta.checkpoints:  # it could begin again from both
-            raise Refused(f"{home.meta.name} has checkpoints in place of parked images.", "Leave --park-images out.")
-        if terms.pace.verify:
-            self._check_verify(lazy, (home.owner, dest))
+        check_options(self._jobs, home, dest, terms)
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
         source, started = home.owner, self._context.now()
@@ -352,14 +346,6 @@ class Migrator:
             ahead=track.ahead,
             verified=terms.pace.verify,
         )
-
-    def _check_verify(self, lazy: bool, nodes: tuple[NodeId, NodeId]) -> None:
-        if lazy:
-            raise Refused("A lazy move commits before its memory has arrived.", "Add --plain, or leave out --verify.")
-        for node in nodes:
-            if node != self._context.me and self._context.cluster.infos[node].knows < KNOWS_PROOF:
-                name = self._context.cluster.name(node)
-                raise Refused(f"The omview on {name} is too old to verify a move.", f"Update omview on {name}.")
 
     async def _closed_home(
         self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None

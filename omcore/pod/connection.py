@@ -18,6 +18,7 @@ from omcore.checkpoint.criu import (
     Criu,
 )
 from omcore.errors import PodError
+from omcore.linux.procfs import start_of
 from omcore.pod.events import (
     Continued,
     Ended,
@@ -45,7 +46,6 @@ from omcore.pod.spawn import (
 )
 from omcore.protocol import frames
 from omcore.runtime.cpu_shares import CpuShare
-from omcore.users.actions import start_of
 
 Phase = Literal["empty", "running", "frozen", "restored", "ended"]
 

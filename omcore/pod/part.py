@@ -11,6 +11,7 @@ import msgspec
 
 from omcore.checkpoint.criu import Criu, dump_argv, explain, last_errors
 from omcore.errors import CheckpointFailed, PodError
+from omcore.linux import procfs
 from omcore.pod.pod import Pod, Scratch
 from omcore.pod.spawn import PAGES, short_name
 from omcore.protocol import frames
@@ -110,8 +111,6 @@ class Departure:
 
 def inner_pid(pid: int) -> int:
     """The number of a process in its own PID namespace; raises PodError when it has ended."""
-    try:
-        lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
-        return next(int(line.split()[-1]) for line in lines if line.startswith("NSpid:"))
-    except (OSError, StopIteration) as error:
-        raise PodError(f"process {pid} has ended") from error
+    if not (inner := procfs.inner_pid(pid)):
+        raise PodError(f"process {pid} has ended")
+    return inner

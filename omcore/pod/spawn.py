@@ -20,6 +20,7 @@ from omcore.checkpoint.criu import Criu
 from omcore.errors import OmError, PodError
 from omcore.files.home_mount import prefix_of, root_of
 from omcore.files.placement import Places
+from omcore.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.namespaces import HELD
 from omcore.types import Account, HomeDoor, JobId
@@ -262,14 +263,6 @@ def outer_pid(shim: int, inner: int) -> int:
     """The PID, here, of the child of the shim that is `inner` in the pod; 0 when it is gone."""
     with contextlib.suppress(OSError, ValueError):
         for child in Path(f"/proc/{shim}/task/{shim}/children").read_text().split():
-            if _inner_pid(child) == inner:
+            if procfs.inner_pid(child) == inner:
                 return int(child)
-    return 0
-
-
-def _inner_pid(pid: str) -> int:
-    with contextlib.suppress(OSError):
-        for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-            if line.startswith("NSpid:"):
-                return int(line.split()[-1])
     return 0

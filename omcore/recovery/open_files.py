@@ -233,14 +233,11 @@ def _descriptors(pid: int, only: set[str] | None = None) -> Iterator[tuple[str, 
 
 
 def _maps(pid: int) -> Iterator[tuple[str, Use]]:
-    for line in Path(f"/proc/{pid}/maps").read_bytes().splitlines():
-        fields = line.split(None, 5)
-        if len(fields) == 6 and fields[5].startswith(b"/"):
-            writes = fields[1].endswith(b"s") and _may_write(pid, fields[0])
-            yield os.fsdecode(fields[5].replace(b"\\012", b"\n")), "writes" if writes else "reads"
+    for mapping in procfs.maps(pid):
+        if mapping.path.startswith("/"):
+            yield mapping.path, "writes" if mapping.shared and _may_write(pid, mapping) else "reads"
 
 
-def _may_write(pid: int, addresses: bytes) -> bool:
+def _may_write(pid: int, mapping: procfs.Mapping) -> bool:
     """The link's mode tells how the file was opened: a map that is read-only now may be written later."""
-    start, end = (int(word, 16) for word in addresses.split(b"-"))
-    return bool(os.lstat(f"/proc/{pid}/map_files/{start:x}-{end:x}").st_mode & stat.S_IWUSR)
+    return bool(os.lstat(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}").st_mode & stat.S_IWUSR)

@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from omcore.linux import procfs
 from omcore.linux.proc import PAGE_BYTES
 
 _FIRST_PID_NAMESPACE = "pid:[4026531836]"  # PROC_PID_INIT_INO, a constant of the kernel's interface
@@ -126,15 +127,13 @@ def _groups() -> dict[str, _Group]:
     try:
         with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
             memberships = [line.rstrip("\n").split(":", 2) for line in file]
-        with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-            mounts = [line.split() for line in file]
+        mounts = procfs.mounts()
     except OSError:
         return {}
     paths = {name: path for _, names, path in memberships for name in names.split(",")}
     groups: dict[str, _Group] = {}
-    for fields in mounts:
-        root, mount, rest = fields[3], fields[4], fields[fields.index("-") + 1 :]
-        kind, options = rest[0], rest[2].split(",") if len(rest) > 2 else []
+    for one in mounts:
+        root, mount, kind, options = one.root, one.point, one.kind, one.super_options
         if kind == "cgroup2":
             groups[""] = _Group(2, mount, _own_dir(mount, root, paths.get("", "/")))
         elif kind == "cgroup":

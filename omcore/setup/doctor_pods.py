@@ -12,6 +12,7 @@ from pathlib import Path
 
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.get_criu import MINIMUM
+from omcore.linux import procfs
 from omcore.paths import Paths
 from omcore.text import clean
 from omcore.types import DoctorLine
@@ -70,23 +71,16 @@ def _faults(process: Path, places: Paths, uid: int, proc: Path) -> list[str]:
             faults.append("no_new_privs is not set")
         if int(status["CapEff"], 16) or int(status["CapBnd"], 16):
             faults.append("it has capabilities")
-    mounts = [line.split(" - ") for line in (process / "mountinfo").read_text().splitlines()]
-    hidden = [Path(_unescaped(left.split()[4])) for left, right in mounts if right.split()[1] in (MASK, HIDDEN)]
+    mounts = procfs.parse_mounts((process / "mountinfo").read_bytes())
+    hidden = [Path(mount.point) for mount in mounts if mount.source in (MASK, HIDDEN)]
     for place in (places.state, places.runtime, places.images):
         if place.is_dir() and not any(place.resolve().is_relative_to(path) for path in hidden):
             faults.append(f"it sees {place}")
     return faults
 
 
-def _unescaped(path: str) -> str:
-    for code in ("040", "011", "012", "134"):
-        path = path.replace(f"\\{code}", chr(int(code, 8)))
-    return path
-
-
 def _status(process: Path) -> dict[str, str]:
-    lines = (line.partition(":") for line in (process / "status").read_text(errors="replace").splitlines())
-    return {name: value.strip() for name, _, value in lines}
+    return procfs.parse_table((process / "status").read_bytes())
 
 
 def capability_lines(kind: str, pid: int, uid: int | None = None, proc: Path = PROC) -> Lines:

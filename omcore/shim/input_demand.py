@@ -14,6 +14,7 @@ import struct
 import termios
 import time
 
+from omcore.linux import procfs
 from omcore.protocol.frames import MAX_DATA
 from omcore.shim import processes
 from omcore.shim.stdio import Relay
@@ -103,9 +104,8 @@ def _blocked_on(thread: int) -> tuple[list[int], int]:
         bits = int.from_bytes(_memory(thread, second, (count + 7) // 8), "little")
         return [fd for fd in range(count) if bits >> fd & 1], _UNTOLD
     if kind == "epoll":
-        with open(f"/proc/{thread}/fdinfo/{first}", "rb") as file:
-            lines = [line.split() for line in file if line.startswith(b"tfd:")]
-        return [int(line[1]) for line in lines[:_MOST_FDS] if int(line[3], 16) & select.POLLIN], _UNTOLD
+        entries = [value.split() for name, value in procfs.fdinfo_rows(thread, first) if name == "tfd"]
+        return [int(row[0]) for row in entries[:_MOST_FDS] if int(row[2], 16) & select.POLLIN], _UNTOLD
     return [first], third if kind == "read" else _UNTOLD
 
 

@@ -14,7 +14,7 @@ import os
 import select
 import time
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.protocol.frames import PAGES_FD, STATUS_FD
 
 TYPE_CHECKING = False
@@ -195,8 +195,4 @@ def _kill_all() -> None:
 
 
 def _lives(pid: str) -> bool:
-    try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            return file.read().rpartition(")")[2].split()[0] not in "ZX"
-    except OSError:
-        return False
+    return procfs.state(int(pid)) not in "ZX"

@@ -10,7 +10,7 @@ import fcntl
 import os
 import resource
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.shim import scratch, ssh_config, tap
 from omcore.shim.file_mounts import Files, cover
 from omcore.shim.home_root import HomeRoot
@@ -189,8 +189,7 @@ def _note_mounts() -> None:
     place = os.path.dirname(MOUNTS_NOTE)
     os.makedirs(place, exist_ok=True)
     os.chmod(place, 0o755)
-    with open("/proc/self/mountinfo", "rb") as file:
-        _write(MOUNTS_NOTE, " ".join(line.split()[0].decode() for line in file))
+    _write(MOUNTS_NOTE, " ".join(str(mount.id) for mount in procfs.mounts()))
 
 
 def _no_multipath() -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import stat
 
+from omcore.linux import procfs
 from omcore.shim.scratch_state import State, open_quietly
 
 TYPE_CHECKING = False
@@ -119,12 +120,11 @@ def used_by(pids: Iterable[int]) -> set[str]:
         try:
             links = [f"/proc/{pid}/cwd", f"/proc/{pid}/exe"]
             links += [f"/proc/{pid}/fd/{name}" for name in os.listdir(f"/proc/{pid}/fd")]
-            with open(f"/proc/{pid}/maps", "rb") as file:
-                maps = file.read()
+            maps = procfs.read(pid, "maps")
         except OSError:
             continue  # it has ended
         if any(start in maps for start in _IN_MAPS):
-            found.update(os.fsdecode(line[line.index(b"/") :]) for line in maps.split(b"\n") if b"/" in line)
+            found.update(one.path for one in procfs.parse_maps(maps) if one.path.startswith("/"))
         for link in links:
             try:
                 found.add(os.readlink(link))

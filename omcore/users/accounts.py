@@ -9,6 +9,7 @@ import re
 from functools import cache, lru_cache
 from pathlib import Path
 
+from omcore.linux import procfs
 from omcore.types import Account, Actor
 from omcore.users import cgroups
 from omcore.users.rules import Known
@@ -95,21 +96,13 @@ def owner_of(pid: int) -> Account | None:
 
     By the real uid, as that user may signal a set-uid program, too.
     """
-    found = re.search(r"^Uid:\t(\d+)", _status(pid), re.MULTILINE)
-    uid = int(found[1]) if found else 0
+    uid = int(procfs.status_or_empty(pid).get("Uid", "0").split()[0])
     return Account(uid, uid) if uid else None
 
 
 def account_of_process(pid: int) -> Account | None:
     """Return the account of a process by its real uid, with its own groups; None for root's, or if it ended."""
-    found = dict(re.findall(r"^(Uid|Gid|Groups):[\t ]*(.*)$", _status(pid), re.MULTILINE))
+    found = procfs.status_or_empty(pid)
     if not found or (uid := int(found["Uid"].split()[0])) == 0:
         return None
     return Account(uid, int(found["Gid"].split()[0]), tuple(map(int, found["Groups"].split())), cgroups.of_process(pid))
-
-
-def _status(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/status").read_text(errors="replace")
-    except OSError:
-        return ""

@@ -11,20 +11,11 @@ import os
 import select
 from signal import pidfd_send_signal
 
+from omcore.linux import procfs
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-_TICKS = 19  # field of /proc/PID/stat after the name: start time
-
-
-def start_of(pid: int) -> int:
-    """Return when a process began, in ticks since boot; 0 if there is none."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return int(file.read(2048).rpartition(b")")[2].split()[_TICKS])
-    except (OSError, ValueError, IndexError):
-        return 0
 
 
 def hold(pid: int, start: int) -> int:
@@ -36,7 +27,7 @@ def hold(pid: int, start: int) -> int:
         descriptor = os.pidfd_open(pid)
     except OSError as error:
         raise gone from error
-    found = start_of(pid)
+    found = procfs.start_of(pid)
     if not found or start not in (0, found):
         os.close(descriptor)
         raise gone

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 
+from omcore.linux import procfs
+
 LEAF = "omview-jobs"
 _CONTROLLERS = frozenset(("pids", "memory", "cpu", "cpuset", "blkio", "devices", "hugetlb"))
 _LIMITS = (
@@ -25,17 +27,17 @@ _LIMITS = (
 def of_process(pid: int) -> tuple[str, ...]:
     """Return the directories of a process's groups, except those that this process is in as well."""
     ours = _read("/proc/self/cgroup").split("\n")
-    mounts = [line.split(" ") for line in _read("/proc/self/mountinfo").split("\n") if " - cgroup" in line]
+    mounts = [mount for mount in procfs.mounts() if mount.kind in ("cgroup", "cgroup2")]
     found = []
     for line in _read(f"/proc/{pid}/cgroup").split("\n"):
         if line in ours:
             continue
         _, names, path = line.split(":", 2)
         controllers = _CONTROLLERS.intersection(names.split(","))
-        for _, _, _, root, point, *_, kind, _, options in mounts:
-            fits = controllers.intersection(options.split(",")) if names else kind == "cgroup2"
-            if fits and f"{path}/".startswith(f"{root.rstrip('/')}/") and ".." not in path.split("/"):
-                found.append(os.path.normpath(f"{point}/{path.removeprefix(root)}"))
+        for mount in mounts:
+            fits = controllers.intersection(mount.super_options) if names else mount.kind == "cgroup2"
+            if fits and f"{path}/".startswith(f"{mount.root.rstrip('/')}/") and ".." not in path.split("/"):
+                found.append(os.path.normpath(f"{mount.point}/{path.removeprefix(mount.root)}"))
                 break
     return tuple(found)
 

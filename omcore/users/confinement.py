@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.linux import procfs
 from omcore.users import cgroups
 from omcore.users.visibility import proc_hides
 
@@ -68,7 +69,7 @@ def _look(pid: int) -> Confinement:
     with contextlib.suppress(OSError):
         free.append(_surroundings(1))  # the engine may be the one with mounts of its own
     own = [what for what, value in theirs.items() if all(one[what] != value for one in free)]
-    blind = "PID namespace" in own or proc_hides(Path(f"/proc/{pid}/mountinfo").read_text(errors="replace"))
+    blind = "PID namespace" in own or proc_hides(os.fsdecode(procfs.read(pid, "mountinfo")))
     return Confinement(f"has a {own[0]} of its own" if own else "", blind, cgroups.of_process(pid), _limits(pid))
 
 
@@ -82,8 +83,7 @@ def _surroundings(pid: int) -> dict[str, object]:
 
 
 def _status(pid: int, field: str) -> list[str]:
-    found = re.search(rf"^{field}:(.*)$", os.fsdecode(Path(f"/proc/{pid}/status").read_bytes()), re.MULTILINE)
-    return found[1].split() if found else []
+    return procfs.status(pid).get(field, "").split()
 
 
 def _limits(pid: int) -> Limits:

@@ -10,7 +10,7 @@ import socket
 import struct
 import sys
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.protocol import frames
 from omcore.shim import main
 from omcore.users import actions, cgroups
@@ -97,9 +97,7 @@ def _read(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
 def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     """Return what the kernel says of a child that has become a user, for the doctor and the tests."""
     become(task["as"])
-    with open("/proc/self/status", encoding="utf-8", errors="replace") as file:
-        status = file.read()
-    return {"status": status}
+    return {"status": os.fsdecode(procfs.read("self", "status"))}
 
 
 def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 import msgspec
 
+from omcore.linux import procfs
 from omcore.types import (
     AlertView,
     EventView,
@@ -78,14 +80,9 @@ def withheld(reason: str) -> str:
 
 def proc_hides(mountinfo: str) -> bool:
     """Whether /proc hides other users' processes (hidepid), by the text of /proc/self/mountinfo."""
-    hides = False
-    for line in mountinfo.splitlines():
-        before, _, after = line.partition(" - ")
-        fields, kind = before.split(), after.split()
-        if len(fields) > 4 and fields[4] == "/proc" and kind[:1] == ["proc"]:  # the last one is the one that is seen
-            words = kind[-1].split(",")
-            hides = any(w.startswith("hidepid=") and w not in ("hidepid=0", "hidepid=off") for w in words)
-    return hides
+    found = [one for one in procfs.parse_mounts(os.fsencode(mountinfo)) if (one.point, one.kind) == ("/proc", "proc")]
+    options = found[-1].super_options if found else []  # the last one is the one that is seen
+    return any(word.startswith("hidepid=") and word not in ("hidepid=0", "hidepid=off") for word in options)
 
 
 def eye_of(user: str, hides: bool, names: bool) -> Eye | None:

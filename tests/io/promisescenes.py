@@ -13,13 +13,13 @@ from pathlib import Path
 from omcore import audit
 from omcore.engine import job_manager
 from omcore.jobs import guests
+from omcore.linux.procfs import start_of
 from omcore.protocol import messages, requests
 from omcore.runtime import cpu_shares, user_shares
 from omcore.trust import guard
 from omcore.trust.guard import Verdict
 from omcore.trust.keys import CLUSTER_KEY
 from omcore.types import JobId, JobState, ProcKey, replace
-from omcore.users.actions import start_of
 from tests.io.enginekit import Engine, attached, ended, until
 from tests.io.systemkit import ANA, BOB, ROOT, SHUT, as_user, job_spec, omview, system_cluster
 from tests.io.systemscenes import everything, process_of, refused, running

@@ -23,6 +23,7 @@ from omcore.engine.node import Node
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.jobs.store import new_job_id
 from omcore.launch import places_of
+from omcore.linux.procfs import start_of
 from omcore.migration.migrate import Migrator
 from omcore.paths import places_in_use
 from omcore.protocol import messages, requests
@@ -30,7 +31,6 @@ from omcore.setup.doctor_pods import CAPABILITIES
 from omcore.setup.doctor_security import _engine_lines, file_lines
 from omcore.shim.scratch_files import PLACES
 from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, replace
-from omcore.users.actions import start_of
 from tests.io.enginekit import attached, until
 from tests.io.systemkit import ANA, BOB, ROOT, SHUT, as_child, as_user, credentials, job_spec, system_engines
 

@@ -16,8 +16,9 @@ from omcore.checkpoint.as_user import Compare, compare_as
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.needs import Needs
 from omcore.errors import Refused, UsageError
+from omcore.linux import procfs
 from omcore.types import Account, Actor, Machine
-from omcore.users import accounts, actions
+from omcore.users import accounts
 from omcore.users.permissions import Permissions
 from omcore.users.rules import Deed
 
@@ -77,7 +78,7 @@ def own_errno(actor: Actor, act: Callable[[], object]) -> int:
 async def test_a_process_is_its_users_and_nobody_elses(acting: Permissions) -> None:
     """SECURITY case 20: same errno as kill(2) or open(2)."""
     with sleeper(ANA) as child:
-        start = actions.start_of(child.pid)
+        start = procfs.start_of(child.pid)
         for deed in Deed:
             await acting.may(ANA, deed, child.pid, start)
             with pytest.raises(Refused, match=f"You may not {deed.value} process {child.pid}"):
@@ -144,9 +145,9 @@ async def test_a_pid_that_was_used_again_is_not_signalled(acting: Permissions) -
     """SECURITY case 22, its first half: the start time that was seen is part of the name."""
     with sleeper(ANA) as child:
         with pytest.raises(UsageError, match="has ended"):
-            await acting.signal(ANA, child.pid, actions.start_of(child.pid) - 1, signal.SIGKILL)
+            await acting.signal(ANA, child.pid, procfs.start_of(child.pid) - 1, signal.SIGKILL)
         with pytest.raises(UsageError, match="has ended"):
-            await acting.may(ANA, Deed.MIGRATE, child.pid, actions.start_of(child.pid) - 1)
+            await acting.may(ANA, Deed.MIGRATE, child.pid, procfs.start_of(child.pid) - 1)
         assert child.poll() is None
     with pytest.raises(UsageError, match="has ended"):
         await acting.may(ANA, Deed.SIGNAL, child.pid)

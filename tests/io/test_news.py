@@ -18,6 +18,7 @@ from omcore.client.metrics import render
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.language.fields import NODES
 from omcore.language.query import parse
+from omcore.linux.procfs import start_of
 from omcore.monitor import events, gauges, news
 from omcore.monitor.events import EventFile, Kind, LogLine
 from omcore.protocol import messages
@@ -36,7 +37,6 @@ from omcore.types import (
     Weighed,
     replace,
 )
-from omcore.users.actions import start_of
 from tests import demo
 from tests.io.enginekit import Engine, ash, attached, birch, meet, root, spec, until
 from tests.io.test_gauges import AMD, card

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from omcore.linux import procfs
 from omcore.shim import processes, spans
 from omcore.shim.ahead.line import MOST_PROCESSES
 
@@ -17,34 +18,23 @@ class Mappings:
         self.private: spans.Spans = []  # writable and of no file; one span a mapping
         self.end = 0
         self.rings = False
-        with open(f"/proc/{pid}/maps", encoding="utf-8", errors="replace") as file:
-            for row in file:
-                span, permissions, _, _, inode, *rest = row.split(None, 5)
-                name = rest[0].strip() if rest else ""
-                start, end = (int(word, 16) for word in span.split("-"))
-                self.end = self.end if name == "[vsyscall]" else end
-                self.rings = self.rings or any(ring in name for ring in _RINGS)
-                plain = inode == "0" and (not name or name.startswith(("[heap]", "[anon:")))
-                if plain and permissions == "rw-p" and end - start >= _LEAST_MAPPING:
-                    self.private.append((start, end))
+        for one in procfs.maps(pid):
+            self.end = self.end if one.path == "[vsyscall]" else one.end
+            self.rings = self.rings or any(ring in one.path for ring in _RINGS)
+            plain = not one.inode and (not one.path or one.path.startswith(("[heap]", "[anon:")))
+            if plain and one.permissions == "rw-p" and one.size >= _LEAST_MAPPING:
+                self.private.append((one.start, one.end))
 
 
 def of_small_pages(pid: int) -> spans.Spans:
     """The mappings of a process that can be copied ahead, and in which a fault makes no huge page; raises OSError."""
-    huge, start = set(), b""
-    with open(f"/proc/{pid}/smaps", "rb") as file:
-        for row in file:
-            if not row[:1].isupper():
-                start = row.partition(b"-")[0]
-            elif row.startswith(b"THPeligible:") and row.endswith(b"1\n"):
-                huge.add(int(start, 16))
+    huge = {one.start for one in procfs.smaps(pid) if one.may_get_huge_pages}
     return [span for span in Mappings(pid).private if span[0] not in huge]
 
 
 def _sizes(pid: int, name: str) -> dict[str, int]:
-    with open(f"/proc/{pid}/{name}", encoding="utf-8", errors="replace") as file:
-        rows = [row.split() for row in file if row.endswith(" kB\n") and not row.startswith("Name:")]
-    return {row[0].rstrip(":"): int(row[1]) << 10 for row in rows}
+    rows = procfs.parse_rows(procfs.read(pid, name))
+    return {row: int(value[:-3]) << 10 for row, value in rows if value.endswith(" kB") and row != "Name"}
 
 
 def written_unseen(pid: int, mappings: Mappings) -> bool:

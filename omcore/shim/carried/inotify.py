@@ -25,14 +25,12 @@ _MAGIC = (0x55105940).to_bytes(4, "little") + (0x57004059).to_bytes(4, "little")
 def watched(pids: Iterable[int]) -> set[Key]:
     """Device and inode of every file that these processes watch."""
     found: set[Key] = set()
-    for pid in pids:
-        try:
-            for fd in os.listdir(f"/proc/{pid}/fd"):
-                if os.readlink(f"/proc/{pid}/fd/{fd}") in ("anon_inode:inotify", "anon_inode:[inotify]"):
-                    with open(f"/proc/{pid}/fdinfo/{fd}", "rb") as file:
-                        found.update(_numbers(file.read()))
-        except OSError:
-            continue
+    for pid, fd, link in procfs.descriptors(pids):
+        if link in ("anon_inode:inotify", "anon_inode:[inotify]"):
+            try:
+                found.update(_numbers(procfs.read(pid, f"fdinfo/{fd}")))
+            except OSError:
+                continue  # closed meanwhile
     return found
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import struct
 
+from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import short_calls
@@ -209,8 +210,7 @@ class _Beginnings:
         """When a thread last ran; the present if the kernel does not tell."""
         now = self._clock.now()
         try:
-            with open(f"/proc/{thread}/stat", encoding="utf-8", errors="replace") as file:
-                processor = int(file.read().rpartition(")")[2].split()[36])
+            processor = procfs.stat(thread).field(39)
             if processor not in self._behind:
                 os.sched_setaffinity(0, {processor})
                 mine = _ran(0)  # first: a delay between the two readings must not shorten a wait
@@ -376,7 +376,6 @@ def _padded(value: int, size: int) -> bytes:
 
 def _signalled(thread: int) -> bool:
     """Whether an unblocked signal is pending for a thread, in which case EINTR is right."""
-    with open(f"/proc/{thread}/status", encoding="utf-8", errors="replace") as file:
-        fields = dict(line.split(":", 1) for line in file if line.startswith(("Sig", "Shd")))
+    fields = procfs.status(thread)
     pending, blocked = (int(fields[name], 16) for name in ("SigPnd", "SigBlk"))
     return bool((pending | int(fields["ShdPnd"], 16)) & ~blocked & ~_OUR_STOP)

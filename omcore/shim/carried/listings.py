@@ -12,7 +12,7 @@ import stat
 import zlib
 from itertools import islice
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.shim import processes
 
 TYPE_CHECKING = False
@@ -60,8 +60,7 @@ def _sums(pid: int, fd: int) -> tuple[int, int] | None:
     try:
         if not stat.S_ISDIR((info := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
             return None
-        with open(f"/proc/{pid}/fdinfo/{fd}", "rb") as file:
-            position = int(file.readline().split()[1])
+        position = int(procfs.fdinfo(pid, fd)["pos"])
         if not position:
             return None
         own = os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

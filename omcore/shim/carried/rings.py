@@ -191,13 +191,11 @@ def _set_up(agent: Agent, ring: Ring, until: float) -> int:
 
 def _fill_gaps(agent: Agent) -> None:
     """Reserve all free addresses of a process until the agent leaves; that takes no memory."""
-    with open(f"/proc/{agent.pid}/maps", "rb") as file:
-        spans = [line.split()[0].split(b"-") for line in file if not line.endswith(b" [vsyscall]\n")]
     free = _LOWEST
-    for start, end in spans:
-        if int(start, 16) > free:
-            agent.map(free, int(start, 16) - free, 0, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
-        free = max(free, int(end, 16))
+    for mapping in procfs.maps(agent.pid):
+        if mapping.start > free and mapping.path != "[vsyscall]":
+            agent.map(free, mapping.start - free, 0, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+        free = max(free, mapping.end)
 
 
 def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:

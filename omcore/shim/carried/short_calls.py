@@ -12,7 +12,7 @@ import os
 import stat
 import struct
 
-from omcore.linux import ptrace
+from omcore.linux import procfs, ptrace
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.shim.processes import peek, poke
 
@@ -93,8 +93,7 @@ def _waits_for_all(thread: int, number: int, arguments: list[int]) -> bool:
     device = stat.S_ISCHR(file.st_mode)
     if number == _READ:
         return device and file.st_rdev in _ENDLESS
-    with open(f"/proc/{thread}/fdinfo/{fd}", "rb") as info:
-        mode = next(int(line.split()[1], 8) for line in info if line.startswith(b"flags:"))
+    mode = int(procfs.fdinfo(thread, fd)["flags"], 8)
     if mode & os.O_NONBLOCK or flags.get(number, 0) & (_DONTWAIT | _PEEK):
         return False
     if number == _RECVFROM:
@@ -119,9 +118,7 @@ def _vectors(thread: int, number: int, arguments: list[int]) -> Vectors:
 
 def _take_room(thread: int, size: int) -> int:
     """Return the address of so many unused bytes.  None is used twice: a handler may yet return into old code."""
-    with open(f"/proc/{thread}/maps", "rb") as file:
-        starts = [int(row[0].split(b"-")[0], 16) for row in map(bytes.split, file) if row[1] == b"r-xp" and not row[5:]]
-    for start in starts:
+    for start in [one.start for one in procfs.maps(thread) if one.permissions == "r-xp" and not one.path]:
         mark, used = _HEAD.unpack(peek(thread, start, _HEAD.size))
         if mark == _MARK and used + size <= _ROOM:
             poke(thread, start, _HEAD.pack(_MARK, used + size))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.shim import processes
 
 TYPE_CHECKING = False
@@ -43,8 +43,7 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
         try:
             # The kernel counts here what ran out unread, as it does when the program reads it.
             left, every = syscalls.timer(fd)
-            with open(f"/proc/self/fdinfo/{fd}", encoding="ascii") as file:
-                fields = dict(line.split(":", 1) for line in file if ":" in line)
+            fields = procfs.fdinfo("self", fd)
             kind, flags, ticks = int(fields["clockid"]), int(fields["settime flags"], 8), int(fields["ticks"])
             if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
                 left = every

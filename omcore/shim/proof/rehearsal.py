@@ -10,11 +10,10 @@ from __future__ import annotations
 import os
 
 from omcore.shim import images as podimages
-from omcore.shim.ahead import line
 
 _PLACE = "rehearsal"
 _LEFT_OUT = ("filelocks.img", "fifo-data.img")
-_ONLY_READ = ("pages-", "ghost-file-", line.STORE)  # the others may be rewritten, while the originals are being sent
+_ONLY_READ = ("pages-", "ghost-file-")  # the others may be rewritten, while the originals are being sent
 _HEADER = 8  # two magic numbers
 _REMAP_TYPE, _LINKED = 3, 0  # of remap_file_path_entry in CRIU's images/remap-file-path.proto
 _LOCK_KIND, _LEASE = 1, 8  # of file_lock_entry in images/file-lock.proto

@@ -1,0 +1,25 @@
+"""Refuses options of a move that do not go together, or that a node cannot honour."""
+
+from __future__ import annotations
+
+from omcore.errors import Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.registry import Jobs
+from omcore.types import KNOWS_PROOF, NodeId
+
+
+def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> None:
+    """Raise `Refused` with the option to leave out."""
+    if terms.park and (terms.lazy or jobs.permissions.system):
+        why = "memory that follows is in two places" if terms.lazy else "one engine serves all users"
+        raise Refused(f"Where {why} no images are parked.", "Move it without --park-images.")
+    if terms.park and home.meta.checkpoints:  # it could begin again from both
+        raise Refused(f"{home.meta.name} has checkpoints in place of parked images.", "Leave --park-images out.")
+    if terms.pace.verify and terms.lazy:
+        raise Refused("A lazy move commits before its memory has arrived.", "Add --plain, or leave out --verify.")
+    cluster = jobs.context.cluster
+    for node in {home.owner, dest} - {jobs.context.me} if terms.pace.verify else ():
+        if node in cluster.infos and cluster.infos[node].knows < KNOWS_PROOF:
+            name = cluster.name(node)
+            raise Refused(f"The omview on {name} is too old to verify a move.", f"Update omview on {name}.")
