@@ -141,6 +141,10 @@ ROWS = (
         "in an ordinary user's job, a closed, mapped file whose only remaining name is in another directory",
         "The mapping becomes a copy, unless the job has the file open by that name.",
     ),
+    unseen(
+        "the robust mutexes that a job holds in a shared file, if it is lost or discarded while it is frozen",
+        "They stay locked, because a frozen copy must not release them.",
+    ),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",
