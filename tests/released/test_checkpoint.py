@@ -1,0 +1,73 @@
+"""A job goes on with today's omview from the checkpoints that the last release took and stored."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+
+import pytest
+
+from tests.e2e.conftest import shared
+from tests.e2e.kit import OMVIEW, SECONDS
+from tests.released.test_mixed_cluster import LATEST, install, mixed
+
+__all__ = ["mixed", "shared"]
+pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
+
+PROGRAM = """
+import os, time
+given, log, table = open("input"), open("log", "ab", 0), open("table", "wb", 0)
+secret = os.urandom(8).hex()
+for word in ("one", "two", "three"):
+    log.write(word.encode()), table.write(word.encode())
+    print(word, secret, flush=True)
+    while not os.path.exists("after-" + word):
+        time.sleep(0.02)
+print(given.read())
+"""
+
+
+def test_a_checkpoint_of_the_last_release_is_restored(mixed):
+    released, work = install(mixed, LATEST), mixed.shared / "checkpointed"
+    work.mkdir()
+    (work / "input").write_text("data")
+
+    def old(*words):
+        said = mixed.on("node1", "env", "-C", str(work), *released, *words)
+        assert said.returncode == 0, said.stderr
+        return said.stdout
+
+    def printed(word):
+        deadline = time.monotonic() + SECONDS
+        while word not in (said := old("logs", "sim")):
+            assert time.monotonic() < deadline, said
+        return said
+
+    mixed.omview("node1", "serve", "--stop")
+    old("serve", "--daemon")
+    old("run", "-d", "--name", "sim", "--checkpoint", "1h", "--restart", "ask", "--", "python3", "-c", PROGRAM)
+    secret = printed("one").split()[1]
+    old("checkpoint", "sim")
+    assert "of changes" in old("checkpoint", "sim")
+    number = str(json.loads(old("checkpoints", "--json"))[0]["number"])
+    (work / "after-one").touch()
+    printed("two")
+    mixed.close()
+    (mixed.shared / f"door-{mixed.name}-node1").unlink(missing_ok=True)
+    subprocess.run([*OMVIEW, "lab", "off", "--name", mixed.name, "node1"], check=True)
+    assert mixed.omview("node1", "serve", "--daemon").returncode == 0
+    mixed.until("sim", state="lost")
+    assert "node1" in json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0]["goes_on"]
+
+    (work / "input").write_text("news")
+    assert "input may have changed" in mixed.omview("node1", "restore", "--yes", "sim").stderr
+    (work / "input").write_text("data")
+    said = mixed.omview("node1", "restore", "--yes", "--at", number, "--as-is", "sim")
+    assert said.returncode == 0, said.stderr
+    assert mixed.omview("node1", "checkpoint", "sim").returncode == 0
+    for word in ("two", "three"):
+        (work / f"after-{word}").touch()
+    lines = mixed.omview("node1", "logs", "--follow", "sim").stdout.split()
+    assert lines == ["one", secret, "two", secret, "three", secret, "data"]
+    assert (work / "log").read_text() == (work / "table").read_text() == "onetwothree"
