@@ -105,7 +105,8 @@ class Attach:
 
     async def _attach(self, caller: Caller, request: requests.Attach) -> None:
         job = self._here(request.job, caller.actor)
-        await caller.channel.send(requests.Attached(job.id, job.terminal.next_typed, job.meta.tty, job.meta.name))
+        typed, shown = job.terminal.next_typed, job.terminal.shown if job.meta.checkpoints else {}
+        await caller.channel.send(requests.Attached(job.id, typed, job.meta.tty, job.meta.name, shown=shown))
         if request.rows and request.cols and job.meta.tty:
             job.streams.resize(request.rows, request.cols)
         await self.sit(job, caller.channel, request.offsets, REPLAY if job.meta.tty else 0)

@@ -216,7 +216,7 @@ class Attachment:
         for name in self._broken:
             self._close_output(name)
         for name in () if first and self._own else ORDER:
-            self._writer(name).catch_up()
+            self._writer(name).catch_up(item.shown.get(name, 0) if first else 0)
         for number in self._early:
             self._stream_signal(number)
         self._early.clear()

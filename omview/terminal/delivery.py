@@ -11,6 +11,7 @@ import os
 import stat
 import time
 
+from omcore.protocol.codec import CHUNK
 from omview.terminal.output_file import OutputFile
 from omview.terminal.repeats import Repeats
 
@@ -25,6 +26,8 @@ class Delivery:
         self._fd = fd
         self._file = file
         self._repeats = repeats
+        self._shown = 0
+        self._found_bytes = os.fstat(fd).st_size if file else 0
 
     @property
     def differs(self) -> bool:
@@ -32,6 +35,9 @@ class Delivery:
         return self._repeats is not None and self._repeats.differs
 
     def write(self, offset: int, data: bytes) -> None:
+        if (shown := self._shown) and self._file and self._repeats:
+            self._shown = 0
+            self._expect_own_end(self._repeats, offset, shown)
         self._write(self._repeats.take(offset, data) if self._repeats else data)
 
     def rewind(self, offset: int) -> None:
@@ -43,10 +49,23 @@ class Delivery:
         else:
             self._repeats.rewind(offset)
 
-    def catch_up(self) -> None:
-        """See `Repeats.catch_up`."""
+    def catch_up(self, shown: int = 0) -> None:
+        """See `Repeats.catch_up`.  An earlier `omview run` or `attach` has written the stream up to `shown`."""
+        self._shown = self._shown or shown
         if self._repeats:
             self._repeats.catch_up()
+
+    def _expect_own_end(self, repeats: Repeats, offset: int, shown: int) -> None:
+        """After `run >out` and a restart, `attach >>out` gets bytes with which the file may end already."""
+        if offset >= shown or not self._found_bytes:
+            return
+        repeats.begin_at(offset)
+        with contextlib.suppress(OSError), open(f"/proc/self/fd/{self._fd}", "rb") as file:
+            file.seek(self._found_bytes - (shown - offset))
+            while repeats.delivered < shown and (piece := file.read(min(CHUNK, shown - repeats.delivered))):
+                repeats.take(repeats.delivered, piece)
+        repeats.differs |= repeats.delivered != shown
+        repeats.rewind(offset)
 
     def finish(self) -> None:
         """The stream has ended."""

@@ -33,9 +33,9 @@ class Writer(threading.Thread):
         """Queue `Delivery.rewind`."""
         self._steps.put((partial(self.delivery.rewind, offset), 0))
 
-    def catch_up(self) -> None:
+    def catch_up(self, shown: int) -> None:
         """Queue `Delivery.catch_up`."""
-        self._steps.put((self.delivery.catch_up, 0))
+        self._steps.put((partial(self.delivery.catch_up, shown), 0))
 
     async def finish(self) -> None:
         """Wait until all is delivered, and end the thread."""

@@ -90,3 +90,14 @@ def test_a_terminal_shows_the_output_again():
     assert not delivery.differs
     os.close(master)
     os.close(terminal)
+
+
+@pytest.mark.parametrize(("found", "differs"), [(b"one two ", False), (b"", False), (b"one TWO ", True), (b"o", True)])
+def test_a_file_that_an_earlier_terminal_wrote_is_continued(tmp_path, found, differs):
+    (path := tmp_path / "out").write_bytes(found)
+    with open(path, "ab", 0) as file:
+        delivery = Deliveries().open("out", file.fileno())
+        delivery.catch_up(shown=8)
+        delivery.write(4, b"two three")
+    assert path.read_bytes() == (found + b"two three" if differs or not found else b"one two three")
+    assert delivery.differs == differs

@@ -26,16 +26,17 @@ def print(value, flush):
 """
 
 
-async def restarted(ash, birch, work, redirection, setup, steps):
+async def restarted(ash, birch, work, redirection, setup, steps, restart="auto"):
     """Run the steps with a checkpoint before them, lose them, and let them happen again; returns the status."""
     await meet(ash, birch)
     (runtime := ash.places.runtime.parent / "xdg").mkdir(mode=0o700)
     (runtime / "omview").mkdir(mode=0o700)
     os.link(ash.places.socket, runtime / "omview/engine.sock")
     places = {f"XDG_{name}_HOME": str(runtime / name) for name in ("STATE", "CONFIG", "DATA")}
-    line = f'set -o pipefail; "$0" -m omview run --on birch --checkpoint 1h -- "$0" -S -c "$1" {redirection}'
+    options = f"--name sim --on birch --checkpoint 1h --restart {restart}"
+    line = f'set -o pipefail; "$0" -m omview run {options} -- "$0" -S -c "$1" '
     shell = await asyncio.create_subprocess_exec(
-        *("bash", "-c", line, sys.executable, STEPPER.format(setup=setup)),
+        *("bash", "-c", line + redirection, sys.executable, STEPPER.format(setup=setup)),
         cwd=work,
         env={**os.environ, **places, "XDG_RUNTIME_DIR": str(runtime)},
         stdin=asyncio.subprocess.PIPE,
@@ -84,3 +85,10 @@ async def test_a_pipe_that_got_other_bytes_fails_the_command(ash, birch, work):
     assert await restarted(ash, birch, work, "2>err | cat >out", NOISE, ["1", "chance.getrandbits(60)"]) == 1
     assert "the reader gets both versions" in (work / "err").read_text()
     assert len((work / "out").read_text().split()) == 4
+
+
+@pytest.mark.long
+async def test_attach_continues_the_file_of_a_run_that_gave_up(ash, birch, work):
+    then = '"$0" -m omview restore --yes sim && "$0" -m omview attach sim >>out'
+    assert await restarted(ash, birch, work, f">out || {{ {then}; }}", "", ["1", "2"], "ask") == 0
+    assert (work / "out").read_text() == "ready\n1\n2\n"

@@ -148,6 +148,7 @@ class Terminal:
         self.logs = {name: LogFile(directory / name, keep_bytes, floor) for name, floor in floors}
         self._seats: dict[Viewer, _Seat] = {}
         self._seen = {name: log.end for name, log in self.logs.items()}
+        self._seen_before = dict.fromkeys(STREAMS, 0)  # a rewind
         self._acked = dict.fromkeys(STREAMS, 0)
         self._synced = dict.fromkeys(STREAMS, 0)
         self._pending: deque[tuple[int, bytes]] = deque()
@@ -211,10 +212,16 @@ class Terminal:
         log.rewind(offset)
         for seat in self._seats.values():
             self._take_back(seat, stream)
+        self._seen_before[stream] = self.shown[stream]
         self._seen[stream] = min(self._seen[stream], offset)
         self._acked[stream] = min(self._acked[stream], offset)
         self._synced[stream] = min(self._synced[stream], offset)
         return again
+
+    @property
+    def shown(self) -> dict[str, int]:
+        """How far each stream has been written by a deputy, also before it was rewound."""
+        return {name: max(seen, self._seen_before[name]) for name, seen in self._seen.items()}
 
     def _take_back(self, seat: _Seat, stream: str) -> None:
         end = self.logs[stream].end

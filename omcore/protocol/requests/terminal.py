@@ -48,6 +48,7 @@ class Attached(msgspec.Struct, frozen=True):
     tty: tuple[int, ...]  # which of 0, 1, 2 are the pod's pty
     name: str = ""
     descriptors: bool = False  # the engine knows `RunSpec.descriptors`
+    shown: dict[str, int] = {}  # how far terminals before have got each stream; after a restart some of it comes again
 
 
 class Output(msgspec.Struct, frozen=True):
