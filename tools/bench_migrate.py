@@ -4,11 +4,11 @@ Moves a program that touches its memory all the time and measures its own stands
 lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`tools/bare_hop.py`: dump, sendfile,
 restore).  Prints both, and ends with 1 if a promise is broken.
 
-bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [--rounds N]
+bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
-a shim's memory
+a shim's memory; the freeze beside that of the latest release
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import argparse
 import json
 import os
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -25,6 +26,7 @@ from pathlib import Path
 
 from omcore import lab
 from tests.pipes import wide_pipes
+from tests.released.unpack import LATEST, unpack
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, gaps, hosts, wait_for
 from tools.tui_cost import pss_mib, tree
 
@@ -43,6 +45,7 @@ LAZY_MIB, LAZY_S, LAZY_ROUNDS = 1024, 0.4, 5
 BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 10.0
 IDLE_MIB, IDLE_S = 256, 0.15
 AHEAD_ROUNDS = 5
+GROWTH, GROWTH_S = 0.1, 0.01  # by which the freeze may exceed the latest release's: whichever is more
 QUIET_IDLE = 1.5  # cores; two of them are needed by what is measured
 QUIET_S = 10.0
 
@@ -95,6 +98,34 @@ def freeze(megabytes: int, rounds: int) -> list[Number]:
             made.bare_hop(count % 2, [pid])
             bare.append(last_gap(log.read_text, count + 1))
     return [beside(f"freeze of a job of {megabytes} MiB", ours, bare, SIZES[megabytes][0])]
+
+
+def beside_release(megabytes: int, rounds: int) -> list[Number]:
+    """Freeze of one job, turn by turn in a lab of today's engines and in one of the latest release."""
+    numbers = []
+    with (
+        tempfile.TemporaryDirectory(dir=Path.home()) as room,
+        hosts(LAB, 2) as today,
+        hosts(f"{LAB}-release", 2) as release,
+    ):
+        if (old := unpack(LATEST, Path(room))) is None:
+            raise SystemExit("the latest release is taken from the history of git, which is not here")
+        subprocess.run([PYTHON, "-m", "compileall", "-q", room], check=True)
+        for node in ("node1", "node2"):
+            release.on(node, OMVIEW, "serve", "--stop")
+            release.on(node, *old, "serve", "--daemon")
+        wait_for(lambda: release.on("node1", OMVIEW, "nodes", "--json").count('"up"') == 2)
+        for made in (today, release):
+            start_job(made, "writer", megabytes, "0", program="page_writer.py")
+        kinds = {"plain": ["--no-ahead"], **({"copied ahead": []} if megabytes >= IDLE_MIB else {})}
+        for turn, (kind, options) in enumerate(kinds.items()):
+            counts = range(turn * rounds, (turn + 1) * rounds)
+            hops = [[_hop(made, count, *options)[0] for made in (today, release)] for count in counts]
+            now, before = (statistics.median(freezes) for freezes in zip(*hops, strict=True))
+            why = f"{LATEST} {before:.3f} s; {(now - before) * 1000:+.0f} ms, n={rounds}"
+            limit = before + max(GROWTH * before, GROWTH_S)
+            numbers.append(Number(f"freeze, {megabytes} MiB {kind}", now, limit, "s", why))
+    return numbers
 
 
 def _hop(made: Hosts, count: int, *options: str) -> tuple[float, float]:
@@ -264,7 +295,7 @@ def _is_shim(pid: int) -> bool:
 
 def main() -> int:
     """Measure what was asked for; each line is printed as soon as it is known."""
-    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim"]
+    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim", "release"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", metavar="WHAT", help=" ".join(known))
     parser.add_argument("--rounds", type=int, default=0, help="pairs of hops (at least 5 to mean anything)")
@@ -280,6 +311,8 @@ def main() -> int:
             numbers = shim()
         elif measure := {"ahead": ahead, "idle": idle, "speed": speed}.get(what):
             numbers = measure(asked.rounds or AHEAD_ROUNDS)
+        elif what == "release":
+            numbers = [number for size in SIZES for number in beside_release(size, asked.rounds or SIZES[size][1])]
         elif what == "lazy":
             numbers = lazy(asked.rounds or LAZY_ROUNDS)
         elif what == "ten":

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,11 +11,10 @@ import pytest
 
 from tests.e2e.conftest import lab_of_three, shared
 from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.released.surface import ROOT
+from tests.released.unpack import FIRST, LATEST, unpack
 
 __all__ = ["shared"]
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
-FIRST, LATEST = "5f3bac1", "9fb4ecb"  # the releases
 
 
 @pytest.fixture
@@ -26,22 +24,7 @@ def mixed(shared: Path) -> Iterator[Cluster]:
 
 
 def install(mixed: Cluster, commit: str) -> tuple[str, ...]:
-    """Unpack a commit beside our libraries; returns its `omview`."""
-    packed = subprocess.run(["git", "-C", ROOT, "archive", commit, "omcore", "omview"], capture_output=True)
-    if packed.returncode:
-        pytest.skip("it takes the history of git")
-    place = mixed.shared / commit
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", place], check=True)
-    (packages,) = place.glob("lib/*/site-packages")
-    (packages / "libraries.pth").write_text(pytest.__path__[0] + "/..")
-    subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
-    if commit == LATEST:
-        (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
-    if commit == "HEAD":
-        (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
-        with open(packages / "omcore/protocol/codec.py", "a") as file:
-            file.write("PROTO += 1")
-    return str(place / "bin/python"), "-P", "-m", "omview"
+    return unpack(commit, mixed.shared / commit) or pytest.skip("it takes the history of git")
 
 
 def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:

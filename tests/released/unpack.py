@@ -1,0 +1,27 @@
+"""Another commit of omview, ready to run."""
+
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+FIRST, LATEST = "5f3bac1", "9fb4ecb"  # the releases
+
+
+def unpack(commit: str, place: Path) -> tuple[str, ...] | None:
+    """Unpack a commit beside our libraries; returns its `omview`, or None without the history of git."""
+    packed = subprocess.run(["git", "-C", ROOT, "archive", commit, "omcore", "omview"], capture_output=True)
+    if packed.returncode:
+        return None
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", place], check=True)
+    (packages,) = place.glob("lib/*/site-packages")
+    (packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
+    subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
+    if commit == LATEST:
+        (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
+    if commit == "HEAD":
+        (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
+        with open(packages / "omcore/protocol/codec.py", "a") as file:
+            file.write("PROTO += 1")
+    return str(place / "bin/python"), "-P", "-m", "omview"
