@@ -109,6 +109,8 @@ class DrainPlan:
                 one.state, one.dest = Leaving.WAITS, None
                 one.why = f"it {held.ending.note or 'has ended; its output and its files in /tmp have not left yet'}"
                 one.hint = f"To keep the files on this node's disk: omview kill -s KILL {one.name}"
+                if not self._context.is_up(one.home):
+                    one.hint = f"Start its home again, or do without it: omview resolve {one.name} takeover"
                 waiting.append(one)
         return waiting
 

@@ -134,6 +134,19 @@ def test_a_directory_that_was_replaced_at_home_returns_only_for_new_files(trip):
     assert os.listdir(trip.kept) == []
 
 
+def test_names_of_equal_files_are_joined_and_parted_as_the_job_did(trip):
+    trip.leave("echo same | tee a b c >/dev/null; ln c d; touch -d @1 a b c")
+    trip.run(trip.away, "ln -f a b; cp -p c new; mv new c; chmod 600 c")
+    assert trip.end() == []
+    a, b, c, d = ((trip.home / name).stat() for name in "abcd")
+    assert (a.st_ino == b.st_ino, c.st_ino == d.st_ino, c.st_mode & 0o777, d.st_mode & 0o777) == (
+        True,
+        False,
+        0o600,
+        0o644,
+    )
+
+
 def test_no_file_gains_setuid_and_the_user_is_told(trip):
     trip.leave("echo old > old; echo had > had; chmod 4755 had")
     trip.run(trip.away, "echo new > new; chmod 6755 new old")

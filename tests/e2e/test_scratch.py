@@ -123,18 +123,22 @@ def test_a_job_ends_although_home_has_no_room_for_one_of_its_files(cluster):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it mounts a file system")
 @pytest.mark.parametrize(
-    ("obstacle", "why"),
-    [("-o ro", "node1 cannot receive them: Read-only"), pytest.param("-o size=8k", "", marks=pytest.mark.long)],
+    ("node", "obstacle", "why"),
+    [
+        ("node1", "-o ro", "node1 cannot receive them: Read-only"),
+        pytest.param("node1", "-o size=8k", "", marks=pytest.mark.long),  # each transfer fails
+        pytest.param("node2", "-o size=8k", "No space left", marks=pytest.mark.long),  # no image can be written
+    ],
 )
-def test_files_that_home_cannot_receive_are_kept_where_the_job_ended(cluster, obstacle, why):
+def test_files_that_home_cannot_receive_are_kept_where_the_job_ended(cluster, node, obstacle, why):
     job, _ = started(cluster, "refused", "echo up; read; seq 9999 >/tmp/refused; exit 7")
     cluster.migrate("refused", "node2")
-    (images,) = cluster.on("node1", "sh", "-c", "echo /dev/shm/omview-*").stdout.split()
-    assert cluster.on("node1", "sh", "-c", f"mount -t tmpfs {obstacle} none {images}").returncode == 0
+    (images,) = cluster.on(node, "sh", "-c", "echo /dev/shm/omview-*").stdout.split()
+    assert cluster.on(node, "sh", "-c", f"mount -t tmpfs {obstacle} none {images}").returncode == 0
     try:
         status, _, err = finish_with_a_line(job)
     finally:
-        cluster.on("node1", "umount", "-l", images)
+        cluster.on(node, "umount", "-l", images)
     assert status == 7
     assert re.search(f"did not come home, and are kept on node2 in .*{why}", err.decode())
     assert kept_in(err) == {"/tmp/refused": "".join(f"{n}\n" for n in range(1, 10000))}
