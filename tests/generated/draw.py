@@ -76,7 +76,13 @@ class Drawer:
         if chance.random() < 0.3:
             self.steps.append(("rollback", chance.choice(NODES), chance.choice(list(POINTS))))
         else:
-            self.steps.append(("move", chance.choice(NODES), chance.choice(("plain",) * 9 + ("lazy", "busy", "busy"))))
+            self.steps.append(
+                (
+                    "move",
+                    chance.choice(NODES),
+                    chance.choice(("plain",) * 6 + ("verified",) * 3 + ("lazy", "busy", "busy")),
+                )
+            )
 
     def parts(self):
         chance = self.random

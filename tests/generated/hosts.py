@@ -1,7 +1,6 @@
 """The lab in which cases run: starts programs on its first host, asks that host's engine, and causes failures."""
 
 import asyncio
-import errno
 import os
 import signal
 import socket
@@ -156,23 +155,20 @@ class Hosts:
         return "".join(log.read_text(errors="replace")[-400:] for log in logs)
 
     @asynccontextmanager
-    async def failing(self, point, kill):
-        """Let whoever reaches the fault point get an I/O error, or be killed; yields a list of those it met."""
-        met = []
+    async def failing(self, point, node, fail):
+        """Call `fail(pid)` for whoever reaches the fault point on this node, and give that process its answer."""
 
         async def answer(reader, writer):
-            hit = (await reader.readline()).decode().partition(" ")[0] == point
-            if hit:
-                met.append(point)
-            if hit and kill:
+            said = "go"
+            if (await reader.readline()).decode().split() == [point, node]:
                 who = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-                os.kill(struct.unpack("3i", who)[0], signal.SIGKILL)
-            writer.write(b"%d" % errno.EIO if hit else b"go")
+                said = await fail(struct.unpack("3i", who)[0])
+            writer.write(str(said).encode())
             writer.close()
 
         server = await asyncio.start_unix_server(answer, self._door)
         try:
-            yield met
+            yield
         finally:
             server.close()
             with suppress(FileNotFoundError):

@@ -19,7 +19,8 @@ unstable   plain runs differ from each other, or fail: a fault of the generator
 """
 IDLE = re.compile(r'"(E[A-Z]+|nobody|stopped|ended|empty|exists)"|\{.*')
 """Answers of operations that most likely changed nothing."""
-COMPARED = re.compile(r"differ\w* from|is not (what|as) ")
+COMPARED = re.compile("would not be the same")
+"""The words of `CopyDiffers`, whose class does not reach a client through a rollback."""
 
 
 def examine(hosts, steps, patience_s):

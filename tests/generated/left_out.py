@@ -11,6 +11,11 @@ def comparable(steps):
     return kept
 
 
+def environment(steps):
+    """docs/what-is-carried.md: a job keeps its start times only if it asks, or is known to need them."""
+    return {"OMVIEW_START_TIMES": "1"} if any(step[1:2] == ("same_start",) for step in steps) else {}
+
+
 def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
     """Faults of children that have left their job.  Take a rule out when its fault is fixed.
 

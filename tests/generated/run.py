@@ -1,6 +1,7 @@
 """Runs a case once: plainly, or as a job to which its events happen."""
 
 import asyncio
+import errno
 import fcntl
 import itertools
 import json
@@ -16,8 +17,9 @@ from pathlib import Path
 
 from omcore.errors import EngineUnreachable, NotMovable, OmError, Refused
 from omcore.protocol.requests import Restore
-from omcore.types import JobState
+from omcore.types import JobState, Pace
 from tests.generated.hosts import ARGUMENT, below, status_of
+from tests.generated.left_out import environment
 from tests.generated.program.paths import content, described, remove_tree
 from tests.generated.steps import NODES, POINTS, is_operation, with_ending, within
 
@@ -92,6 +94,7 @@ class Plain:
 
         def prepare():
             os.chdir(self.directory / "work")
+            os.environ.update(environment(self.steps))
             os.dup2(orders, 0)
             appending = os.O_APPEND if "append" in self.options else 0
             os.dup2(os.open("../output", os.O_WRONLY | appending) if self._in_file else output, 1)
@@ -181,7 +184,6 @@ class Job(Plain):
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
-        self.losses = set()  # the codes of what `can-move` said would be lost
         self._parts = {}  # process: (its PID, its job)
         self._id, self._saved = None, False
 
@@ -230,7 +232,9 @@ class Job(Plain):
     def _move(self, node, how):
         client, to = self.hosts.client, self._other(self._id, node)
         how = "plain" if how == "lazy" and os.getuid() else how  # only root's jobs move lazily
-        request = client.migrate(self._id, to, lazy=how == "lazy")
+        how = "plain" if how == "verified" and not hasattr(Pace(), "verify") else how  # an older checkout
+        pace = Pace(verify=True) if how == "verified" else Pace()
+        request = client.migrate(self._id, to, pace=pace, lazy=how == "lazy")
         self._try("move" if how == "plain" else f"move {how}", self._busy(request) if how == "busy" else request)
 
     async def _busy(self, request):
@@ -243,13 +247,24 @@ class Job(Plain):
 
     def _rollback(self, node, point):
         to, caused = self._other(self._id, node), []
+        where = self._node_of(self._id) if POINTS[point].startswith("source") else to  # a source may restore, too
+
+        async def fail(pid):
+            caused.append(pid)
+            if point == "killed":
+                os.kill(pid, signal.SIGKILL)
+            elif point == "restored":
+                try:
+                    await self.hosts.client.cancel_move(self._id)
+                except OmError:  # too late: the original has ended
+                    caused.clear()
+            else:
+                return errno.EIO
+            return "go"
 
         async def request():
-            async with self.hosts.failing(POINTS[point], kill=point == "killed") as met:
-                try:
-                    return await self.hosts.client.migrate(self._id, to)
-                finally:
-                    caused.extend(met)
+            async with self.hosts.failing(POINTS[point], where, fail):
+                return await self.hosts.client.migrate(self._id, to)
 
         self._try(f"rollback {point}", request(), caused)
 

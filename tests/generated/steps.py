@@ -2,7 +2,7 @@
 
 start terminal            an option of the start: terminal, file, append (its output), descriptor, nohup
 /a map_anonymous 3 2 shared 5
-move node2 plain          also lazy, or busy: the next operations run meanwhile
+move node2 plain          also verified, lazy, or busy: the next operations run meanwhile
 rollback node2 restored   a move that fails at one of `POINTS`
 part /a node3             the process leaves its job, or moves on if it has left
 checkpoint
@@ -15,10 +15,10 @@ NODES = ("node1", "node2", "node3")
 POINTS = {
     "dumped": "source.drain.after",
     "sent": "dest.recv.first",
-    "restored": "dest.ready.before_record",
+    "restored": "dest.restore.done",
     "killed": "dest.restore.done",
 }
-"""Where a move is made to fail: by an I/O error, or at the last one by the death of the new pod."""
+"""Where a move is made to fail: the first two by an I/O error, then by a cancel, and by the death of the new pod."""
 
 
 def is_operation(step):

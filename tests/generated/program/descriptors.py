@@ -40,6 +40,7 @@ STATUS_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK
 SIZES = (0, 100, PAGE, 3 * PAGE, 5 * PAGE + 7, 5 * PAGE + 7)
 STREAMS = "pipes sockets epoll"
 ANY, FILE, SOCKET = Uses("fd"), Uses("fd", "file"), Uses("fd", "socket")
+READABLE = Uses("fd", "file reader socket listener event timer signals")
 
 
 def place(made, fd):
@@ -144,10 +145,7 @@ def write(fd, size, data):
     return os.write(fd, pattern(data, size) if kind_of(fd) != "c" else b".") if ready(fd) & select.POLLOUT else "full"
 
 
-@operation(
-    f"files inputs timers signals {STREAMS}", Uses("fd", "file reader socket event timer signals"), (3, 8, 5000),
-    weight=4, traits="thread",
-)  # fmt: skip
+@operation(f"files inputs timers signals {STREAMS}", READABLE, (3, 8, 5000), weight=4, traits="thread")
 def read(fd, size):
     if not ready(fd) & (select.POLLIN | select.POLLHUP | select.POLLERR):
         return "empty"
@@ -195,6 +193,32 @@ def tcp_pair(one, other):
     for made, fd in zip(ends, (one, other), strict=True):
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or time decides when bytes arrive
         place(made.detach(), fd)
+
+
+@operation("sockets", Makes("fd", "listener"), Makes("path", "socket"), tuple(SOCKETS), traits="disk holds")
+def listen(fd, path, kind):
+    with socket.socket(socket.AF_UNIX, SOCKETS[kind]) as made:
+        made.bind(located(path))
+        if kind != "datagram":
+            made.listen(8)
+        place(made.detach(), fd)
+
+
+@operation("sockets", Makes("fd", "socket"), Uses("path", "socket"), weight=3, traits="disk holds")
+def connect(fd, path):
+    for kind in SOCKETS.values():
+        with socket.socket(socket.AF_UNIX, kind | socket.SOCK_NONBLOCK) as made:
+            if (error := attempt(made.connect, located(path))) is None:
+                made.setblocking(True)
+                return place(made.detach(), fd)
+        if error != "EPROTOTYPE":
+            break
+    return error
+
+
+@operation("sockets", Uses("fd", "listener"), Makes("fd", "socket"), weight=4)
+def accept(fd, to):
+    return place(call("accept", fd, 0, 0), to) if ready(fd) & select.POLLIN else "nobody"
 
 
 @operation("sockets", SOCKET, (0, 1, 2))

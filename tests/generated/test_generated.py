@@ -1,0 +1,71 @@
+"""A few generated cases, as root and as an ordinary user; and that the generator finds and shrinks a difference."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from omcore.checkpoint.criu import find_criu
+from tests.generated.as_user import ANY_USER
+from tests.generated.draw import draw
+from tests.generated.left_out import comparable
+from tests.generated.program.table import OPERATIONS
+from tests.generated.steps import is_operation, parse, show
+
+SEEDS = {"root": "1-6", "user": "7-12"}
+
+
+def generate(*words):
+    if find_criu() is None:
+        pytest.skip("no CRIU: make criu")
+    command = [sys.executable, "-m", "tests.generated", *words]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    if "user namespaces" in done.stderr or "iproute2" in done.stderr:
+        pytest.skip(done.stderr)
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.parametrize("who", SEEDS)
+def test_jobs_do_what_plain_runs_do(who):
+    if who == "root" and os.getuid():
+        pytest.skip("needs root")
+    user = ("--user", ANY_USER) if who == "user" and not os.getuid() else ()
+    status, said = generate("--seeds", SEEDS[who], "--shrink", "0", *user)
+    assert status == 0, said
+    assert " in case " not in said, said  # not even a harmless rollback
+    moves = next(line.split() for line in said.splitlines() if line.startswith("  move "))
+    assert int(moves[-3]) > 0, said
+
+
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.long
+def test_a_difference_is_found_and_shrunk():
+    status, said = generate("--replay", "/ pipe 10 11; / umask 77; move node2 plain; / write 11 8 1; / host_name")
+    assert status == 1, said
+    assert "/ host_name: plain node1, job node2\n  --replay 'move node2 plain; / host_name'\n" in said
+
+
+def test_a_seed_is_one_case_and_its_printed_form_is_that_case():
+    for seed in range(100):
+        steps = draw(seed)
+        assert steps == draw(seed) == parse(show(steps))
+
+
+def test_every_operation_and_event_is_drawn():
+    drawn = {step[1] if is_operation(step) else step[0] for seed in range(1000) for step in draw(seed)}
+    wanted = {name for name, one in OPERATIONS.items() if one.topics}
+    assert (wanted | {"start", "move", "rollback", "part", "checkpoint", "restart"}) - drawn == set()
+
+
+def test_only_cases_with_parts_or_restarts_lose_steps():
+    steps = parse("/ fork a bare; / named_pipe tmp/a; move node2 plain; / chmod tmp/a 600; /a chmod tmp/a 644")
+    assert comparable(steps) == steps
+    with_part = [*steps[:2], ("part", "/a", "node2"), *steps[3:]]
+    assert show(comparable(with_part)) == "/ fork a bare; part /a node2; /a chmod tmp/a 644"
+    repeated = parse("checkpoint; / chmod work/a 600; / remove work/a; restart; / chmod work/a 644")
+    assert show(comparable(repeated)) == "checkpoint; / remove work/a; restart; / chmod work/a 644"
