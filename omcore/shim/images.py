@@ -19,6 +19,7 @@ MAX_RELAY = 32 << 20
 _HEADER = 8  # two magic numbers
 _SID, _UID, _GID = 6, 14, 15  # fields of tty_info_entry in CRIU's images/tty.proto
 _THREAD, _CREDENTIALS = 5, 10  # of core_entry, and of thread_core_entry in it, in images/core.proto
+_TABLE = 2  # of task_kobj_ids_entry there
 Fields = list[tuple[int, int | bytes]]
 
 
@@ -164,6 +165,11 @@ def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Field
         )
 
     rewrite(images, core, in_core)
+
+
+def descriptor_table(images: int, pid: int) -> str:
+    """The name of the image that lists a process's descriptors; raises OSError, ValueError or KeyError."""
+    return f"fdinfo-{int(dict(next(iter(messages(images, f'ids-{pid}.img')), ()))[_TABLE])}.img"
 
 
 def sum_of_images(images: int) -> int:

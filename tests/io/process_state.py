@@ -417,5 +417,69 @@ async def process_directories() -> None:
     await same_every_way(PROCESS_DIRECTORIES, [True, False, False, True, True, "ended"])
 
 
+UNNAMED = """
+import mmap, os, select
+place = os.environ["PLACE"]
+os.mkfifo(f"{place}/pipe")
+def events(fd):
+    watcher = select.poll()
+    watcher.register(fd, select.POLLIN)
+    return sum(found for _, found in watcher.poll(0))
+def scene():
+    file, mapped = (os.open(place, os.O_TMPFILE | os.O_RDWR | os.O_NOFOLLOW, 0o640) for _ in range(2))
+    os.pwrite(file, b"behind a hole", 1 << 20)
+    os.write(file, b"first")
+    os.utime(file, (5, 7))
+    again = os.open(f"/proc/self/fd/{file}", os.O_RDONLY)
+    os.ftruncate(mapped, 4096)
+    memory = mmap.mmap(mapped, 4096)
+    memory[0] = 1
+    reader = os.open(f"{place}/pipe", os.O_RDONLY | os.O_NONBLOCK)
+    os.set_blocking(reader, True)
+    yield
+    found = [os.fstat(file).st_mtime, events(reader), os.get_blocking(reader)]
+    os.write(file, b" second")
+    memory[1] = 2
+    for fd in (file, mapped):
+        os.link(str(fd), f"{place}/named", src_dir_fd=(own := os.open("/proc/self/fd", os.O_RDONLY)))
+        with open(f"{place}/named", "rb") as named:
+            found.append(named.read().replace(b"\\0", b""))
+        os.unlink(f"{place}/named")
+        os.close(own)
+    with open(f"{place}/pipe", "wb") as writer:
+        writer.write(b"late")
+    found += [os.read(again, 12), os.read(reader, 9), events(reader)]
+    memory.close()
+    [os.close(fd) for fd in (file, mapped, again, reader)]
+    yield found
+"""
+
+
+async def unnamed_file_and_idle_pipe() -> None:
+    expected = [7.0, 0, True, b"first secondbehind a hole", b"\1\2", b"first second", b"late", 16]
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
+        await same_every_way(UNNAMED, expected, "env", f"PLACE={place}")
+
+
+async def restored_twice() -> None:
+    """A restore rewrites some images, and they must still serve for another."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
+        for program in (UNNAMED, PROCESS_DIRECTORIES):
+            async with home() as here:
+                job = await here.start(["env", f"PLACE={place}", sys.executable, "-c", program + ROUNDS])
+                await lines(job, "up", 1)
+                job.type(b"\n")
+                await lines(job, "up", 2)
+                await job.pod.dump(images := here.images(), 20)
+                for _ in range(2):
+                    await job.pod.retire()
+                    job.pod = await here.pod(job.sink)
+                    await job.pod.restore(images, 20)
+                await job.go_on(job.pod)
+                job.type(b"\n")
+                plain, moved = await lines(job, "found", 2)
+                assert moved == plain
+
+
 if __name__ == "__main__":
     asyncio.run(globals()[sys.argv[1]]())

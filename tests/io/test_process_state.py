@@ -21,6 +21,8 @@ SCENES = {
     "finished_connection": [],
     "half_closed_connection": [LONG],
     "process_directories": [],
+    "unnamed_file_and_idle_pipe": [],
+    "restored_twice": [LONG],
     "java": [LONG, pytest.mark.skipif(not shutil.which("javac"), reason="no Java")],
 }
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]

@@ -30,7 +30,7 @@ from omcore.shim.carried import (
     timers,
     waking,
 )
-from omcore.shim.carried.descriptors import epoll_sets, leases, proc_files, terminal_files
+from omcore.shim.carried.descriptors import epoll_sets, leases, named_pipes, proc_files, terminal_files
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.state import Memory
 from omcore.shim.proof.check import Original
@@ -74,6 +74,7 @@ class CarriedState:
         self._leases: list[leases.Lease] = []
         self._reuse: list[reuse.Row] = []
         self._socket_names: socket_names.Names = {}
+        self._readers: list[named_pipes.Reader] = []
         self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose interrupted call has a deadline
 
@@ -142,6 +143,7 @@ class CarriedState:
             "leases": leases.take_out(images),
             "reuse": self._reuse,
             "socket_names": self._socket_names,
+            "readers": named_pipes.look(images, pids),
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
@@ -183,6 +185,7 @@ class CarriedState:
         self.reports.load(saved.get("reports", {}))
         self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
         self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
+        self._readers = podimages.rows(saved.get("readers", []), named_pipes.SAVED)
         self._starts = saved.get("starts")
 
     def give(self, missing: settings.Missing) -> None:
@@ -191,6 +194,7 @@ class CarriedState:
         reuse.give(self._reuse)
         self.reports.give()
         leases.break_again(self._leases)
+        named_pipes.give(self._readers)
         epoll_sets.give(self._epolls)
         start_times.give(self._starts)
         for thread, wanted in self.settings.items():

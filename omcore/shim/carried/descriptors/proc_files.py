@@ -47,7 +47,7 @@ def correct_names(images: int, pids: list[int]) -> None:
 
 
 class StandIns:
-    """Processes that have the PIDs of ended ones while CRIU opens files in their directories."""
+    """Processes in whose directories CRIU opens files; most have the PID of one that has ended."""
 
     def __init__(self) -> None:
         self._pids: list[int] = []
@@ -63,11 +63,16 @@ class StandIns:
             wanted.update(map(int, podimages.read(images, _NOTE).split()))
         for pid in wanted.difference(used):
             processes.count_from(pid - 1)
-            self._pids.append(_fork_idle())
+            self.hold([])
         left = [one for one in remaps if one.get(_REMAP_KIND) != _OF_PROCESS or one[_REMAP_ID] not in self._pids]
         if len(left) < len(remaps):
             podimages.write(images, _NOTE, " ".join(map(str, wanted)).encode())
             podimages.write_entries(images, _REMAPS, [podimages.message(one.items()) for one in left])
+
+    def hold(self, files: list[int]) -> int:
+        """Start one that has these of our descriptors open, and return its PID."""
+        self._pids.append(_fork_idle(files))
+        return self._pids[-1]
 
     def end(self) -> None:
         """Remove them; the job's files then belong to ended processes again."""
@@ -80,12 +85,15 @@ class StandIns:
                 continue  # a failed restore has emptied the pod
 
 
-def _fork_idle() -> int:
+def _fork_idle(files: list[int]) -> int:
     ready, tell = os.pipe2(os.O_CLOEXEC)
     if (pid := os.fork()) == 0:
         try:
             syscalls.set_dumpable()  # or its files would be root's; nothing of the job runs while it lives
-            os.closerange(0, os.sysconf("SC_OPEN_MAX"))
+            edges = [-1, *sorted(files), os.sysconf("SC_OPEN_MAX")]
+            for low, high in zip(edges, edges[1:], strict=False):
+                if high > low + 1:  # an empty range would close all from there on
+                    os.closerange(low + 1, high)
             os.read(os.pipe()[0], 1)
         finally:
             os._exit(0)

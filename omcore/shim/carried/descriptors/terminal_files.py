@@ -33,7 +33,6 @@ _INFO_ID, _FLAGS, _OWNER, _PATH_ID = 2, 3, 4, 6  # of tty_file_entry in images/t
 _TYPE, _RDEV, _PTY, _DEV = 2, 8, 12, 13  # of tty_info_entry
 _IS_PTY, _IS_EXTERNAL = 1, 5
 _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
-_TABLE = 2  # of task_kobj_ids_entry in images/core.proto
 _NO_POSITION = 2**64 - 1  # in a reg_file_entry (images/regfile.proto), for a file that cannot seek
 _TELLING = os.O_ACCMODE | os.O_NONBLOCK | os.O_APPEND | os.O_ASYNC
 
@@ -99,8 +98,7 @@ def _holders(images: int, pids: Iterable[int]) -> dict[int, list[tuple[int, int]
     for pid in pids:
         if procfs.state(pid) in "ZX":
             continue
-        table = dict(podimages.messages(images, f"ids-{pid}.img")[0])[_TABLE]
-        for row in map(dict, podimages.messages(images, f"fdinfo-{table!r}.img")):
+        for row in map(dict, podimages.messages(images, podimages.descriptor_table(images, pid))):
             if row[_FD_KIND] == _TERMINAL:
                 found.setdefault(int(row[_FD_ID]), []).append((pid, int(row[_FD_NUMBER])))
     return found

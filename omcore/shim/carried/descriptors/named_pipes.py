@@ -1,0 +1,90 @@
+"""Carries a named pipe whose readers wait for the first writer.
+
+CRIU opens each named pipe for writing while it restores it, and the readers then see that a writer has hung up.  So the
+next pod has it open such a pipe as it does a file: for reading only.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import stat
+
+from omcore.linux import procfs
+from omcore.shim import images as podimages
+from omcore.shim import processes
+
+SAVED = 4
+Reader = list[int]
+"""PID, descriptor, whether it blocks, and the size of the pipe."""
+_FILES = "files.img"
+_REGULAR, _FIFO = 1, 3  # fd_types in CRIU's images/fdinfo.proto
+_KIND, _ID, _AS_REGULAR, _AS_FIFO = 1, 2, 3, 17  # fields of file_entry
+_PATH_ID = 3  # of fifo_entry
+_FLAGS, _POSITION, _NO_POSITION = 2, 3, 2**64 - 1  # of reg_file_entry
+_FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
+
+
+def look(images: int, pids: list[int]) -> list[Reader]:
+    """The readers of each named pipe of these stopped processes that is empty and has not had a writer."""
+    if not any(entry.startswith(bytes((_KIND << 3, _FIFO))) for entry in podimages.entries(images, _FILES)):
+        return []
+    pipes: dict[tuple[int, int], list[Reader | None]] = {}
+    for pid, fd, target in procfs.descriptors(pids):
+        if not target.startswith("/") or not stat.S_ISFIFO((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
+            continue
+        named = not target.endswith(procfs.DELETED)
+        pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd) if named else None)
+    return [reader for readers in pipes.values() if all(readers) for reader in readers if reader]
+
+
+def _waiting(pid: int, fd: int) -> Reader | None:
+    file = processes.borrow(pid, fd)
+    if file < 0:
+        return None
+    try:
+        flags, watcher = fcntl.fcntl(file, fcntl.F_GETFL), select.poll()
+        watcher.register(file, select.POLLIN)
+        if flags & (os.O_ACCMODE | os.O_PATH) != os.O_RDONLY or watcher.poll(0):
+            return None
+        return [pid, fd, int(not flags & os.O_NONBLOCK), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)]
+    finally:
+        os.close(file)
+
+
+def prepare(images: int, readers: list[Reader]) -> None:
+    """Call before the restore; raises OSError, ValueError or KeyError."""
+    if not readers:
+        return
+    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, _FILES))}
+    places: dict[str, set[int]] = {}
+    for pid, fd, _, _ in readers:
+        places.setdefault(podimages.descriptor_table(images, pid), set()).add(fd)
+    paths = {}
+    for table, numbers in places.items():
+        rows = [dict(row) for row in podimages.messages(images, table)]
+        for row in rows:
+            if row[_FD_NUMBER] in numbers and row[_FD_KIND] == _FIFO:
+                path = paths[row[_FD_ID]] = dict(podimages.fields(files[row[_FD_ID]][_AS_FIFO]))[_PATH_ID]
+                row |= {_FD_ID: path, _FD_KIND: _REGULAR}
+        podimages.write_entries(images, table, [podimages.message(row.items()) for row in rows])
+    for pipe, path in paths.items():
+        del files[pipe]
+        found = podimages.fields(files[path][_AS_REGULAR])
+        changed = {_FLAGS: int(dict(found)[_FLAGS]) | os.O_NONBLOCK, _POSITION: _NO_POSITION}
+        files[path][_AS_REGULAR] = podimages.message((field, changed.get(field, value)) for field, value in found)
+    podimages.write_entries(images, _FILES, [podimages.message(entry.items()) for entry in files.values()])
+
+
+def give(readers: list[Reader]) -> None:
+    """Call on the restored job; raises OSError."""
+    for pid, fd, blocks, size in readers:
+        file = processes.borrow(pid, fd)
+        try:
+            os.set_blocking(file, bool(blocks))
+            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
+                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
+        finally:
+            if file >= 0:
+                os.close(file)
