@@ -39,7 +39,7 @@ CASES = [
     ),
     ("inotify_unread", "inotify", "os.mkdir('new')"),
     ("dnotify", "/place", "fcntl.fcntl(directory, fcntl.F_NOTIFY, fcntl.DN_CREATE)"),
-    ("mount", "/place", "assert libc.mount(b'own', b'place', b'tmpfs', 0, None) == 0"),
+    ("mount", "/place", "os.mkdir('place/a'); assert libc.mount(b'own', b'place/a', b'tmpfs', 0, None) == 0"),
     ("asked", "ulimit -t", "import resource; resource.setrlimit(resource.RLIMIT_CPU, (999, 999))"),
     ("speculation", "speculative", "if libc.prctl(53, 0, 4, 0, 0): raise OSError('no such switch')"),
     ("landlock", "Landlock", "assert libc.prctl(38, 1, 0, 0, 0) == 0"),
@@ -62,3 +62,6 @@ async def test_a_loss_is_named_from_the_moment_it_threatens(code: str, word: str
         (named,) = (check for check in checks if check.loss and check.code != "datagrams")
         assert (answer, named.code, named.loss) == (Movable.LOSS, code, True)
         assert word in named.text
+        await job.hop()  # a loss is no refusal
+        job.type(b"\n")
+        assert await job.sink.status() == 0

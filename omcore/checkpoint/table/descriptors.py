@@ -230,6 +230,10 @@ ROWS = (
     ),
     unknown("lock DELEG", "a delegation on a file"),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
+    unseen(
+        "a file lock, while the job is on its way",
+        "The old copy ends before the new one takes it, so another program can come first.",
+    ),
     unseen("a file made with `O_TMPFILE`", "It keeps its content, but `linkat()` cannot give it a name."),
     unseen(
         "in a terminal that the job made: a stop by ^S, an unread status byte of packet mode",
