@@ -18,9 +18,10 @@ import termios
 import time
 
 from omcore.linux import ptrace
-from omcore.shim import criu_calls, exec, network, part, processes, scratch, tap
+from omcore.shim import exec, network, part, processes, scratch, tap
 from omcore.shim.ahead import memory
 from omcore.shim.carried import listings
+from omcore.shim.carried.memory import criu_calls
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
 from omcore.shim.proof import rehearsal

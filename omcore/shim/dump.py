@@ -8,7 +8,7 @@ import time
 
 from omcore import faults
 from omcore.linux import ptrace, syscalls
-from omcore.shim import criu_calls, exec, part, processes
+from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
@@ -23,7 +23,7 @@ from omcore.shim.carried import (
     tcp,
 )
 from omcore.shim.carried.descriptors import terminal_files
-from omcore.shim.carried.memory import stand_ins, system_v
+from omcore.shim.carried.memory import criu_calls, stand_ins, system_v
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark

@@ -23,8 +23,8 @@ from omcore.shim.carried import (
     tcp,
     waking,
 )
+from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState
-from omcore.shim.criu_calls import CriuCalls
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark

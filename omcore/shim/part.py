@@ -23,8 +23,8 @@ from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import clocks, ignored_traps, inner_terminals, interrupted_calls, settings, stops, waking
 from omcore.shim.carried.descriptors import terminal_files
+from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState, criu_words
-from omcore.shim.criu_calls import CriuCalls
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch import Scratch
 from omcore.shim.scratch_files import DEPUTY, Wanted

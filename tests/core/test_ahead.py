@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.balance.config import BalanceConfig
-from omcore.shim import spans
 from omcore.shim.ahead import line
+from omcore.shim.carried.memory import spans
 from omcore.transfer import rounds
 from omcore.transfer.ahead_store import _patch
 from omcore.transfer.frames import PLACE, TransferError

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from omcore.linux import procfs
-from omcore.shim import processes, spans
+from omcore.shim import processes
 from omcore.shim.ahead.line import MOST_PROCESSES
+from omcore.shim.carried.memory import spans
 
 _LEAST_PROCESS = 8 << 20
 _LEAST_MAPPING = 256 << 10

@@ -11,12 +11,13 @@ import os
 from omcore import faults
 from omcore.linux import syscalls
 from omcore.linux.ptrace import SeizeError
-from omcore.shim import criu_calls, processes, spans
+from omcore.shim import processes
 from omcore.shim.ahead import line, memory
 from omcore.shim.ahead.watch import Protected, Watch
 from omcore.shim.carried.clocks import Clock
 from omcore.shim.carried.holding import Still
 from omcore.shim.carried.interrupted_calls import Waits
+from omcore.shim.carried.memory import criu_calls, spans
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

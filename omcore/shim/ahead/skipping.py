@@ -12,8 +12,8 @@ import sys
 
 from omcore.linux import written_pages
 from omcore.shim import images as podimages
-from omcore.shim import spans
 from omcore.shim.ahead import line
+from omcore.shim.carried.memory import spans
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

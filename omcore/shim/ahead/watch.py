@@ -6,10 +6,11 @@ import os
 
 from omcore.linux import ptrace, written_pages
 from omcore.linux.written_pages import PAGE, WATCHED, WRITTEN
-from omcore.shim import processes, spans
+from omcore.shim import processes
 from omcore.shim.ahead.memory import Mappings
 from omcore.shim.carried.agent import Agent
-from omcore.shim.spans import Spans
+from omcore.shim.carried.memory import spans
+from omcore.shim.carried.memory.spans import Spans
 
 Protected = tuple[list[tuple[int, int, int]], Spans, Spans]
 """What a round found in the held process: its runs of pages, newly watched mappings, and `Watch._thread_areas`."""

@@ -13,9 +13,8 @@ import struct
 
 from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
-from omcore.shim import spans
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
-from omcore.shim.carried.memory import system_v
+from omcore.shim.carried.memory import spans, system_v
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

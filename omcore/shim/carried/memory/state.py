@@ -6,9 +6,9 @@ from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
 from omcore.shim.carried.memory import attributes, nameless, names, record_locks, stand_ins, system_v, unreadable
+from omcore.shim.carried.memory.criu_calls import filtered
 from omcore.shim.carried.memory.exits import Exits
 from omcore.shim.carried.memory.lookups import Lookups
-from omcore.shim.criu_calls import filtered
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
