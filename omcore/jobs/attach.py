@@ -96,7 +96,9 @@ class Attach:
         await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True))
         if request.spec.checkpoints:
             node = self._context.cluster.name(job.owner)
-            await line.send(requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node)))
+            await line.send(
+                requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node), routine=True)
+            )
         if request.spec.descriptors and job.streams.descriptors.unknown_to_runner:
             node = self._context.cluster.name(job.owner)
             await line.send(requests.Notice(f"{node} is too old to give a job descriptors above 2. {UPDATE}"))

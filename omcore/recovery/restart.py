@@ -248,5 +248,5 @@ class Restarter:
         busy = await asyncio.to_thread(writers, changed)  # such as the file that `omview run` cuts back
         if changed := [path for path in changed if path not in busy]:
             closed = f"Files that it did not have open stay as they are, and these have changed since: {some(changed)}."
-            return f"{clean(said.text, 800)} {closed}".lstrip()
-        return clean(said.text, 800)
+            return f"{clean(said.text, 1000)} {closed}".lstrip()
+        return clean(said.text, 1000)

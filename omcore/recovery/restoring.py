@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore import faults
-from omcore.errors import ImageRefused, OmError, PodError, Refused
+from omcore.errors import CopyDiffers, ImageRefused, OmError, PodError, Refused
 from omcore.handoff.records import FORMER, CopyState, Epoch, Record
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
@@ -173,11 +173,13 @@ class Restorer:
                 files = replace(session.files, aside=str(aside), fence=order.unproven)
                 outcome = await session.owner.do(rollback.carry_out, files)
                 faults.point("restart.files_back")
-                await session.held.adopt(session.images, replace(record, before=order.before[-FORMER:]), _restored)
+                await self._restore(session, replace(record, before=order.before[-FORMER:]))
         except OmError as error:
             self._jobs.criu_logs.note(by.job, home, error)
             if session.held.beginning:
-                failed[by.job, session.manifest.serial] = f"the last restart failed: {error.text.rstrip('.')}"
+                failed[by.job, session.manifest.serial] = (
+                    f"the last restart failed: {error.text.rstrip('.')}. {error.hint}".rstrip(". ")
+                )
                 await session.held.give_up(record)
                 await session.owner.do(rollback.take_back, outcome.done)
             raise
@@ -185,10 +187,18 @@ class Restorer:
             await self._end(session)
         if pod := session.held.pod:
             self._jobs.events.kept_both(by.job, pod.told)
+        accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod and session.files.as_is else ""
         return Said(
-            _report(outcome, f"on {here} in {clean(str(aside), 300)}"),
+            (accepted + _report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
             tuple(clean(path, 1000) for path in outcome.changed[:MOST_NAMED]),
         )
+
+    async def _restore(self, session: Session, record: Record) -> None:
+        try:
+            await session.held.adopt(session.images, record, _restored, session.files.as_is)
+        except CopyDiffers as error:  # its hint is for a move
+            again = f"{session.files.command} --as-is{' --put-back' * session.files.put_back}"
+            raise CopyDiffers(error.text, f"To go on with that difference: {again}") from error
 
     async def _make_pod(self, session: Session, record: Record) -> None:
         records, manifest = self._jobs.records, session.manifest

@@ -73,7 +73,7 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 @click.argument("job")
 @click.option("--at", default="", metavar="NO|TIME", help="From this checkpoint, or the last one up to 12:40.")
 @click.option("--on", default="", metavar="NODE", help="On this node; else where it ran, at home, or on a keeper.")
-@click.option("--as-is", is_flag=True, help="Go on although a log was rotated, or files cannot be compared.")
+@click.option("--as-is", is_flag=True, help="Go on despite a rotated log, or what cannot be proven the same.")
 @click.option("--put-back", is_flag=True, help="Set aside inputs that were changed since, and put the old ones back.")
 @click.option("--dry-run", is_flag=True, help="Only say what it would cost; nothing is changed.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")

@@ -64,9 +64,8 @@ async def test_a_file_with_both_streams_is_cut_back_to_what_was_in_it(ash, birch
     assert await restarted(ash, birch, work, ">>out 2>&1", NOISE, steps) == 0
     logs = next(iter(ash.node.jobs.homes.values())).terminal.logs
     words = (logs["out"].read(0, 9999) + logs["err"].read(0, 9999)).split()
-    older, warning, rest = (work / "out").read_bytes().split(b"\n", 2)
+    older, rest = (work / "out").read_bytes().split(b"\n", 1)
     assert (older, sorted(rest.split())) == (b"older", sorted(words))
-    assert os.fsencode(work) in warning  # said at the start: it is on no network file system
 
 
 @pytest.mark.long

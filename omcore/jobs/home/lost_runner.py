@@ -86,13 +86,13 @@ class RunnerWatch:
         if silent_s is not None:
             now = self._context.now()
             self._missed = now - silent_s, now
-            home.terminal.tell(requests.Notice(self.notice))
+            home.terminal.tell(requests.Notice(self.notice, routine=bool(home.checkpoints)))
             self._context.cluster.event("doubt", home.meta.name, f"{name} is not heard of: the job there may be lost")
         else:
             self._missed = None
             if home.end is None:
                 text = f"{home.meta.name} is heard of again: it goes on on {name}"
-                home.terminal.tell(requests.Notice(text))
+                home.terminal.tell(requests.Notice(text, routine=bool(home.checkpoints)))
                 self._context.cluster.event("back", home.meta.name, text)
         self._context.changed()
 

@@ -118,13 +118,16 @@ class LocalCopy(CopyPods):
         """Kill the pod of an adoption that failed, and wait for its end."""
         await self.forget_pod(record.pod)
 
-    async def adopt(self, images: Path, record: Record, replace_it: Callable[[], Awaitable[None]]) -> None:
+    async def adopt(
+        self, images: Path, record: Record, replace_it: Callable[[], Awaitable[None]], as_is: bool = False
+    ) -> None:
         """Begin a job here with the image of a process of this host; raises OmError or OSError while that is as it was.
 
-        `replace_it` puts the deputy in its place: once it returns the program runs here or nowhere.
+        `replace_it` puts the deputy in its place: once it returns the program runs here or nowhere.  `as_is`: see
+        `last_copy` of `Pod.restore`.
         """
         pod = self.pods[record.pod]
-        await pod.restore(images, RESTORE_S * self._context.patience())
+        await pod.restore(images, RESTORE_S * self._context.patience(), last_copy=as_is)
         self.streams.begin(pod)
         self._jobs.records.write(record)
         await replace_it()
