@@ -23,7 +23,7 @@ _GROUPS_SAVED = 4  # bytes of the mask: 32 groups
 
 
 def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int]) -> str:
-    """What of this socket's state keeps it from being saved, as a key of `omcore.checkpoint.table`; "": nothing.
+    """What of this socket's state cannot be saved, as a key of `omcore.checkpoint.table`; "": nothing.
 
     `inodes`: of the job's sockets.  Nothing is read from the socket.  What a kernel cannot tell counts as nothing.
     """
@@ -36,20 +36,24 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
                 return "unix_waiting" if not own_net and _waits_in_doubt(inode, inodes) else ""
             if _unsent(sock) and not own_net and peer_inode(inode) == 0:
                 return "unix_unaccepted"
-            return "unix_unread" if _names_senders(sock) and _unread_text(sock) else ""
+            if _names_senders(sock) and _unread_text(sock):
+                return "unix_unread"
+            return "unix_reset" if _has_error(sock) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
             return "udp_cork" if _unsent(sock) and sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == socket.IPPROTO_TCP:
-            return "tcp_reset" if _broke(sock) else ""
+            return (
+                "tcp_reset"
+                if _has_error(sock) and sock.getsockopt(sock.proto, socket.TCP_INFO, 1) == _TCP_CLOSE
+                else ""
+            )
     except OSError:
         return ""
     return ""
 
 
-def _broke(sock: socket.socket) -> bool:
-    """Whether a connection is over, with an error that the program has not read; SO_ERROR would clear it."""
-    if sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) != _TCP_CLOSE:
-        return False
+def _has_error(sock: socket.socket) -> bool:
+    """Whether an error waits that the program has not read; SO_ERROR would clear it."""
     poll = select.poll()
     poll.register(sock, select.POLLERR)
     return any(events & select.POLLERR for _, events in poll.poll(0))

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.checkpoint.preflight import check_needs, examine, needs_of
 from omcore.errors import CheckpointFailed
-from omcore.linux import io_uring
+from omcore.linux import io_uring, procfs
 from omcore.types import replace
 from tests.io.podkit import CRIU, home
 
@@ -83,12 +83,15 @@ async def test_a_dump_that_fails_leaves_the_rings(obstacle: str, said: str) -> N
 
 
 WRITES_LIKE_MARIADB = """
-import ctypes, mmap, os, struct, sys
+import ctypes, mmap, os, socket, struct, sys
 libc, params = ctypes.CDLL(None), ctypes.create_string_buffer(120)
 libc.prctl(15, b"mariadbd")
 ring, file, data = libc.syscall(425, 1, params), os.memfd_create("table"), ctypes.create_string_buffer(b"x")
 libc.mmap.restype = ctypes.c_void_p
 counters, requests = ((ctypes.c_char * 4096).from_address(libc.mmap(None, 4096, 3, 1, ring, at)) for at in (0, 1 << 28))
+libc.madvise(counters, 4096, 10)
+listener = socket.socket(socket.AF_UNIX)
+listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 fields, vector = struct.unpack("30I", params), (ctypes.c_long * 2)(ctypes.addressof(data), 1)
 for count, _ in enumerate(sys.stdin, 1):
     struct.pack_into("BBHiQQI", requests, 0, 2, 0, 0, file, count - 1, ctypes.addressof(vector), 1)
@@ -114,6 +117,8 @@ async def test_the_kernels_workers_end_for_a_move() -> None:
                 await job.pod.undo()
             else:
                 await job.hop()
+        ring = next(one for one in procfs.smaps(job.pod.root_pid) if one.path == io_uring.LINK and one.offset == 0)
+        assert "dc" in ring.flags.split()
         job.type(b"write\n")
         job.eof()
         assert (await job.sink.status(), job.sink.out()) == (0, b"1234")

@@ -32,6 +32,11 @@ ROWS = (
     carried(("fd directory", "fd path"), "open directories, and descriptors opened with `O_PATH`", HELD),
     carried((), "`/proc/PID` of a process of the job, or of one that has ended", state("process_directories")),
     carried("fd deleted", "deleted files of up to 256 MiB", kind("deleted-file")),
+    carried(
+        (),
+        "files made with `O_TMPFILE`, and named pipes that wait for their first writer",
+        state("unnamed_file_and_idle_pipe"),
+    ),
     carried("fd memfd", "memory files", kind("memfd")),
     carried("fd pipe", "pipes with their unread bytes", kind("bash-pipeline")),
     carried("fd fifo", "named pipes with their unread bytes", kind("named-pipe")),
@@ -234,7 +239,6 @@ ROWS = (
         "a file lock, while the job is on its way",
         "The old copy ends before the new one takes it, so another program can come first.",
     ),
-    unseen("a file made with `O_TMPFILE`", "It keeps its content, but `linkat()` cannot give it a name."),
     unseen(
         "in a terminal that the job made: a stop by ^S, an unread status byte of packet mode",
         "They are gone. Unread text and packet mode itself come along.",

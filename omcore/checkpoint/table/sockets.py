@@ -186,7 +186,15 @@ ROWS = (
         "Keep it here (omview lock), unless it joins again by itself.",
         loss("multicast"),
     ),
+    lost(
+        "unix_reset",
+        "an unread reset of a unix connection",
+        "{owner} has not read yet that a unix connection was reset, and reads a clean end instead",
+        "Move it when it has read that.",
+        loss("unix_reset"),
+    ),
     unknown("socket inet/dgram/136", "a UDP-Lite socket"),
     unknown("ulp tls", "a connection that the kernel encrypts (kTLS)"),
+    unseen("a unix datagram socket whose peer is closed", "The first write fails with `ENOTCONN`, not `ECONNREFUSED`."),
     unseen("an unread empty message in a unix socket", "It is gone, and so are the messages behind it."),
 )

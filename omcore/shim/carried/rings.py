@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 _SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
+_DONT_FORK = 10  # of madvise()
 _RETRY_S = 10.0  # the kernel frees the memory of a closed ring later, and a user has a limit on it
 _WORKERS_S, _WALL, _ONLY_ASK = 3.0, 0x40000000, 0xFFFFFFFF
 _LOWEST = 1 << 16  # some systems allow no mapping below
@@ -86,12 +87,15 @@ class Rings:
     def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
         for ring in rings:  # a trial of the way back, before anything is given up
             _set_up(agent, ring, 0.0)
+        unforked = _unforked(agent.pid, rings)
         _fill_gaps(agent)
         dummy = agent.open("socket", 1, 1, 0)
         for ring in rings:
             self._lacking.append(ring)
             for start, size, protection, _ in ring.places:
                 agent.call("mmap", start, size, protection, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+                if start in unforked:  # the plain memory takes that advice along
+                    agent.call("madvise", start, size, _DONT_FORK)
             agent.replace(dummy, ring.number, ring.flags)
 
 
@@ -167,6 +171,7 @@ def _stop_again(worker: int) -> None:
 
 def _put_back(agent: Agent, rings: list[Ring]) -> None:
     numbers = [_set_up(agent, ring, time.monotonic() + _RETRY_S) for ring in rings]
+    unforked = _unforked(agent.pid, rings)
     _fill_gaps(agent)
     for ring, number in zip(rings, numbers, strict=True):
         fd = _borrow(agent.pid, number)
@@ -176,7 +181,15 @@ def _put_back(agent: Agent, rings: list[Ring]) -> None:
             os.close(fd)
         for start, size, protection, offset in ring.places:
             _map_at(agent, start, size, protection, _SHARED, number, offset)
+            if start in unforked:
+                agent.call("madvise", start, size, _DONT_FORK)
         agent.replace(number, ring.number, ring.flags)
+
+
+def _unforked(pid: int, rings: list[Ring]) -> set[int]:
+    """The places of these rings that a child would not inherit; MariaDB asks for that."""
+    kept = [one for one in procfs.smaps(pid) if "dc" in one.flags.split()]
+    return {start for ring in rings for start, *_ in ring.places if any(one.start <= start < one.end for one in kept)}
 
 
 def _set_up(agent: Agent, ring: Ring, until: float) -> int:

@@ -148,6 +148,8 @@ def _of_socket(pid: int, fd: int) -> Facts:
             facts[name] = str(syscalls.get_option(fd, *option))
         except OSError:
             continue  # this family does not have it
+    if facts["SO_DOMAIN"] == str(_socket.AF_UNIX):
+        facts.pop("SO_REUSEADDR", None)  # it does nothing there, and CRIU drops it
     if facts["SO_DOMAIN"] == str(_socket.AF_UNIX) and facts["SO_ACCEPTCONN"] == "0":
         facts["unread bytes"] = _unread(fd)
     elif facts["SO_DOMAIN"] == str(_socket.AF_UNIX):
