@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 
 import pytest
@@ -28,7 +29,15 @@ SCENES = {
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 
-@pytest.mark.parametrize("scene", [*(pytest.param(scene, marks=marks) for scene, marks in SCENES.items()), "psutil"])
+ALSO_AS_ROOT = ("epoll", "start_times", "finished_connection")
+"""The quick tests run the other scenes only as an ordinary user, who has fewer rights."""
+AS_ROOT = [
+    pytest.param(scene, marks=[*marks, *([] if scene in ALSO_AS_ROOT or os.geteuid() else [LONG])])
+    for scene, marks in SCENES.items()
+]
+
+
+@pytest.mark.parametrize("scene", [*AS_ROOT, "psutil"])
 async def test_it_is_the_same(scene: str) -> None:
     await getattr(process_state, scene)()
 
