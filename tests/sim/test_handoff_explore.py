@@ -10,7 +10,7 @@ import pytest
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, sizes
 from tests.tiers import long_except
 
-# Ten seconds at most, each.
+# Under a minute each; `make test` has a quarter of them.
 SMALL = [
     Bounds(),
     Bounds(home="s"),
@@ -103,7 +103,7 @@ def name(bounds: Bounds) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bounds", long_except(SMALL, *SMALL[1::4]), ids=name)
+@pytest.mark.parametrize("bounds", long_except(SMALL, *SMALL[1:29:4], SMALL[28]), ids=name)
 def test_no_order_of_events_breaks_an_invariant(bounds: Bounds) -> None:
     explore(bounds)
 
