@@ -122,7 +122,9 @@ def plan(
         meant = direct or (fd <= LAST_IN_SH and is_shell(holders[-1]))
         # What comes through a shell from a program above it, such as an editor, is a leak.
         handed = fd <= LAST_IN_SH and not any(map(is_shell, holders))
-        if not (meant or handed or fd in evidence.numbers):
+        # A list of commands has all small numbers in it.
+        likely = not lines and fd in evidence.numbers
+        if not (meant or handed or likely):
             passing.ignored.append(fd)
             continue
         way = _way(fd, spec, passing.passed, evidence, meant, direct)
@@ -130,7 +132,7 @@ def plan(
             way = _within_bounds(way, spec, passing.passed, shared)
         if isinstance(way, Descriptor):
             passing.passed.append(way)
-        elif way and (direct or fd in evidence.numbers or (meant and _runs_a_script(holders[-1]))):
+        elif way and (direct or likely or (meant and _runs_a_script(holders[-1]))):
             passing.refused.append(f"descriptor {fd} is not passed to the job: {way}")
         elif not _is_locked(fd):
             passing.ignored.append(fd)
@@ -162,7 +164,7 @@ def _way(
     plain = kind in (stat.S_IFREG, stat.S_IFIFO) and access != os.O_RDWR and not flags & os.O_PATH
     if _is_locked(fd):
         # The lock lasts as long as we do.  In a file that it opened again, the job would wait for that very lock.
-        if not (direct or spec.detach):
+        if not direct:
             return ""
         if plain or kind == stat.S_IFDIR or not found.st_size:
             return stream
