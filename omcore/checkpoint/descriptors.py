@@ -14,7 +14,7 @@ from omcore.linux import io_uring, kcmp, procfs, ptrace
 from omcore.linux.procfs import DELETED
 from omcore.shim.carried import listings
 from omcore.shim.processes import borrow
-from omcore.shim.scratch_files import place_of
+from omcore.shim.scratch.files import place_of
 
 HELPED = os.uname().machine in ptrace.MACHINES
 """Whether a pod can make calls in a process here, and so free it of what CRIU cannot save."""

@@ -20,7 +20,7 @@ import msgspec
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
-from omcore.shim.scratch_files import place_of
+from omcore.shim.scratch.files import place_of
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")

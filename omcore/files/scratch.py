@@ -1,6 +1,6 @@
 """Places for scratch files, /tmp and its like, as engines see them: which nodes share them, and what a job has there.
 
-What is done with a job's files there is done as its owner, see `as_user.py`; what its pod does: `shim/scratch.py`.
+What is done with a job's files there is done as its owner, see `as_user.py`; what its pod does: `shim/scratch/`.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ import msgspec
 from omcore.checkpoint.needs import Needs
 from omcore.errors import Refused
 from omcore.linux.proc import tree, visible_pids
-from omcore.shim import scratch
-from omcore.shim.scratch_files import PLACES, Wanted, place_of, survey, tmpdirs_of, used_by
-from omcore.shim.scratch_image import FILE
+from omcore.shim.scratch import places as scratch
+from omcore.shim.scratch.files import PLACES, Wanted, place_of, survey, tmpdirs_of, used_by
+from omcore.shim.scratch.image import FILE
 from omcore.types import replace
 
 MOST_OTHERS = 2000
@@ -26,7 +26,7 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Question(msgspec.Struct, frozen=True):
-    """About the job with this root: `apart` and `since` as in `omcore.shim.scratch_files`."""
+    """About the job with this root: `apart` and `since` as in `omcore.shim.scratch.files`."""
 
     pid: int
     apart: tuple[str, ...]

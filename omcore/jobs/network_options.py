@@ -13,7 +13,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.language.ports import checked_home_ports, parse_ports
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import unpack
-from omcore.shim.scratch_files import PLACES
+from omcore.shim.scratch.files import PLACES
 from omcore.types import PACE, JobPort, Pace, RunSpec, replace
 
 NET_FORMS = "host, home, none, own or own=ADDRESS"

@@ -34,7 +34,7 @@ from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.runtime.node_views import node_views
-from omcore.shim.scratch_files import PLACES
+from omcore.shim.scratch.files import PLACES
 from omcore.text import mib
 from omcore.types import (
     NO_CHOICE,

@@ -29,7 +29,7 @@ from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
 from omcore.runtime.handlers import Handlers
-from omcore.shim.scratch_files import RUN
+from omcore.shim.scratch.files import RUN
 from omcore.text import clean
 from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, replace
 

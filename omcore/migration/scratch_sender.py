@@ -18,8 +18,8 @@ from omcore.handoff.records import Epoch
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.protocol.messages import BringFiles, ParkDoor
-from omcore.shim.scratch import UNPLACED
-from omcore.shim.scratch_image import FILE
+from omcore.shim.scratch.image import FILE
+from omcore.shim.scratch.places import UNPLACED
 from omcore.text import clean
 from omcore.transfer.stream import BulkSender, Ticket
 from omcore.types import NodeId

@@ -17,7 +17,7 @@ from omcore.linux import syscalls
 from omcore.parts.tunnel import Tunnels
 from omcore.pod.pod import Pod
 from omcore.protocol.messages import MOST_PARTS
-from omcore.shim.scratch_files import DOOR
+from omcore.shim.scratch.files import DOOR
 from omcore.types import Account, JobId
 
 log = logging.getLogger(__name__)

@@ -98,7 +98,7 @@ class DumpReport(msgspec.Struct, frozen=True):
 
 
 class Scratch(msgspec.Struct, frozen=True):
-    """How a job leaves its files in /tmp and its like: see `omcore/shim/scratch.py`."""
+    """How a job leaves its files in /tmp and its like: see `omcore/shim/scratch/places.py`."""
 
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home

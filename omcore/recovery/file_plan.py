@@ -19,7 +19,7 @@ from omcore.recovery.directories import is_shared
 from omcore.recovery.inodes import Renamed, untouched
 from omcore.recovery.open_files import writers
 from omcore.recovery.saved_files import Node, Saved, SavedFiles, Stamp, above, content_of, digest_of, tail_of
-from omcore.shim.scratch_files import place_of
+from omcore.shim.scratch.files import place_of
 from omcore.text import clean
 
 Deed = Literal["rename", "make", "create", "cut", "replace", "remove", "chmod"]

@@ -24,7 +24,7 @@ from omcore.recovery.directories import Directories, is_shared
 from omcore.recovery.inodes import stamp_of
 from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Use, content_of, copy, summary, tail_of
 from omcore.recovery.spares import SYSTEM, Spares, is_installed, with_digest
-from omcore.shim.scratch_files import PLACES, RUN, place_of
+from omcore.shim.scratch.files import PLACES, RUN, place_of
 from omcore.text import clean, mib
 from omcore.types import replace
 

@@ -32,7 +32,7 @@ from omcore.recovery.keeper import Keeper, holds_copy
 from omcore.recovery.owners import about_of, aside_of, check_whose, new_images, owner_of
 from omcore.recovery.store import open_archives
 from omcore.runtime.handlers import Handlers
-from omcore.shim.scratch_files import PLACES
+from omcore.shim.scratch.files import PLACES
 from omcore.text import clean
 from omcore.types import JobId, NodeId, replace
 

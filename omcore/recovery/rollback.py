@@ -19,7 +19,7 @@ from omcore.protocol.codec import unpack
 from omcore.recovery.file_plan import Planner, Restart, Step
 from omcore.recovery.inodes import entries
 from omcore.recovery.saved_files import LIST, Node, SavedFiles, Stamp, content_of, copy
-from omcore.shim.scratch_files import PLACES, place_of
+from omcore.shim.scratch.files import PLACES, place_of
 from omcore.trust.private_files import sync_path
 
 MOST_LOOKED_AT = 5000

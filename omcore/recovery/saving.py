@@ -33,7 +33,7 @@ from omcore.recovery.open_files import Found, Saving
 from omcore.recovery.owners import about_of, check_whose, new_images
 from omcore.recovery.store import Entry, open_archives
 from omcore.runtime.handlers import Handlers
-from omcore.shim.scratch_files import RUN, place_of
+from omcore.shim.scratch.files import RUN, place_of
 from omcore.transfer import compression
 from omcore.transfer.memory import SMALL, TAKE_S, Ballast
 from omcore.types import JobId, NodeId, replace

@@ -18,7 +18,7 @@ import termios
 import time
 
 from omcore.linux import ptrace
-from omcore.shim import exec, network, part, processes, scratch, tap
+from omcore.shim import exec, network, part, processes, tap
 from omcore.shim.ahead import memory
 from omcore.shim.carried import listings
 from omcore.shim.carried.memory import criu_calls
@@ -26,7 +26,8 @@ from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
 from omcore.shim.proof import rehearsal
 from omcore.shim.restore import Restoring
-from omcore.shim.scratch_files import DEPUTY
+from omcore.shim.scratch import places as scratch
+from omcore.shim.scratch.files import DEPUTY
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False

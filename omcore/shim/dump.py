@@ -27,7 +27,7 @@ from omcore.shim.carried.memory import criu_calls, stand_ins, system_v
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
-from omcore.shim.scratch_files import Wanted
+from omcore.shim.scratch.files import Wanted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

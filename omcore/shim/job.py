@@ -28,7 +28,7 @@ from omcore.shim.carried.state import CarriedState
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
-from omcore.shim.scratch import Scratch
+from omcore.shim.scratch.places import Scratch
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False

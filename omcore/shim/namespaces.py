@@ -11,11 +11,12 @@ import os
 import resource
 
 from omcore.linux import procfs, syscalls
-from omcore.shim import scratch, ssh_config, tap
+from omcore.shim import ssh_config, tap
 from omcore.shim.file_mounts import Files, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
 from omcore.shim.processes import MOUNTS_NOTE
+from omcore.shim.scratch import places as scratch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

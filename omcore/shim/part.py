@@ -26,8 +26,8 @@ from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.namespaces import Hardening, Host
-from omcore.shim.scratch import Scratch
-from omcore.shim.scratch_files import DEPUTY, Wanted
+from omcore.shim.scratch.files import DEPUTY, Wanted
+from omcore.shim.scratch.places import Scratch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

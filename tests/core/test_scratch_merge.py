@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from omcore.protocol import frames
-from omcore.shim import scratch, scratch_spot
-from omcore.shim.scratch_files import Entry
-from omcore.shim.scratch_image import FILE, add, write_list
-from omcore.shim.scratch_state import BLOCK, checksum
+from omcore.shim.scratch import places as scratch
+from omcore.shim.scratch import spot as scratch_spot
+from omcore.shim.scratch.files import Entry
+from omcore.shim.scratch.image import FILE, add, write_list
+from omcore.shim.scratch.state import BLOCK, checksum
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
 OWNER, OTHER = 61240, 61241

@@ -17,7 +17,7 @@ from omcore.errors import CheckpointFailed, ImageRefused
 from omcore.files.scratch import settle
 from omcore.pod.pod import Scratch
 from omcore.protocol import frames
-from omcore.shim.scratch_files import PLACES
+from omcore.shim.scratch.files import PLACES
 from omcore.types import RunSpec
 from tests.io.podkit import SYSTEM_V, Job, Sink, home
 

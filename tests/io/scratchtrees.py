@@ -172,7 +172,7 @@ async def travel(seed):
     import tempfile
 
     from omcore.pod.pod import Scratch
-    from omcore.shim.scratch import bring
+    from omcore.shim.scratch.places import bring
     from tests.io.podkit import PYTHON, home
 
     top, plain = (tempfile.mkdtemp(dir="/tmp", prefix="om-tree-") for _ in range(2))

@@ -29,7 +29,7 @@ from omcore.paths import places_in_use
 from omcore.protocol import messages, requests
 from omcore.setup.doctor_pods import CAPABILITIES
 from omcore.setup.doctor_security import _engine_lines, file_lines
-from omcore.shim.scratch_files import PLACES
+from omcore.shim.scratch.files import PLACES
 from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, replace
 from tests.io.enginekit import attached, until
 from tests.io.systemkit import ANA, BOB, ROOT, SHUT, as_child, as_user, credentials, job_spec, system_engines

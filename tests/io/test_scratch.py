@@ -17,7 +17,7 @@ from omcore.checkpoint.preflight import examine, judge
 from omcore.errors import CheckpointFailed
 from omcore.pod.pod import Scratch
 from omcore.shim.carried import inotify
-from omcore.shim.scratch_files import PLACES
+from omcore.shim.scratch.files import PLACES
 from omcore.types import Movable
 from tests.io.podkit import CRIU, Home, Job, home
 

@@ -12,16 +12,16 @@ import os
 import stat
 
 from omcore.linux import procfs, syscalls
-from omcore.shim.scratch_files import PLACES, RUN, Entry, Wanted, place_of, survey
-from omcore.shim.scratch_image import FILE, History, add, read, write_list
-from omcore.shim.scratch_merge import Merge
-from omcore.shim.scratch_spot import Maker, Misplaced, Spot, attempt, difference
+from omcore.shim.scratch.files import PLACES, RUN, Entry, Wanted, place_of, survey
+from omcore.shim.scratch.image import FILE, History, add, read, write_list
+from omcore.shim.scratch.merge import Merge
+from omcore.shim.scratch.spot import Maker, Misplaced, Spot, attempt, difference
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from omcore.shim.scratch_state import State
+    from omcore.shim.scratch.state import State
 
 MOST_ENTRIES = 200_000
 """Of a job that moves.  One that has ended is not frozen, and brings all of its files home."""

@@ -9,7 +9,7 @@ import os
 import stat
 
 from omcore.linux import procfs
-from omcore.shim.scratch_state import State, open_quietly
+from omcore.shim.scratch.state import State, open_quietly
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

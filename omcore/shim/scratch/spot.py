@@ -9,15 +9,15 @@ import errno
 import os
 import stat
 
-from omcore.shim.scratch_files import place_of
-from omcore.shim.scratch_image import fill
-from omcore.shim.scratch_state import ACLS, UNKNOWN, State, attributes_of, checksum, extents_of, open_quietly, pieces
+from omcore.shim.scratch.files import place_of
+from omcore.shim.scratch.image import fill
+from omcore.shim.scratch.state import ACLS, UNKNOWN, State, attributes_of, checksum, extents_of, open_quietly, pieces
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from omcore.shim.scratch_files import Entry
+    from omcore.shim.scratch.files import Entry
 
 _HANDLE = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC

@@ -11,13 +11,13 @@ import errno
 import os
 import stat
 
-from omcore.shim.scratch_spot import Maker, Misplaced, Spot, attempt, difference
-from omcore.shim.scratch_state import ACLS, UNKNOWN, State
+from omcore.shim.scratch.spot import Maker, Misplaced, Spot, attempt, difference
+from omcore.shim.scratch.state import ACLS, UNKNOWN, State
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from omcore.shim.scratch_files import Entry
-    from omcore.shim.scratch_image import History
+    from omcore.shim.scratch.files import Entry
+    from omcore.shim.scratch.image import History
 
 _SET_ID = stat.S_ISUID | stat.S_ISGID
 

@@ -11,8 +11,8 @@ import stat
 import struct
 
 from omcore.protocol import frames
-from omcore.shim.scratch_files import Entry, check, reach
-from omcore.shim.scratch_state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
+from omcore.shim.scratch.files import Entry, check, reach
+from omcore.shim.scratch.state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
