@@ -5,6 +5,7 @@ from __future__ import annotations
 import _socket  # `socket` would load much more into every pod
 import fcntl
 import os
+import select
 import stat
 import struct
 import termios
@@ -135,7 +136,7 @@ def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
         return {}
     try:
         if kind == "p":
-            return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours)}
+            return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _readable(ours)}
         return _of_socket(pid, ours) if kind == "s" else {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
     finally:
         os.close(ours)
@@ -158,6 +159,13 @@ def _of_socket(pid: int, fd: int) -> Facts:
     if facts["SO_ACCEPTCONN"] == "0":
         facts.pop("IPV6_V6ONLY", None)  # bind() sets it, and it means nothing to a connection
     return facts
+
+
+def _readable(pipe: int) -> str:
+    """What is in a pipe counts only while the pipe has a reader."""
+    watcher = select.poll()
+    watcher.register(pipe, 0)
+    return "0" if any(events & select.POLLERR for _, events in watcher.poll(0)) else _unread(pipe)
 
 
 def _unread(fd: int) -> str:
