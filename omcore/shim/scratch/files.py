@@ -133,6 +133,20 @@ def used_by(pids: Iterable[int]) -> set[str]:
     return {path for path in found if place_of(path) in PLACES}
 
 
+def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
+    """By inode, the PID and descriptor of each write lease on a file in the places: opening the file would break it."""
+    found = {}
+    for pid, fd, link in procfs.descriptors(pids):
+        try:
+            rows = procfs.fdinfo_rows(pid, fd) if place_of(link) else ()
+            if any(name == "lock" and {"LEASE", "WRITE"} <= set(value.split()) for name, value in rows):
+                info = os.stat(f"/proc/{pid}/fd/{fd}")
+                found[info.st_dev, info.st_ino] = pid, fd
+        except OSError:
+            continue  # it was closed
+    return found
+
+
 def tmpdirs_of(pids: Iterable[int]) -> set[str]:
     """Directories in the places that these processes were told to use for what they need for a while."""
     found: set[str] = set()
@@ -196,6 +210,7 @@ class Wanted:
                 self._theirs.add(path)
                 path = os.path.dirname(path)
         self.used: set[str] = set()
+        self.leased: dict[tuple[int, int], tuple[int, int]] = {}
         self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
         self._leads: set[str] = set()  # all above what it uses
@@ -204,6 +219,7 @@ class Wanted:
         """Find out what the job uses; `root` as for `survey`."""
         pids = list(pids)
         self.used, self._users = used_by(pids), users_of(pids)
+        self.leased = leased_by(pids) if self.used else {}
         self.named = named_by(pids) if self.elsewhere else set()
         for path in tuple(self.named):
             self._follow(root, path)

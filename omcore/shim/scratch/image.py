@@ -6,11 +6,14 @@ engines write and read only "entries" and "known".  "exact" and "history" add ch
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
 import stat
 import struct
 
 from omcore.protocol import frames
+from omcore.shim import processes
 from omcore.shim.scratch.files import Entry, check, reach
 from omcore.shim.scratch.state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
 
@@ -26,10 +29,10 @@ _LENGTH = struct.Struct("<Q")
 _PIECE = 1 << 26
 
 
-def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry]) -> bool:
+def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry], lease: tuple[int, int] | None = None) -> bool:
     """Read a file's state and copy its content to the end of `out`; False: it has gone, or may not be read.
 
-    `names`: the entries so far, by inode.
+    `names`: the entries so far, by inode.  `lease`: the PID and descriptor through which the file must be read.
     """
     try:
         handle = reach(entry.path)
@@ -48,7 +51,7 @@ def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry]) -> bool:
             entry.target = os.readlink("", dir_fd=handle)
         elif stat.S_ISREG(entry.mode):
             entry.size = info.st_size
-            if not _add_content(entry, handle, out):
+            if not _add_content(entry, handle, out, lease):
                 return False
         if not stat.S_ISDIR(entry.mode):
             names[entry.inode] = entry
@@ -57,12 +60,16 @@ def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry]) -> bool:
         os.close(handle)
 
 
-def _add_content(entry: Entry, handle: int, out: int) -> bool:
+def _add_content(entry: Entry, handle: int, out: int, lease: tuple[int, int] | None) -> bool:
     """The checksum is of the very bytes that are copied, so it holds even if another program writes to the file."""
-    try:
-        fd = open_quietly(f"/proc/self/fd/{handle}")
-    except OSError:
-        return False
+    if lease is not None:
+        fd = _borrow(entry.path, *lease)
+    else:
+        try:
+            fd = open_quietly(f"/proc/self/fd/{handle}")
+        except OSError:
+            return False
+    position = os.lseek(fd, 0, os.SEEK_CUR)  # the job's own, if the descriptor is borrowed
     try:
         entry.at, total = os.lseek(out, 0, os.SEEK_END), Checksum(entry.size)
         for start, length in extents_of(fd, entry.size):
@@ -75,7 +82,17 @@ def _add_content(entry: Entry, handle: int, out: int) -> bool:
         entry.checksum = total.result()
         return True
     finally:
+        os.lseek(fd, position, os.SEEK_SET)
         os.close(fd)
+
+
+def _borrow(path: str, pid: int, number: int) -> int:
+    if (fd := processes.borrow(pid, number)) >= 0:
+        flags = fcntl.fcntl(fd, fcntl.F_GETFL)
+        if flags & os.O_ACCMODE != os.O_WRONLY and not flags & os.O_DIRECT:
+            return fd
+        os.close(fd)
+    raise OSError(errno.EBUSY, "a copy would break its lease on", path)
 
 
 def _write(fd: int, data: bytes) -> None:

@@ -86,7 +86,7 @@ class Scratch:
             for entry in survey(self.apart, wanted):
                 if len(entries) >= MOST_ENTRIES and not ended:
                     raise OSError(errno.E2BIG, f"it has more than {MOST_ENTRIES} files in", place_of(entry.path))
-                if add(entry, fd, names):
+                if add(entry, fd, names, wanted.leased.get(entry.inode)):
                     entries.append(entry)
             now = {entry.path: entry.state() for entry in entries if place_of(entry.path) in PLACES}
             for path in now.keys() | self._history.keys():
