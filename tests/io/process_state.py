@@ -333,6 +333,10 @@ def signals():
 def scene():
     files = leased("shared", F_RDLCK, signal.SIGRTMIN, os.O_WRONLY, 2) + leased("reduced", F_WRLCK, 0, os.O_RDONLY)
     files += leased("whole", F_RDLCK, 0, os.O_RDONLY)
+    unnamed = os.open(os.environ["PLACE"], os.O_TMPFILE | os.O_RDWR)
+    files.append(os.open(f"/proc/self/fd/{unnamed}", os.O_RDONLY))
+    os.close(unnamed)
+    fcntl.fcntl(files[-1], fcntl.F_SETLEASE, F_RDLCK)
     signals()
     files += leased("unheard", F_WRLCK, signal.SIGRTMIN, os.O_WRONLY)
     yield
@@ -345,7 +349,7 @@ def scene():
 
 async def leases() -> None:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
-        await same_every_way(LEASES, ([34], [2, 2, 0, 0, 2], True), "env", f"PLACE={place}", kill_first=True)
+        await same_every_way(LEASES, ([34], [2, 2, 0, 0, 0, 2], True), "env", f"PLACE={place}", kill_first=True)
 
 
 SHUT_DOWN = """

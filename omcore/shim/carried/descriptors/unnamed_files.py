@@ -79,11 +79,12 @@ def _make(images: int, number: int, place: str) -> int:
         with open(saved, "rb") as ghost:
             ghost.seek(_HEADER)
             _fill(fd, ghost)
+        return os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)  # a writer would hinder leases and execve()
     except (OSError, ValueError, LookupError, OverflowError):
+        return -1
+    finally:
         if fd >= 0:
             os.close(fd)
-        return -1
-    return fd
 
 
 def _fill(fd: int, ghost: BufferedReader) -> None:
