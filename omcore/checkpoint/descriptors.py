@@ -151,6 +151,8 @@ class Descriptors:
             found.hold(f"open {strange:#o}", who, path)
         for lock in (value.split() for name, value in rows if name == "lock"):
             found.hold(f"lock {lock[1]}", who, path)
+            if lock[1] == "LEASE" and not s.st_nlink and lock[2:4] != ["ACTIVE", "READ"]:
+                found.hold("deleted_lease", who, path.removesuffix(DELETED))
         if key == "fd memfd":
             return
         if "lock" in info and (held := Held(who, path.removesuffix(DELETED))) not in found.locks:

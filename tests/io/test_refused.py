@@ -42,6 +42,10 @@ os.read(r, 1)""",
     "other_process": "f = os.pidfd_open(os.getppid())",
     "process_directory": "f = os.open(f'/proc/{os.getppid()}', 0)",
     "packet_pipe": "f = os.pipe2(os.O_DIRECT)",
+    "deleted_lease": (
+        "import fcntl; f = os.open('/dev/shm', os.O_TMPFILE | os.O_RDWR);"
+        "fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_WRLCK)"
+    ),
     "event_semaphore": "f = os.eventfd(3, os.EFD_SEMAPHORE)",
     "epoll_lost": """
 import select

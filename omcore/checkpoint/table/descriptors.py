@@ -184,6 +184,13 @@ ROWS = (
         refusal("event_semaphore"),
     ),
     refused(
+        "deleted_lease",
+        "a write lease on a deleted file",
+        "{owner} has a write lease on the deleted file {thing}, and saving the file would break it",
+        "It can when it has given up the lease.",
+        refusal("deleted_lease"),
+    ),
+    refused(
         "packet_pipe",
         "a pipe in packet mode",
         "{owner} has a pipe that keeps packets apart (O_DIRECT), which cannot be saved",
