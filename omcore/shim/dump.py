@@ -27,7 +27,7 @@ from omcore.shim.carried.memory import criu_calls, stand_ins, system_v
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
-from omcore.shim.scratch.files import Wanted
+from omcore.shim.scratch.files import Wanted, leased_by
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -91,9 +91,11 @@ class Dumping(JobCopy):
         self._fetch_kdat()
         self.carried.prepare_images(images, found)
         more = self.pages.ends() if call["lazy"] else None
+        # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
+        unopened = ["--file-validation=filesize"] if leased_by(pids) else []
 
         def start(first: Callable[[], None] | None) -> int:
-            argv = [*self._argv(call), *criu_words(found, self.root, call["tcp"])]
+            argv = [*self._argv(call), *criu_words(found, self.root, call["tcp"]), *unopened]
             return exec.start_criu(argv, images, None, own_ipc, more, first)
 
         terminals = bool(inner_terminals.masters(pids))

@@ -287,9 +287,9 @@ async def test_files_that_root_has_given_away_in_its_own_directory_go_along(plac
 async def test_copying_a_file_does_not_break_the_jobs_lease_on_it(place):
     async with home() as here:
         trip = Trip(here, await here.start([sys.executable, "-c", LISTING]), 1 << 62)
-        await trip.ask(f"import fcntl; fd = os.open('{place}/leased', os.O_RDWR | os.O_CREAT); os.write(fd, b'data')")
+        await trip.ask(f"import fcntl; fd = os.open('{place}/leased', os.O_RDWR | os.O_CREAT); os.write(fd, bytes(99))")
         await trip.ask("os.lseek(fd, 1, 0); fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)")
         for apart in (EVERYWHERE, EVERYWHERE, ()):
             await trip.go(apart)
-            state = "print(fcntl.fcntl(fd, fcntl.F_GETLEASE) == fcntl.F_WRLCK, os.lseek(fd, 0, 1), os.pread(fd, 9, 0))"
-            assert await trip.ask(state) == "True 1 b'data'"
+            state = "print(fcntl.fcntl(fd, fcntl.F_GETLEASE) == fcntl.F_WRLCK, os.lseek(fd, 0, 1), os.pread(fd, 1, 98))"
+            assert await trip.ask(state) == r"True 1 b'\x00'"

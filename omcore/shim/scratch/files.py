@@ -28,6 +28,7 @@ _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
 _COARSE_NS = 20_000_000  # a file's time may lie so much before the clock's
 _KINDS = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK)
 """All but devices, which belong to a machine."""
+_NO_FILES = ("/dev/null", "/dev/pts/", "/proc/", "/memfd:")
 _LONG_PATH = 4000
 _BETWEEN_PATHS = str.maketrans(dict.fromkeys("=:,;&|<>()'\"`@", " "))
 _MOST_WORDS = 20_000
@@ -134,11 +135,11 @@ def used_by(pids: Iterable[int]) -> set[str]:
 
 
 def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
-    """By inode, the PID and descriptor of each write lease on a file in the places: opening the file would break it."""
+    """By inode, the PID and descriptor of each write lease of these processes: opening the file would break it."""
     found = {}
     for pid, fd, link in procfs.descriptors(pids):
         try:
-            rows = procfs.fdinfo_rows(pid, fd) if place_of(link) else ()
+            rows = procfs.fdinfo_rows(pid, fd) if link.startswith("/") and not link.startswith(_NO_FILES) else ()
             if any(name == "lock" and {"LEASE", "WRITE"} <= set(value.split()) for name, value in rows):
                 info = os.stat(f"/proc/{pid}/fd/{fd}")
                 found[info.st_dev, info.st_ino] = pid, fd
