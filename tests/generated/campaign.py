@@ -11,6 +11,7 @@ LEAST_SHARE = 0.8
 HEADINGS = {
     "mismatch": "Mismatches",
     "unstable": "Cases whose plain runs fail or differ (faults of the generator)",
+    "documented": "Cases that were compared only up to a difference that the manual names",
     "compared": "Rolled back by the comparison before the commit (no harm, but a fault)",
     "failed": "Not refused, and then rolled back for another reason (no harm, but a fault)",
 }
@@ -30,7 +31,7 @@ class Campaign:
         self.operations += len(steps)
         self.events.update((event.kind, event.outcome) for event in events)
         self.refusals.update(general(event.reason) for event in events if event.outcome == "refused")
-        new = {one[:2]: one for one in reversed(findings) if one[:2] not in self.seeds}
+        new = {one[:2]: one for one in reversed(findings) if one[:2] not in self.seeds and one.text}
         for key in {one[:2] for one in findings}:
             self.seeds.setdefault(key, []).append(label)
         if new:

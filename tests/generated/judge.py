@@ -5,7 +5,7 @@ import re
 import time
 from collections import namedtuple
 
-from tests.generated.left_out import comparable
+from tests.generated.left_out import comparable, documented
 from tests.generated.run import Job, Plain
 from tests.generated.steps import is_operation
 
@@ -15,6 +15,7 @@ Finding = namedtuple("Finding", "kind sign text")
 mismatch   the job differed from the plain run
 compared   the comparison before the commit rolled a move back
 failed     a move that was not refused was rolled back for another reason
+documented the job differed as the manual says; what follows in that case is not compared
 unstable   plain runs differ from each other, or fail: a fault of the generator
 """
 IDLE = re.compile(r'"(E[A-Z]+|nobody|stopped|ended|empty|exists)"|\{.*')
@@ -50,13 +51,16 @@ def differences(plain, other):
     for number, (expected, *_) in sorted(plain.answers.items()):
         step = plain.steps[number]
         for answer in other.answers.get(number, ()):
-            if answer != expected and (found := _unequal(step[1], " ".join(step), _read(expected), _read(answer))):
+            if answer == expected:
+                continue
+            found = _unequal(step[1], " ".join(step), _read(expected), _read(answer), plain.steps)
+            if step[1] != "look" or any(one.kind != "documented" for one in found):  # a look changes nothing
                 return found
     if other.stuck:
         waiting = next((plain.steps[number] for number in plain.answers if number not in other.answers), ())
         text = f"{other.stuck}; first step without an answer: {' '.join(waiting) or 'none'}\n{other.errors[-1500:]}"
         return [Finding("mismatch", general(other.stuck), text.strip())]
-    return [] if other.lost else _unequal("at the end", "at the end", plain.ending, other.ending)
+    return [] if other.lost else _unequal("at the end", "at the end", plain.ending, other.ending, plain.steps)
 
 
 def _read(answer):
@@ -66,16 +70,20 @@ def _read(answer):
         return answer
 
 
-def _unequal(name, where, expected, got):
+def _unequal(name, where, expected, got, steps):
+    def finding(sign, text, one, other):
+        if row := documented(sign.split()[-1], one, other, steps):
+            return Finding("documented", row, "")
+        return Finding("mismatch", sign, f"{text}: plain {str(one)[:300]}, job {str(other)[:300]}")
+
     if not (isinstance(expected, dict) and isinstance(got, dict)):
-        return [Finding("mismatch", name, f"{where}: plain {expected}, job {got}")]
+        return [finding(name, where, expected, got)]
     found = {}
     for key in expected | got:
         if expected.get(key) != got.get(key):
             words = key.split()
-            sign = f"{words[0]} {words[-1]}"
-            text = f"{where}: {key}: plain {expected.get(key)}, job {got.get(key)}"
-            found.setdefault(sign, Finding("mismatch", sign, text))
+            one = finding(f"{words[0]} {words[-1]}", f"{where}: {key}", expected.get(key), got.get(key))
+            found.setdefault(one.sign, one)
     for whole in ("file kind", "fd kind", "page rights"):  # all else about a missing thing differs too
         if whole in found:
             return [found[whole]]

@@ -1,11 +1,13 @@
 """What cases leave out, because a job is known to differ from a plain run there.  There is no other such place."""
 
+import select
+
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
 
 def comparable(steps):
     """The steps without those that the rules below leave out."""
-    kept = _without_what_a_restart_cannot_repeat(steps)
+    kept = _without_what_a_restart_cannot_repeat(_without_deleting_expired_timers(steps))
     for rule in (_faults_of_parts_not_fixed_yet, _what_is_different_for_a_part):
         kept = [step for step, left, leaving in _with_parts(kept) if not (leaving and rule(step, left, leaving, kept))]
     return kept
@@ -14,6 +16,32 @@ def comparable(steps):
 def environment(steps):
     """docs/what-is-carried.md: a job keeps its start times only if it asks, or is known to need them."""
     return {"OMVIEW_START_TIMES": "1"} if any(step[1:2] == ("same_start",) for step in steps) else {}
+
+
+def documented(name, expected, got, steps):
+    """The row of docs/what-is-carried.md that allows this difference in an operation's answer, or ""."""
+    if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
+        return "an unread reset of a unix connection"
+    if (expected, got) == ("ECONNREFUSED", "ENOTCONN"):
+        return "a unix datagram socket whose peer is closed"
+    edges = {step[3] for step in steps if step[1:2] == ("watch",) and step[5] == "edge"}
+    edges &= {step[2] for step in steps if step[1:2] == ("timerfd",)}
+    if name == "events" and isinstance(got, list) and isinstance(expected, list):
+        once = [event for event in got if event in expected or str(event[0]) not in edges]
+        return "an epoll event that was reported, and whose file is still ready" if once == expected else ""
+    return ""
+
+
+def _without_reset(events):
+    if isinstance(events, list):
+        return [[fd, _without_reset(mask)] for fd, mask in events]
+    return events & ~select.POLLERR if isinstance(events, int) and events & select.POLLHUP else events
+
+
+def _without_deleting_expired_timers(steps):
+    """docs/what-is-carried.md: the pending signal of a deleted POSIX timer."""
+    expired = {(step[0], "timer_delete", step[2]) for step in steps if step[1:2] == ("timer",) and step[4] == "0"}
+    return [step for step in steps if step not in expired]
 
 
 def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):

@@ -10,7 +10,7 @@ import pytest
 from omcore.checkpoint.criu import find_criu
 from tests.generated.as_user import ANY_USER
 from tests.generated.draw import draw
-from tests.generated.left_out import comparable
+from tests.generated.left_out import comparable, documented
 from tests.generated.program.table import OPERATIONS
 from tests.generated.steps import is_operation, parse, show
 
@@ -69,3 +69,12 @@ def test_only_cases_with_parts_or_restarts_lose_steps():
     assert show(comparable(with_part)) == "/ fork a bare; part /a node2; /a chmod tmp/a 644"
     repeated = parse("checkpoint; / chmod work/a 600; / remove work/a; restart; / chmod work/a 644")
     assert show(comparable(repeated)) == "checkpoint; / remove work/a; restart; / chmod work/a 644"
+
+
+def test_only_what_the_manual_names_is_excused():
+    manual = (Path(__file__).parents[2] / "docs/what-is-carried.md").read_text()
+    steps = parse("/ timerfd 11 real 0 0 relative; / watch 10 11 in edge; / watch 10 12 in edge")
+    for name, plain, job in (("ready", 0x1D, 0x15), ("write", "ECONNREFUSED", "ENOTCONN"), ("events", [], [[11, 1]])):
+        assert f"| {documented(name, plain, job, steps) or 'no row'} |" in manual
+    for name, plain, job in (("ready", 0xC, 0x4), ("write", 8, "ENOTCONN"), ("events", [], [[12, 1]])):
+        assert not documented(name, plain, job, steps)
