@@ -125,6 +125,39 @@ async def sockets():
             assert (said := await says(job, 4)) == "0 named 1 0 0 0", said
 
 
+QUEUES = """
+import socket, sys
+left, right = socket.socketpair(type=socket.SOCK_DGRAM)
+right.setblocking(False)
+def received():
+    try:
+        return [right.recv(99), *received()]
+    except BlockingIOError:
+        return []
+for messages in ([b"one", b"two"], [b"one", b"", b"two"], [b""]):
+    for message in messages:
+        left.send(message)
+    print("sent", flush=True)
+    sys.stdin.readline()
+    print(received() == messages, end=" ")
+print("end", flush=True)
+sys.stdin.read()
+"""
+
+
+async def messages():
+    """CRIU cannot save an empty message, and does not say so."""
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", QUEUES])
+        await job.sink.until(job.sink.out)
+        await job.hop()
+        assert await says(job, 2) == "True sent"
+        assert "unread bytes" in (await refused(job, lambda _: None)).text
+        assert await says(job, 3) == "True sent"
+        assert "unread messages" in (await refused(job, lambda _: None)).text
+        assert await says(job, 4) == "True end"
+
+
 async def last_copy():
     """With no original to return to, the job resumes and its user is told."""
     async with home() as here:

@@ -196,5 +196,7 @@ ROWS = (
     unknown("socket inet/dgram/136", "a UDP-Lite socket"),
     unknown("ulp tls", "a connection that the kernel encrypts (kTLS)"),
     unseen("a unix datagram socket whose peer is closed", "The first write fails with `ENOTCONN`, not `ECONNREFUSED`."),
-    unseen("an unread empty message in a unix socket", "It is gone, and so are the messages behind it."),
+    unseen(
+        "an empty message at the end of others in a unix socket", "It is gone. Any other empty one rolls the move back."
+    ),
 )

@@ -18,6 +18,7 @@ Facts = dict[str, str]
 _NUMBERED = ("pipe:[", "socket:[")
 _OURS = "/run/omview/"  # such as what `carried/stat_files.py` shows in place of /proc/PID/stat
 _GET_PIPE_SIZE, _GET_SEALS = 1032, 1034
+_SO_PEEK_OFF, _PEEKED_AT_ONCE = 42, 1 << 16
 _UNDEFINED_FLAGS = 0o100000 if os.uname().machine == "x86_64" else 0o400000  # O_LARGEFILE, which each open() adds
 _UNDEFINED_FLAGS |= os.O_NOFOLLOW | os.O_DIRECTORY | os.O_TMPFILE  # these say how it was opened, and do nothing later
 _OF_THE_MOMENT = frozenset({"mnt_id", "ino", "eventfd-id", "NSpid", "it_value", "ticks", "settime flags"})
@@ -153,6 +154,11 @@ def _of_socket(pid: int, fd: int) -> Facts:
         facts.pop("SO_REUSEADDR", None)  # it does nothing there, and CRIU drops it
     if facts["SO_DOMAIN"] == str(_socket.AF_UNIX) and facts["SO_ACCEPTCONN"] == "0":
         facts["unread bytes"] = _unread(fd)
+        if facts["SO_TYPE"] != str(_socket.SOCK_STREAM):  # CRIU drops an empty message, and all behind it
+            waiting = _events(fd) & (select.POLLIN | select.POLLERR | select.POLLRDHUP) == select.POLLIN
+            facts["unread messages"] = "some" if waiting else "none"
+            if waiting and facts["SO_TYPE"] == str(_socket.SOCK_DGRAM):  # where FIONREAD sees the first one only
+                facts["unread bytes"] = _in_all_messages(fd)
     elif facts["SO_DOMAIN"] == str(_socket.AF_UNIX):
         path = syscalls.unix_path(fd)
         facts["address"] = path if os.path.exists(os.path.join(f"/proc/{pid}/cwd", path)) else ""
@@ -163,9 +169,28 @@ def _of_socket(pid: int, fd: int) -> Facts:
 
 def _readable(pipe: int) -> str:
     """What is in a pipe counts only while the pipe has a reader."""
+    return "0" if _events(pipe) & select.POLLERR else _unread(pipe)
+
+
+def _events(fd: int) -> int:
     watcher = select.poll()
-    watcher.register(pipe, 0)
-    return "0" if any(events & select.POLLERR for _, events in watcher.poll(0)) else _unread(pipe)
+    watcher.register(fd, select.POLLIN | select.POLLRDHUP)
+    return sum(events for _, events in watcher.poll(0))
+
+
+def _in_all_messages(fd: int) -> str:
+    """Peek at each datagram in turn, as CRIU does."""
+    sock = _socket.socket(fileno=fd)
+    offset, total = sock.getsockopt(_socket.SOL_SOCKET, _SO_PEEK_OFF), 0
+    try:
+        sock.setsockopt(_socket.SOL_SOCKET, _SO_PEEK_OFF, 0)
+        while True:
+            total += len(sock.recv(_PEEKED_AT_ONCE, _socket.MSG_PEEK | _socket.MSG_DONTWAIT))
+    except BlockingIOError:
+        return str(total)
+    finally:
+        sock.setsockopt(_socket.SOL_SOCKET, _SO_PEEK_OFF, offset)
+        sock.detach()
 
 
 def _unread(fd: int) -> str:
