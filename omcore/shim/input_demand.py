@@ -70,7 +70,7 @@ def _waited_for(relay: Relay) -> int:
         return 0
     names = {os.readlink(f"/proc/self/fd/{fd}"), "/dev/tty" if entry.is_pty else ""}
     for task in processes.tasks():
-        for thread in processes.threads(task.pid):
+        for thread in procfs.threads(task.pid):
             try:
                 fds, size = _blocked_on(thread)
                 if any(os.readlink(f"/proc/{thread}/fd/{one}") in names for one in fds):
@@ -93,7 +93,7 @@ def _blocked_on(thread: int) -> tuple[list[int], int]:
     with open(f"/proc/{thread}/syscall", "rb") as file:
         words = file.read().split()
     kind = _KINDS.get(int(words[0])) if len(words) > 3 else None
-    if kind is None or processes.state(thread) != "S":
+    if kind is None or procfs.state(thread) != "S":
         return [], 0
     first, second, third = (int(word, 16) for word in words[1:4])
     if kind == "poll":

@@ -16,7 +16,6 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 Task = procfs.Stat
-state, threads, children, descriptors = procfs.state, procfs.threads, procfs.children, procfs.descriptors
 
 
 def tasks() -> list[Task]:

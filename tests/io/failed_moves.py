@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from omcore.errors import CheckpointFailed
+from omcore.linux import procfs
 from omcore.linux.proc import task_ids, tree
-from omcore.shim import processes
 from omcore.shim.carried import settings
 from tests.io.podkit import LIMIT_S, Job, Sink, home
 
@@ -145,7 +145,7 @@ async def at_rest(job: Job) -> Portrait:
 def _rests(thread: int) -> bool:
     """A thread in futex() only waits for Python's lock."""
     call = Path(f"/proc/{thread}/syscall").read_text().split()[0]
-    return call not in ("running", _FUTEX) and processes.state(thread) in "ST"
+    return call not in ("running", _FUTEX) and procfs.state(thread) in "ST"
 
 
 async def refused_late(job: Job) -> None:

@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.shim import images, processes
+from omcore.linux import procfs
+from omcore.shim import images
 from omcore.shim.carried import interrupted_calls
 from omcore.shim.carried.clocks import Clock
 
@@ -104,6 +105,6 @@ def test_a_call_made_anew_does_not_inherit_a_deadline(polling: subprocess.Popen[
     if anew:
         tell(polling, b"a")
     polling.send_signal(signal.SIGSTOP)
-    until(lambda: processes.state(polling.pid) == "T" and interrupted_calls._call_of(polling.pid) is not None)
+    until(lambda: procfs.state(polling.pid) == "T" and interrupted_calls._call_of(polling.pid) is not None)
     waits.confirm()
     assert waits.timed(polling.pid, number, arguments) != anew

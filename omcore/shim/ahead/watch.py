@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.linux import ptrace, written_pages
+from omcore.linux import procfs, ptrace, written_pages
 from omcore.linux.written_pages import PAGE, WATCHED, WRITTEN
 from omcore.shim import processes
 from omcore.shim.ahead.memory import Mappings
@@ -80,7 +80,7 @@ class Watch:
 
     def _thread_areas(self) -> Spans:
         """Pages in which the kernel tells threads their processor.  The restore writes to them, so CRIU has them."""
-        areas = [ptrace.sequence_area(thread) for thread in processes.threads(self.pid)]
+        areas = [ptrace.sequence_area(thread) for thread in procfs.threads(self.pid)]
         return spans.joined([(area & -PAGE, (area & -PAGE) + PAGE) for area in areas if area])
 
     def end_round(self, unread: Spans) -> None:

@@ -14,6 +14,7 @@ import struct
 import sys
 import termios
 
+from omcore.linux import procfs
 from omcore.shim import processes, terminal
 
 TYPE_CHECKING = False
@@ -33,12 +34,12 @@ _SMALL, _LARGE = 256, 1792
 
 def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
     """PID and descriptor of every terminal master that these processes hold."""
-    return [(pid, fd) for pid, fd, target in processes.descriptors(pids) if target in _MASTERS]
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in _MASTERS]
 
 
 def empty(pids: list[int]) -> list[Unread]:
     """Take the unread bytes out of the terminals of these stopped processes."""
-    opened = {target for _, _, target in processes.descriptors(pids)}
+    opened = {target for _, _, target in procfs.descriptors(pids)}
     found = []
     for pid, fd in masters(pids):
         try:

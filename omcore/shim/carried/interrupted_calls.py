@@ -72,7 +72,7 @@ class Waits:
         if os.uname().machine == "x86_64" and clock:
             began = _Beginnings(clock)
             try:
-                for thread in (thread for pid in pids for thread in processes.threads(pid)):
+                for thread in (thread for pid in pids for thread in procfs.threads(pid)):
                     self._look(thread, began, before or self)
             finally:
                 began.close()
@@ -162,7 +162,7 @@ class Waits:
 
     def of(self, pid: int) -> list[int]:
         """The threads of a process that may have been interrupted."""
-        threads = processes.threads(pid)
+        threads = procfs.threads(pid)
         return [thread for thread in threads if thread in self._calls] if self.came else threads
 
     def number(self, thread: int, asked: int, arguments: list[int]) -> int:

@@ -32,7 +32,7 @@ class Elsewhere(ValueError):
 
 def look(pids: Iterable[int]) -> list[Listing]:
     """The listings that these stopped processes have begun."""
-    files = ((pid, fd) for pid, fd, target in processes.descriptors(pids) if target.startswith("/") and target != _PROC)
+    files = ((pid, fd) for pid, fd, target in procfs.descriptors(pids) if target.startswith("/") and target != _PROC)
     return [[pid, fd, *sums] for pid, fd in files if (sums := _sums(pid, fd))]
 
 

@@ -39,7 +39,7 @@ class Ring:
 
 def used(pids: Iterable[int]) -> list[tuple[int, int]]:
     """PID and number of each descriptor of a ring."""
-    return [(pid, number) for pid, number, link in processes.descriptors(pids) if link == io_uring.LINK]
+    return [(pid, number) for pid, number, link in procfs.descriptors(pids) if link == io_uring.LINK]
 
 
 class Rings:
@@ -82,7 +82,7 @@ class Rings:
     def put_back(self) -> None:
         """Give the job its rings; nobody may hold it by ptrace."""
         rings, self._lacking = self._lacking, []
-        _inside([ring for ring in rings if processes.state(ring.pid) not in "ZX"], _put_back)
+        _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
 
     def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
         for ring in rings:  # a trial of the way back, before anything is given up
@@ -144,7 +144,7 @@ def _end_workers(pid: int) -> None:
             if time.monotonic() > until:
                 raise ValueError(f"process {pid} uses io_uring with threads of the kernel")
             time.sleep(0.005)
-            for thread in set(processes.threads(pid)) - set(left):
+            for thread in set(procfs.threads(pid)) - set(left):
                 have_it_call(thread, "personality", _ONLY_ASK)
     finally:
         for worker in left:
@@ -197,7 +197,7 @@ def _set_up(agent: Agent, ring: Ring, until: float) -> int:
         try:
             return agent.open("io_uring_setup", ring.state.shape.entries, agent.argument(bytes(io_uring.PARAMS.size)))
         except ptrace.SeizeError:
-            if time.monotonic() > until or processes.state(agent.pid) in "ZX":
+            if time.monotonic() > until or procfs.state(agent.pid) in "ZX":
                 raise
             time.sleep(0.02)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.linux import ptrace, syscalls
+from omcore.linux import procfs, ptrace, syscalls
 from omcore.linux.thread_settings import (
     CPUS,
     DUMP,
@@ -22,7 +22,6 @@ from omcore.linux.thread_settings import (
     scheduler,
     usual,
 )
-from omcore.shim import processes
 from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
@@ -36,7 +35,7 @@ __all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "loa
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
     """The settings that differ from `usual`, for each thread of these processes."""
     found = {}
-    for thread in (thread for pid in pids for thread in processes.threads(pid)):
+    for thread in (thread for pid in pids for thread in procfs.threads(pid)):
         own = {name: value for name, value in look(thread).items() if value != usual.get(name, value)}
         if own:
             found[thread] = own

@@ -13,7 +13,7 @@ import struct
 import sys
 import time
 
-from omcore.linux import ptrace
+from omcore.linux import procfs, ptrace
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import interrupted_calls, short_calls
@@ -128,8 +128,8 @@ def stands(pid: int, until: float = 0.0) -> bool:
     The first one may stand while others still compute, and CRIU saves no process that is stopped in part.
     """
     until = until or time.monotonic() + _STANDS_S
-    for thread in (pid, *processes.threads(pid)):
-        while (state := processes.state(thread)) != "T":
+    for thread in (pid, *procfs.threads(pid)):
+        while (state := procfs.state(thread)) != "T":
             if state in "ZX" and thread != pid:
                 break  # just this thread has ended
             if state in "ZX" or time.monotonic() > until:
@@ -184,7 +184,7 @@ def drop_child_signal(pid: int) -> None:
     """Drop the pending SIGCHLD of a held process, but not the news that a child has ended."""
     drop_signal(pid, SIGCHLD)
     # Only one SIGCHLD can be pending, so that of a child's end may have been merged into the one just dropped.
-    if any(processes.state(child) == "Z" for child in processes.children(pid)):
+    if any(procfs.state(child) == "Z" for child in procfs.children(pid)):
         os.kill(pid, SIGCHLD)
 
 

@@ -30,7 +30,7 @@ Timer = list[int]
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:
     """PID and descriptor of every timerfd that these processes hold."""
-    return [(pid, fd) for pid, fd, target in processes.descriptors(pids) if target in _NAMES]
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in _NAMES]
 
 
 def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from omcore import faults
-from omcore.linux import ptrace
+from omcore.linux import procfs, ptrace
 from omcore.shim import processes
 from omcore.shim.carried import stops
 from omcore.shim.carried.interrupted_calls import Waits
@@ -70,7 +70,7 @@ def go_on(
 
 def _hold(pid: int) -> list[int]:
     """Hold all threads of a stopped process and return them; hold none if one may not be traced."""
-    threads = processes.threads(pid)
+    threads = procfs.threads(pid)
     try:
         for thread in threads:
             ptrace.hold(thread)
@@ -104,7 +104,7 @@ def send_again(pending: list[list[int]]) -> None:
 
 def _stops(pid: int) -> bool:
     """Whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
-    return processes.pending(pid, SIGSTOP) or any(processes.state(one) in "Tt" for one in processes.threads(pid))
+    return processes.pending(pid, SIGSTOP) or any(procfs.state(one) in "Tt" for one in procfs.threads(pid))
 
 
 def _continue(pid: int) -> None:

@@ -11,7 +11,7 @@ import select
 import sys
 import time
 
-from omcore.linux import call_trap, syscalls, written_pages
+from omcore.linux import call_trap, procfs, syscalls, written_pages
 from omcore.shim import processes
 
 TYPE_CHECKING = False
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 def filtered(found: list[processes.Task]) -> bool:
     """Whether a thread filters its system calls.  CRIU cannot save it while CRIU has a filter itself."""
-    for thread in (thread for task in found for thread in processes.threads(task.pid)):
+    for thread in (thread for task in found for thread in procfs.threads(task.pid)):
         try:
             if processes.filters_calls(thread):
                 return True
