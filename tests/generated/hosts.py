@@ -158,18 +158,28 @@ class Hosts:
     async def failing(self, point, node, fail):
         """Call `fail(pid)` for whoever reaches the fault point on this node, and give that process its answer."""
 
-        async def answer(reader, writer):
-            said = "go"
-            if (await reader.readline()).decode().split() == [point, node]:
-                who = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-                said = await fail(struct.unpack("3i", who)[0])
-            writer.write(str(said).encode())
-            writer.close()
+        callers = {}
 
-        server = await asyncio.start_unix_server(answer, self._door)
-        try:
-            yield
-        finally:
-            server.close()
-            with suppress(FileNotFoundError):
+        async def answer(caller):
+            with caller, suppress(ConnectionError):
+                said = "go"
+                if (await self._loop.sock_recv(caller, 256)).decode().split() == [point, node]:
+                    who = caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+                    said = await fail(struct.unpack("3i", who)[0])
+                caller.send(str(said).encode())
+
+        def accept():
+            caller = door.accept()[0]
+            caller.setblocking(False)
+            callers[caller] = self._loop.create_task(answer(caller))
+
+        # Our loop stands still between requests, so no caller may be left waiting for an answer afterwards.
+        with socket.create_server(self._door, family=socket.AF_UNIX) as door:
+            self._loop.add_reader(door, accept)
+            try:
+                yield
+            finally:
                 os.unlink(self._door)
+                self._loop.remove_reader(door)
+                door.close()
+                await asyncio.gather(*callers.values())
