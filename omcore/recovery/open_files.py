@@ -83,7 +83,9 @@ def elsewhere(volumes: Volumes) -> str:
 
 def save(job: Saving, images: int) -> Found:
     """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
-    return OpenFiles(job, path_of(images)).save()
+    files = OpenFiles(job, path_of(images))
+    files.save()
+    return files.found
 
 
 def finish(found: Found, images: int) -> bytes:
@@ -128,7 +130,7 @@ class OpenFiles:
         self.found = Found(job)
         self._saved = self.found.saved
 
-    def save(self) -> Found:
+    def save(self) -> None:
         pids = proc.tree(self._pid)
         uses: dict[str, Use] = {}
         for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
@@ -148,7 +150,7 @@ class OpenFiles:
                     self._note_directory(self.found.working, path)
                     if place_of(path):
                         self.found.modes[path] = os.stat(self._root + path).st_mode
-        return self._with_directories({path for path in held if not self._outside(path) and path != "/"})
+        self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
 
     def _with_directories(self, held: set[str]) -> Found:
         found, job = self.found, self.found.job
