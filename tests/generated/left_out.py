@@ -62,6 +62,8 @@ def _what_is_different_for_a_part(step, left, leaving, _steps):
     """The section of that name in docs/spread.md."""
     if "family" in traits(step):  # it cannot see or signal the other processes, nor set the terminal's mode
         return bool(left)
+    if step[1] == "stop" and step[3] != "STOP":  # its parent cannot give it a process group
+        return child_of(process_of(step), step[2]) in left
     if _in_tmp(step) and left:  # part and job do not see each other's changes in /tmp
         return len(left) > 1 or not within(process_of(step), left[0]) or not within(left[0], leaving[0])
     return False

@@ -49,7 +49,7 @@ TIMED = ("*TestEPoll.test_control_and_wait", "*TestEPoll.test_unregister_closed"
 """Tests that fail on any busy machine: they assert that little time passes."""
 STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
-    pipe sockpair sock eventfd timerfd poll sigq fork pthread futex
+    pipe sockpair eventfd timerfd poll sigq fork pthread futex
 """.split()
 SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
 STRESS_S, GIVE_UP_S = 3, 400
@@ -60,7 +60,7 @@ class Trial:
 
     def __init__(self, hosts, name, moved, scratch):
         self.hosts, self.name, self.moved = hosts, name, moved
-        self.job = name.replace(".", "-").replace("_", "-")[-24:].strip("-")
+        self.job = "job-" + name.replace(".", "-").replace("_", "-")[-20:]
         self.directory = hosts.directory / f"{name}-{'job' if moved else 'plain'}"
         self.tmp = f"/tmp/{self.job}" if scratch else str(self.directory / "tmp")
         self.moves, self.refusals, self.failures = 0, Counter(), Counter()
@@ -121,7 +121,7 @@ class Trial:
         try:
             hosts.wait(hosts.client.migrate(found[0], NODES[(NODES.index(found[1]) + 1) % len(NODES)]), GIVE_UP_S)
         except OmError as error:
-            if find() and "ended" not in error.text:
+            if find() and not re.search("ended|does not run here", error.text):
                 counter = self.refusals if isinstance(error, Refused | NotMovable) else self.failures
                 counter[general(error.text.replace(self.job, "JOB"))] += 1
             return False

@@ -124,7 +124,7 @@ def timer(name, clock, first, interval, sent):
     call("timer_settime", made.value, 0, _setting(first, interval), 0)
     while not first and number not in signal.sigpending():
         time.sleep(0.001)
-    return made.value
+    return None
 
 
 @operation("timers", Uses("timer"), weight=1)
