@@ -109,7 +109,8 @@ async def test_what_the_job_deleted_or_renamed_later_comes_back(ash, work):
     assert {path.name: path.read_bytes() for path in work.iterdir()} == {"log": b"onetwo", "out": b""}
 
 
-@pytest.mark.parametrize("name", ["state", pytest.param("table", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["state", "table"])
 async def test_other_content_is_noticed_and_the_hint_gets_the_old_one_back(ash, birch, work, name):
     await meet(ash, birch)
     for one in ("state", "table"):

@@ -80,6 +80,7 @@ async def test_a_pipe_gets_nothing_twice(ash, birch, work):
     assert (work / "out").read_text() == "ready\n1\n2\n"
 
 
+@pytest.mark.long
 async def test_a_pipe_that_got_other_bytes_fails_the_command(ash, birch, work):
     assert await restarted(ash, birch, work, "2>err | cat >out", NOISE, ["1", "chance.getrandbits(60)"]) == 1
     assert "the reader gets both versions" in (work / "err").read_text()
