@@ -14,7 +14,7 @@ from tests.generated.left_out import comparable, documented
 from tests.generated.program.table import OPERATIONS
 from tests.generated.steps import is_operation, parse, show
 
-SEEDS = {"root": "1-4", "user": "10-12"}
+SEEDS = {"root": "1-4", "user": "11,12,17"}
 
 
 def generate(*words):
