@@ -111,7 +111,8 @@ class CopyPods(ABC):
             limits.lift(self.id, epoch)
             raise
         self.pod_options.tie_to_owner(pod)
-        limits.join(spec.cgroups, pod.shim_pid)
+        # Made once more: another engine that started meanwhile may have swept them away while they were empty.
+        limits.join(self.pod_options.limit(epoch, home), pod.shim_pid)
         await self.pod_options.probe(pod, spec.kdat)
         if address := self._jobs.records.ties(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)

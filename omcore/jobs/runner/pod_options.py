@@ -28,7 +28,7 @@ class PodOptions:
         """How a pod of this epoch is to be; raises `PodError`."""
         records = self._jobs.records
         files, account = records.files(self._id), records.owner(self._id)
-        cgroups = await asyncio.to_thread(self._limit, epoch, home)
+        cgroups = await asyncio.to_thread(self.limit, epoch, home)
         return PodSpec(
             job=self._id,
             directory=records.directory(self._id, epoch),
@@ -47,7 +47,7 @@ class PodOptions:
             tap=tap,
         )
 
-    def _limit(self, epoch: Epoch, home: NodeId | None) -> tuple[Path, ...]:
+    def limit(self, epoch: Epoch, home: NodeId | None) -> tuple[Path, ...]:
         """Cgroups that keep a guest in its bounds, where this node's owner has set some; raises PodError."""
         config = self._context.config
         if home == self._context.me:
