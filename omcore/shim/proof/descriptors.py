@@ -136,8 +136,10 @@ def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
     if (ours := processes.borrow(pid, fd)) < 0:
         return {}
     try:
+        if kind == "p" and _events(ours) & select.POLLERR:
+            return {"unread bytes": "0"}  # it has no reader, so nothing else about it matters
         if kind == "p":
-            return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _readable(ours)}
+            return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours)}
         return _of_socket(pid, ours) if kind == "s" else {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
     finally:
         os.close(ours)
@@ -165,11 +167,6 @@ def _of_socket(pid: int, fd: int) -> Facts:
     if facts["SO_ACCEPTCONN"] == "0":
         facts.pop("IPV6_V6ONLY", None)  # bind() sets it, and it means nothing to a connection
     return facts
-
-
-def _readable(pipe: int) -> str:
-    """What is in a pipe counts only while the pipe has a reader."""
-    return "0" if _events(pipe) & select.POLLERR else _unread(pipe)
 
 
 def _events(fd: int) -> int:
