@@ -49,14 +49,13 @@ class Restoring(JobCopy):
             unnamed_files.prepare(images, self.stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
             self.carried = CarriedState(saved["root"], self.hardening.userns)
-            self.carried.memory.exits.disarm_images(images, saved)
             if self.hardening.userns:
                 clocks.go_on(images)
             if self.hardening.tap >= 0:
                 round_trips.teach(saved.get("peers", []))
             busy = podimages.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
-            self.carried.before_restore(saved)
+            self.carried.before_restore(images, saved)
         except (ValueError, KeyError, TypeError) as error:
             os.close(images)
             raise Refused(f"the relay state is damaged: {error}") from error

@@ -15,14 +15,18 @@ from tests.io.carried import says
 from tests.io.podkit import home
 
 KEEPS = """
-import os, sys, threading, time
+import fcntl, os, signal, sys, threading, time
 os.umask(0o27)
 file = os.memfd_create("kept")
 os.write(file, b"in a " + b"memory file".upper())
 secret = bytearray(b"only in memory".upper())
 reader, writer = os.pipe()
 os.write(writer, b"for nobody")
+fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
 os.close(reader)
+if not os.fork():
+    time.sleep(999)
+signal.signal(signal.SIGCHLD, lambda *_: print("told of a child", flush=True))
 threading.Thread(target=time.sleep, args=(999,), daemon=True).start()
 while sys.stdin.readline():
     print(f"{os.umask(os.umask(0o27)):o}", os.pread(file, 5, 5).decode(), bytes(secret[8:]).decode(), flush=True)
@@ -33,8 +37,8 @@ _UMASK = 3  # of fs_entry in CRIU's images/fs.proto
 
 def change_umask(images):
     fd = os.open(images, os.O_RDONLY)
-    (name,) = (path.name for path in images.glob("fs-*.img"))
-    podimages.rewrite(fd, name, lambda field, value: 0o77 if field == _UMASK else value)
+    for path in images.glob("fs-*.img"):
+        podimages.rewrite(fd, path.name, lambda field, value: 0o77 if field == _UMASK else value)
     os.close(fd)
 
 

@@ -14,6 +14,7 @@ from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
+    child_signals,
     ignored_traps,
     inotify,
     interrupted_calls,
@@ -72,6 +73,7 @@ class CarriedState:
         self._listings: list[listings.Listing] = []
         self._epolls: list[epoll_sets.Row] = []
         self._leases: list[leases.Lease] = []
+        self._listeners: list[child_signals.Listener] = []
         self._reuse: list[reuse.Row] = []
         self._socket_names: socket_names.Names = {}
         self._readers: list[named_pipes.Reader] = []
@@ -141,6 +143,7 @@ class CarriedState:
             "timers": timers.look(self._timer_fds, clock),
             "listings": listings.look(pids),
             "leases": leases.take_out(images),
+            "listeners": child_signals.look(found),
             "reuse": self._reuse,
             "socket_names": self._socket_names,
             "readers": named_pipes.look(images, pids),
@@ -163,8 +166,11 @@ class CarriedState:
 
     # -- at the destination
 
-    def before_restore(self, saved: dict[str, Any]) -> None:
-        """Protect what CRIU would take from an original that still exists; `drop_copy` gives it back."""
+    def before_restore(self, images: int, saved: dict[str, Any]) -> None:
+        """Prepare the images, and protect what CRIU would take from an original; `drop_copy` gives that back."""
+        self.memory.exits.disarm_images(images, saved)
+        self._listeners = podimages.rows(saved.get("listeners", []), child_signals.SAVED)
+        child_signals.block(images, self._listeners)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
         socket_names.keep(self._socket_names)
 
@@ -190,6 +196,7 @@ class CarriedState:
 
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
+        child_signals.unblock(self._listeners)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
         self.reports.give()
