@@ -119,9 +119,12 @@ def beside_release(megabytes: int, rounds: int) -> list[Number]:
             start_job(made, "writer", megabytes, "0", program="page_writer.py")
         kinds = {"plain": ["--no-ahead"], **({"copied ahead": []} if megabytes >= IDLE_MIB else {})}
         for turn, (kind, options) in enumerate(kinds.items()):
-            counts = range(turn * rounds, (turn + 1) * rounds)
-            hops = [[_hop(made, count, *options)[0] for made in (today, release)] for count in counts]
-            now, before = (statistics.median(freezes) for freezes in zip(*hops, strict=True))
+            frozen: dict[str, list[float]] = {today.name: [], release.name: []}
+            for count in range(turn * rounds, (turn + 1) * rounds):
+                # The second of a pair finds memory that the first has just freed, which a virtual machine has at hand.
+                for made in (today, release) if count // 2 % 2 else (release, today):
+                    frozen[made.name].append(_hop(made, count, *options)[0])
+            now, before = map(statistics.median, frozen.values())
             why = f"{LATEST} {before:.3f} s; {(now - before) * 1000:+.0f} ms, n={rounds}"
             limit = before + max(GROWTH * before, GROWTH_S)
             numbers.append(Number(f"freeze, {megabytes} MiB {kind}", now, limit, "s", why))
