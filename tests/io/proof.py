@@ -15,7 +15,7 @@ from tests.io.carried import says
 from tests.io.podkit import home
 
 KEEPS = """
-import fcntl, os, signal, sys, threading, time
+import ctypes, fcntl, os, signal, sys, threading, time
 os.umask(0o27)
 file = os.memfd_create("kept")
 os.write(file, b"in a " + b"memory file".upper())
@@ -24,6 +24,8 @@ reader, writer = os.pipe()
 os.write(writer, b"for nobody")
 fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
 os.close(reader)
+libc = ctypes.CDLL(None)
+assert libc.inotify_add_watch(libc.inotify_init(), b"/etc", 0x4000400) == 1  # as gpg-agent does
 if not os.fork():
     time.sleep(999)
 signal.signal(signal.SIGCHLD, lambda *_: print("told of a child", flush=True))

@@ -22,6 +22,7 @@ _OF_PROGRAMS = ("mw", "ms", "sh", "gd", "lo", "lf", "sr", "rr", "dc", "dd", "wf"
 _OF_A_STOP = (17, 18, 19, 20, 21, 22, 28)  # SIGCHLD, SIGCONT, the four that stop, SIGWINCH
 _HANG_UP, _EVENTS = 0x18, 0x0FFFFFE7  # of an epoll entry: EPOLLERR and EPOLLHUP; all others that it can wait for
 _OF_LIBC = 0b11 << 31  # signals 32 and 33
+_EXCL_UNLINK = 0x4000000  # of an inotify watch
 _OF_TIMERS = (14, 26, 27)  # SIGALRM, SIGVTALRM, SIGPROF
 
 
@@ -116,6 +117,18 @@ def _epoll_entry(one: Difference, _: Surroundings) -> bool:
     return alike[0] == alike[1] and len({fd for fd, _, _ in before} - {fd for fd, _, _ in after}) <= 1
 
 
+def _unlinked_children(one: Difference, _: Surroundings) -> bool:
+    if one.fact != "entries" or "inotify" not in one.old["file"]:
+        return False
+    before, after = (
+        sorted(
+            (watch, int(mask, 16) & ~_EXCL_UNLINK) for watch, _, mask in (one.partition(" mask:") for one in entries)
+        )
+        for entries in (filter(None, text.split("; ")) for text in (one.before, one.after))
+    )
+    return before == after
+
+
 def _signal_of_the_pause(one: Difference, _: Surroundings) -> bool:
     if not one.fact.startswith("pending signal "):
         return False
@@ -195,6 +208,11 @@ TABLE = (
         "A spent one-shot epoll entry of a listener, a timer or a full socket may report a hang-up",
         "The kernel marks an entry as spent only when it fires, and these cannot be made to fire.",
         _epoll_entry,
+    ),
+    Expected(
+        "The flag `IN_EXCL_UNLINK` of an inotify watch",
+        "CRIU drops it. The program then also gets events for deleted files that are still open.",
+        _unlinked_children,
     ),
     Expected(
         "Pending signals of timers, of children and of the terminal's size",
