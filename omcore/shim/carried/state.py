@@ -147,6 +147,7 @@ class CarriedState:
             "reuse": self._reuse,
             "socket_names": self._socket_names,
             "readers": named_pipes.look(images, pids),
+            "writers": named_pipes.without_reader(pids),
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
@@ -191,7 +192,7 @@ class CarriedState:
         self.reports.load(saved.get("reports", {}))
         self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
         self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
-        self._readers = podimages.rows(saved.get("readers", []), named_pipes.SAVED)
+        self._readers = podimages.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
         self._starts = saved.get("starts")
 
     def give(self, missing: settings.Missing) -> None:

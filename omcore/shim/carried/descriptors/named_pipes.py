@@ -1,4 +1,4 @@
-"""Carries a named pipe whose readers wait for the first writer.
+"""Carries a named pipe whose readers wait for the first writer, and the size of a pipe without readers.
 
 CRIU opens each named pipe for writing while it restores it, and the readers then see that a writer has hung up.  So the
 next pod has it open such a pipe as it does a file: for reading only.
@@ -18,6 +18,7 @@ from omcore.shim import processes
 SAVED = 4
 Reader = list[int]
 """PID, descriptor, whether it blocks, and the size of the pipe."""
+_USUAL_SIZE = 16 * os.sysconf("SC_PAGE_SIZE")
 _FILES = "files.img"
 _REGULAR, _FIFO = 1, 3  # fd_types in CRIU's images/fdinfo.proto
 _KIND, _ID, _AS_REGULAR, _AS_FIFO = 1, 2, 3, 17  # fields of file_entry
@@ -37,6 +38,22 @@ def look(images: int, pids: list[int]) -> list[Reader]:
         named = not target.endswith(procfs.DELETED)
         pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd) if named else None)
     return [reader for readers in pipes.values() if all(readers) for reader in readers if reader]
+
+
+def without_reader(pids: list[int]) -> list[Reader]:
+    """Rows for `give` of the resized pipes that have only writers left; CRIU saves a pipe's size by its reader."""
+    rows = []
+    for pid, fd in {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link[:5] == "pipe:"}.values():
+        if (file := processes.borrow(pid, fd)) < 0:
+            continue
+        try:
+            watcher, size = select.poll(), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)
+            watcher.register(file, 0)
+            if size != _USUAL_SIZE and any(events & select.POLLERR for _, events in watcher.poll(0)):
+                rows.append([pid, fd, int(os.get_blocking(file)), size])
+        finally:
+            os.close(file)
+    return rows
 
 
 def _waiting(pid: int, fd: int) -> Reader | None:
