@@ -10,7 +10,7 @@ from omcore.linux import ptrace
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
-from omcore.shim.carried.descriptors import named_pipes, proc_files, unnamed_files
+from omcore.shim.carried.descriptors import deleted_directories, named_pipes, proc_files, unnamed_files
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -46,6 +46,7 @@ class Restoring(JobCopy):
             self.told = self.scratch.load(images)
             self.hardening.old_libraries.lay_out(images)
             named_pipes.prepare(images, podimages.rows(saved.get("readers", []), named_pipes.SAVED))
+            deleted_directories.prepare(images)
             unnamed_files.prepare(images, self.stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
             self.carried = CarriedState(saved["root"], self.hardening.userns)

@@ -164,6 +164,32 @@ async def messages():
         assert await says(job, 4) == "True end"
 
 
+REMAKES = """
+import os, sys
+os.chdir(sys.argv[1])
+held = {}
+for name in ("empty", "full", "file"):
+    os.mkdir(name)
+    held[name] = os.open(name, os.O_RDONLY)
+    os.rmdir(name)
+os.mkdir("empty")
+os.makedirs("full/inside")
+open("file", "w").close()
+while sys.stdin.readline():
+    print(sorted(os.listdir()), [os.listdir(fd) for fd in held.values()], flush=True)
+"""
+
+
+async def directories():
+    """Deleted directories that are still open have nothing to do with what has their names now."""
+    async with home() as here:
+        with tempfile.TemporaryDirectory() as place:
+            job = await here.start([sys.executable, "-c", REMAKES, place])
+            for count in (1, 2, 3):
+                assert (said := await says(job, count)) == "['empty', 'file', 'full'] [[], [], []]", said
+                await job.hop()
+
+
 async def last_copy():
     """With no original to return to, the job resumes and its user is told."""
     async with home() as here:

@@ -9,7 +9,7 @@ from tests.io.test_pod_rootless import AS_USER, run_as_user
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 
-@pytest.mark.parametrize("scene", ["differences", "verified", "sockets", "messages", "last_copy"])
+@pytest.mark.parametrize("scene", ["differences", "verified", "sockets", "messages", "directories", "last_copy"])
 async def test_the_copy_is_compared(scene):
     await getattr(proof, scene)()
 

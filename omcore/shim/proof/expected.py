@@ -78,7 +78,11 @@ def _shipped_library(one: Difference, _: Surroundings) -> bool:
 
 
 def _lost_name(one: Difference, _: Surroundings) -> bool:
-    return one.fact in _PATHS and one.before.endswith(procfs.DELETED) and one.after.startswith("/")
+    if one.fact not in _PATHS or not one.before.endswith(procfs.DELETED):
+        return False
+    directory = one.fact == "working directory" or one.old.get("type") == "d"  # which cannot have another name
+    gone = one.after.endswith(procfs.DELETED) or one.before.startswith("/proc/")
+    return one.after.startswith("/") and (gone or not directory)
 
 
 def _bookkeeping(one: Difference, _: Surroundings) -> bool:
