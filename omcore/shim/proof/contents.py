@@ -76,7 +76,8 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]
 def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int, str]]:
     """PID and place wherever the copy has other bytes; raises OSError, SeizeError or ValueError."""
     for pid, fd, total in podimages.rows(saved.get("files", []), 3):
-        if _of_file(pid, fd) not in (0, total):
+        nameless = "size" in copy.processes[pid].descriptors[str(fd)]  # not if a part's output has become a pipe
+        if nameless and _of_file(pid, fd) not in (0, total):
             yield pid, f"the file without a name at descriptor {fd}"
     everything = saved.get("everything") is True
     spans: dict[int, list[list[int]]] = {pid: [] for pid in copy.mapped} if everything else {}
