@@ -1,4 +1,4 @@
-"""Carries SO_REUSEADDR and SO_REUSEPORT of TCP connections.
+"""Carries SO_REUSEADDR and SO_REUSEPORT of TCP connections and unix sockets.
 
 CRIU sets both in order to bind a restored connection, and the kernel's repair mode clears the first, also in the
 original.  A server whose old connections lack them cannot listen on its port again while those last.
@@ -20,7 +20,7 @@ _TCP = _socket.IPPROTO_TCP
 
 
 def look(pids: list[int]) -> list[Row]:
-    """The options of the TCP sockets of these stopped processes."""
+    """The options of the TCP and unix sockets of these stopped processes."""
     sockets = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("socket:")}
     rows = []
     for pid, fd in sockets.values():
@@ -28,7 +28,7 @@ def look(pids: list[int]) -> list[Row]:
             continue
         try:
             domain, protocol = (_get(ours, option) for option in (_socket.SO_DOMAIN, _socket.SO_PROTOCOL))
-            if domain in (_socket.AF_INET, _socket.AF_INET6) and protocol == _TCP:
+            if domain == _socket.AF_UNIX or (domain in (_socket.AF_INET, _socket.AF_INET6) and protocol == _TCP):
                 rows.append([pid, fd, *(_get(ours, option) for option in _OPTIONS)])
         finally:
             os.close(ours)
