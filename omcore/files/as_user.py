@@ -136,7 +136,7 @@ def as_owner(
     """Do one of these as this user (None: as ourselves); blocking.  `kind`: what it returns; raises as it does."""
     if helper is None or account is None:
         return deed(question)
-    answer: A = unpack(ask_as(helper, account, deed.__name__, pack(question), within_s), kind)
+    answer: A = unpack(ask_as(helper, account, f"files.{deed.__name__}", pack(question), within_s), kind)
     return answer
 
 
@@ -150,4 +150,4 @@ def deeds(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], 
 
         return answer
 
-    return {deed.__name__: able(deed, kind) for deed, kind in _DEEDS}
+    return {f"files.{deed.__name__}": able(deed, kind) for deed, kind in _DEEDS}
