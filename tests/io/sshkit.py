@@ -41,7 +41,7 @@ def sshd(place: Path) -> Iterator[Sshd]:
     (place / "sshd").write_text(
         f"ListenAddress 127.0.0.1:{port}\nHostKey {place}/host\nAuthorizedKeysFile {place}/me.pub\n"
         "PidFile none\nStrictModes no\nUsePAM no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\n"
-        "PermitRootLogin yes\n"
+        f"PermitRootLogin yes\nSetEnv HOME={place}\n"  # the start-up files of whoever runs the tests must not count
     )
     (place / "known").write_text(f"[127.0.0.1]:{port} {(place / 'host.pub').read_text()}")
     config = place / "config"
