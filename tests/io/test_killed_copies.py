@@ -21,6 +21,7 @@ from omcore.protocol import requests
 from omcore.transfer.stream import BulkSender
 from omcore.types import JobId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.proof import change_umask
 from tests.io.test_doubts import Reader, counting, deaf_to, state_at
 
 __all__ = ["ash", "birch", "root"]
@@ -267,6 +268,30 @@ async def test_a_lock_goes_along_and_never_do_two_pods_want_it(
     monkeypatch.setattr(Pod, "restore", watched)
     assert (await ash.client.migrate(home.id, "birch")).ok
     assert alive == [False]
+    await well(reader, root)
+
+
+def spoil_rehearsals(patch: pytest.MonkeyPatch) -> None:
+    """Have the images give another umask than the original has."""
+    rehearse = Pod.rehearse
+
+    async def spoiled(self: Pod, images: Path, timeout: float) -> None:
+        change_umask(images)
+        await rehearse(self, images, timeout)
+
+    patch.setattr(Pod, "rehearse", spoiled)
+
+
+async def test_a_holder_of_locks_is_not_killed_if_its_copy_would_differ(
+    ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    home, reader = await locking(ash, root)
+    original = pod_at(ash, home.id).root_pid
+    spoil_rehearsals(monkeypatch)
+    with pytest.raises(MigrationError, match="umask"):
+        await ash.client.migrate(home.id, "birch")
+    assert pod_at(ash, home.id).root_pid == original
     await well(reader, root)
 
 

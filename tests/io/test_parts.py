@@ -27,6 +27,7 @@ from omcore.protocol import requests
 from omcore.types import JobId
 from tests.io.adoptkit import parent_of, pss_bytes
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
+from tests.io.test_killed_copies import spoil_rehearsals
 from tests.io.userkit import as_nobody
 
 __all__ = ["ash", "birch", "cedar", "root"]
@@ -366,6 +367,18 @@ async def test_a_destination_that_fails_gives_it_back(root: Path, ash: Engine, b
 
 
 @pytest.mark.long
+async def test_it_is_not_replaced_if_its_copy_would_differ(root, ash, birch, monkeypatch) -> None:
+    await pair(ash, birch)
+    async with job(ash, root) as made:
+        pid = await made.works("bb")
+        spoil_rehearsals(monkeypatch)
+        with pytest.raises(OmError, match="umask"):
+            await ash.client.adopt(pid, "birch")
+        assert not deputy_of(pid)
+        await made.goes_on("bb")
+    assert made.complete("a", "bb", "ccc") == ["status 1", "status 2", "status 3"]
+
+
 async def test_it_outlives_the_engine_of_its_home(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     (root / "run.sh").write_text(SCRIPT.replace("cd $1", f"cd {root}; exec >log"))
