@@ -112,6 +112,7 @@ class Session(msgspec.Struct):
             async with asyncio.timeout(END_S):
                 said = await self.process.stderr.read(MAX_ERROR_BYTES)
                 await self.process.wait()
+                await _closed(self.process.stdin)
         lines = [line.strip() for line in said.decode("utf-8", "replace").splitlines() if line.strip()]
         last = clean(lines[-1], 200) if lines else "it said nothing"
         if self.process.returncode == _NOT_FOUND:
@@ -141,7 +142,9 @@ class Session(msgspec.Struct):
         stdin, pid = self.process.stdin, self.process.pid
         if stdin is not None:
             stdin.close()
-        ended = asyncio.gather(self.process.wait(), _skip(self.process.stdout), _skip(self.process.stderr))
+        ended = asyncio.gather(
+            self.process.wait(), _closed(stdin), *map(_skip, (self.process.stdout, self.process.stderr))
+        )
         # Who waits here may be ended as well, by one who quits the app: then nobody asks how it went.
         ended.add_done_callback(lambda done: done.cancelled() or done.exception())
         try:
@@ -158,6 +161,13 @@ class Session(msgspec.Struct):
                 ended.cancel()
                 self.process._transport.close()  # type: ignore[attr-defined]  # there is no other way to let go of them
                 await asyncio.gather(ended, return_exceptions=True)
+
+
+async def _closed(writer: asyncio.StreamWriter | None) -> None:
+    """Take the error of a pipe that ssh has not read; Python 3.11.2 would print it with a traceback."""
+    if writer is not None:
+        with contextlib.suppress(OSError):
+            await writer.wait_closed()
 
 
 async def _skip(reader: asyncio.StreamReader | None) -> None:
