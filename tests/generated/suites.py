@@ -53,15 +53,17 @@ STRESSORS = """
 """.split()
 SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
 STRESS_S, GIVE_UP_S = 3, 400
+LEAST_MOVES, MOST_TIMES = 3, 64
+"""A module that ends before so many moves is run several times in one job."""
 
 
 class Trial:
     """One module or stressor, run once.  Afterwards `results` has the outcome of each test."""
 
-    def __init__(self, hosts, name, moved, scratch):
-        self.hosts, self.name, self.moved = hosts, name, moved
+    def __init__(self, hosts, name, moved, scratch, times=1):
+        self.hosts, self.name, self.moved, self.times = hosts, name, moved, times
         self.job = "job-" + name.replace(".", "-").replace("_", "-")[-20:]
-        self.directory = hosts.directory / f"{name}-{'job' if moved else 'plain'}"
+        self.directory = hosts.directory / f"{name}-{'job' if moved else 'plain'}-{times}"
         self.tmp = f"/tmp/{self.job}" if scratch else str(self.directory / "tmp")
         self.moves, self.refusals, self.failures = 0, Counter(), Counter()
         self.results, self.details = {}, {}
@@ -72,7 +74,15 @@ class Trial:
             return [shutil.which("stress-ng"), "--verify", f"--{self.name}", "1", *small, "-t", str(STRESS_S)]
         only = [word for pattern in ONLY.get(self.name, "").split() for word in ("-m", pattern)]
         only += [word for pattern in TIMED for word in ("-i", pattern)]
-        return [PYTHON, "-m", "test", "--junit-xml", str(self.directory / "results.xml"), *only, self.name]
+        return [
+            PYTHON,
+            "-m",
+            "test",
+            "--junit-xml",
+            str(self.directory / "results.xml"),
+            *only,
+            *[self.name] * self.times,
+        ]
 
     def run(self):
         self.directory.mkdir()
@@ -140,6 +150,8 @@ class Trial:
             text = re.sub(r"[\x00-\x08\x0b-\x1f]|&#\d+;", "", (self.directory / "results.xml").read_text("latin-1"))
             for case in ElementTree.fromstring(text).iter("testcase"):
                 bad = [one for one in case if one.tag in ("failure", "error", "skipped")]
+                if self.results.get(case.get("name"), "ok") != "ok":
+                    continue  # an earlier round of the same test has failed
                 self.results[case.get("name")] = bad[0].tag if bad else "ok"
                 self.details[case.get("name")] = (bad[0].text or "")[-600:] if bad else ""
 
@@ -148,6 +160,8 @@ def compare(hosts, name, scratch):
     """Returns whether the results were equal, the job's counts, and the lines to print."""
     began = time.monotonic()
     plain, job = (Trial(hosts, name, moved, scratch).run() for moved in (False, True))
+    while name in MODULES and job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
+        job = Trial(hosts, name, True, scratch, 4 * job.times).run()
     failing = [key for key, result in plain.results.items() if result in ("failure", "error")]
     unusable = [*failing, "status"] if failing and job.results["status"] == 0 else failing
     keys = [key for key in plain.results | job.results if key not in unusable]

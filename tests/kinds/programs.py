@@ -1048,7 +1048,8 @@ TERMINALS = (
         terminal=True,
         typed=("", "two\x18\x13\x18\x03"),
         # Its lock files hold the host name, so after a move it would ask whether to override its own.
-        command="""HOME=$PWD emacs -nw -Q text --eval '(progn (setq create-lockfiles nil) (insert "one ")
+        # It would compile Lisp in short-lived children that have its name.
+        command="""EMACS_INHIBIT_AUTOMATIC_NATIVE_COMPILATION=1 HOME=$PWD emacs -nw -Q text --eval '(progn (setq create-lockfiles nil) (insert "one ")
 (write-region "" nil "begun"))'""",
         ready="begun",
         compare="cat text",
