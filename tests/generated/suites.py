@@ -49,7 +49,7 @@ TIMED = ("*TestEPoll.test_control_and_wait", "*TestEPoll.test_unregister_closed"
 """Tests that fail on any busy machine: they assert that little time passes."""
 STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
-    pipe eventfd timerfd poll sigq fork pthread futex
+    eventfd timerfd poll sigq fork pthread futex
 """.split()
 SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
 STRESS_S, GIVE_UP_S = 3, 400

@@ -190,6 +190,44 @@ async def directories():
                 await job.hop()
 
 
+LOCKS = """
+import fcntl, os, sys, tempfile, time
+file = tempfile.TemporaryFile()
+if "parent" in sys.argv:
+    fcntl.lockf(file, fcntl.LOCK_EX, 5, 0)
+locked, tell = os.pipe()
+if not os.fork():
+    fcntl.lockf(file, fcntl.LOCK_EX, 5, 10)
+    fcntl.lockf(file, fcntl.LOCK_SH, 0, 20)
+    os.write(tell, b"!")
+    time.sleep(999)
+os.read(locked, 1)
+def free(kind, at):
+    try:
+        fcntl.lockf(file, kind | fcntl.LOCK_NB, 1, at)
+        fcntl.lockf(file, fcntl.LOCK_UN, 1, at)
+    except OSError:
+        return 0
+    return 1
+while sys.stdin.readline():
+    print(*(free(kind, at) for kind in (fcntl.LOCK_SH, fcntl.LOCK_EX) for at in (14, 15, 999)), flush=True)
+"""
+
+
+async def locks():
+    """A child's record locks on a file that it has inherited, whether or not its parent has some too."""
+    async with home() as here:
+        for more in ([], ["parent"]):
+            job = await here.start([sys.executable, "-c", LOCKS, *more])
+            assert await says(job, 1) == "0 1 1 0 1 0"
+            images, other = here.images(), await here.pod(job.sink)
+            await job.pod.dump(images, 20)
+            await job.pod.retire()
+            await other.restore(images, 20)
+            await job.go_on(other)
+            assert await says(job, 2) == "0 1 1 0 1 0"
+
+
 async def last_copy():
     """With no original to return to, the job resumes and its user is told."""
     async with home() as here:

@@ -9,13 +9,15 @@ from tests.io.test_pod_rootless import AS_USER, run_as_user
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 
-@pytest.mark.parametrize("scene", ["differences", "verified", "sockets", "messages", "directories", "last_copy"])
+@pytest.mark.parametrize(
+    "scene", ["differences", "verified", "sockets", "messages", "directories", "locks", "last_copy"]
+)
 async def test_the_copy_is_compared(scene):
     await getattr(proof, scene)()
 
 
 @pytest.mark.parametrize(
-    "scene", [pytest.param(scene, marks=AS_USER) for scene in ("differences", "verified", "sockets")]
+    "scene", [pytest.param(scene, marks=AS_USER) for scene in ("differences", "verified", "sockets", "locks")]
 )
 def test_an_ordinary_users_copy_is_compared(scene):
     run_as_user("proof", scene)

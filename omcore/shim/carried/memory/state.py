@@ -43,6 +43,7 @@ class Memory:
         `frozen`: a cgroup holds the tree, so that it cannot make calls.
         """
         lookups = self._lookups
+        record_locks.add_missing(images, list(mappings))
         names.correct(images, list(mappings), lookups.links if lookups else {}, self._rootless)
         if self._rootless:
             stand_ins.fill(images, mappings, lookups, frozen)
