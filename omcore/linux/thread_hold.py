@@ -104,7 +104,8 @@ class ThreadHold:
         except (SeizeError, ChildProcessError) as error:  # the latter if an exec() gave it the ID of its process
             if procfs.state(thread) not in "ZX":
                 raise SeizeError(str(error)) from error
-            del self.threads[thread]
+            if self.threads.pop(thread) != thread:  # its process cannot be reaped while we hold this zombie
+                _reap(thread)
             return False
         return True
 
@@ -119,6 +120,13 @@ class ThreadHold:
                         os.waitpid(thread, _WALL | os.WNOHANG)
                 except ChildProcessError:
                     continue
+
+
+def _reap(thread: int) -> None:
+    try:
+        os.waitpid(thread, _WALL | os.WNOHANG)
+    except ChildProcessError:
+        return  # it is gone already
 
 
 def _may_be_free_soon(thread: int) -> bool:

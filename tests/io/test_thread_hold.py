@@ -53,6 +53,7 @@ def test_no_signal_is_lost():
     assert count == sent > 0
 
 
+@pytest.mark.long
 def test_threads_that_are_born_meanwhile_are_held_too():
     with start(BREEDS) as child:
         for _ in range(50):
