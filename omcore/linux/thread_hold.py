@@ -1,4 +1,4 @@
-"""Holds threads by ptrace, so that they stand still whatever signal they get, and releases them with no signal lost.
+"""Holds threads by ptrace, so that they stay stopped whatever signal they get, and releases them with no signal lost.
 
 A traced thread stops for its tracer before each signal that it takes.  That stop looks much like the one that was
 asked for, but detaching from it would drop the signal.  So the signal is passed on and the thread is stopped again; it
@@ -92,7 +92,7 @@ class ThreadHold:
                 return True
 
     def _arrive(self, thread: int, until: float) -> bool:
-        """Wait until a traced thread stands still for us; False if it has ended."""
+        """Wait until a traced thread has stopped for us; False if it has ended."""
         try:
             while (status := ptrace.stop_of(thread, wait=False)) is None or ptrace.signalled(status):
                 if status is not None:

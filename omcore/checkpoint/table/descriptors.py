@@ -60,7 +60,7 @@ ROWS = (
         "file locks of `fcntl()` and `flock()`, open file description locks, and leases",
         HELD,
     ),
-    carried((), "a lease that is being broken; its time to give way begins anew", state("leases")),
+    carried((), "a lease that is being broken; its time to give way starts again", state("leases")),
     changed("fd kernel", "open files of `/proc` and `/sys`", "They are opened again, and show the new node.", HELD),
     changed(
         (),
