@@ -10,6 +10,7 @@ import termios
 from collections.abc import Container
 
 from omcore.linux import netlink
+from omcore.linux.tcp_queues import closed_by_move
 
 _SOCK_DIAG_BY_FAMILY = 20
 _NETLINK_SOCK_DIAG = 4
@@ -42,11 +43,8 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
             return "udp_cork" if _unsent(sock) and sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == socket.IPPROTO_TCP:
-            return (
-                "tcp_reset"
-                if _has_error(sock) and sock.getsockopt(sock.proto, socket.TCP_INFO, 1) == _TCP_CLOSE
-                else ""
-            )
+            broken = _has_error(sock) and sock.getsockopt(sock.proto, socket.TCP_INFO, 1) == _TCP_CLOSE
+            return "tcp_reset" if broken and not closed_by_move(sock) else ""
     except OSError:
         return ""
     return ""

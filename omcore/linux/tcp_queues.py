@@ -9,6 +9,9 @@ import termios
 
 MOST_UNREAD = 128 << 10
 """So much fits into a new connection under Linux's default limits."""
+RESETTER = "127.79.77.1"
+"""The peer of a connection that a move has closed."""
+_SO_PEERNAME = 28
 _NOT_SENT = 0x894B  # SIOCOUTQNSD
 
 
@@ -31,6 +34,15 @@ def is_loopback(host: str) -> bool:
     """Whether this is an address that every node has."""
     try:
         return host == "::1" or _socket.inet_pton(_socket.AF_INET, host)[0] == 127
+    except OSError:
+        return False
+
+
+def closed_by_move(sock: _socket.socket) -> bool:
+    """Whether its error, which only reading would show and clear, is the reset that a move has given it."""
+    size, place = (28, slice(20, 24)) if sock.family == _socket.AF_INET6 else (16, slice(4, 8))
+    try:
+        return sock.getsockopt(_socket.SOL_SOCKET, _SO_PEERNAME, size)[place] == _socket.inet_aton(RESETTER)
     except OSError:
         return False
 

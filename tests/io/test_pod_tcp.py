@@ -88,7 +88,51 @@ async def test_an_outside_connection_is_closed_where_that_was_asked_for() -> Non
                 job.type(b"three\n")
                 job.eof()
                 assert await job.sink.status() == 0
-            assert job.sink.out() in (b"first\nsecond\nBrokenPipeError\n", b"first\nsecond\nOSError\n")
+            assert job.sink.out() == b"first\nsecond\nConnectionResetError\n"
+
+
+DOWNLOAD = """
+import socket, sys
+family = socket.AF_INET6 if sys.argv[2] == "6" else socket.AF_INET
+unused, connection = socket.socket(family), socket.socket(family)
+connection.connect(("::ffff:127.0.0.1" if sys.argv[2] == "6" else "127.0.0.1", int(sys.argv[1])))
+print(connection.recv(100).decode(), flush=True)
+input()
+try:
+    while data := connection.recv(100):
+        print(data.decode(), flush=True)
+except OSError as error:
+    print(type(error).__name__, unused.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+"""
+
+
+@pytest.mark.parametrize("family", ["4", pytest.param("6", marks=pytest.mark.long)])
+async def test_a_closed_connection_does_not_look_like_the_end_of_its_data(family: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        async with home() as here:
+            job = await here.start([PYTHON, "-c", DOWNLOAD, str(server.getsockname()[1]), family])
+            with server.accept()[0] as peer:
+                peer.sendall(b"half")
+                await job.sink.until(lambda: job.sink.out() == b"half\n")
+                await job.hop("close")
+                await job.hop()  # the reset is still unread
+                job.type(b"\n")
+                await job.sink.status()
+            assert job.sink.out() == b"half\nConnectionResetError 0\n"
+
+
+async def test_a_closed_connection_keeps_its_data_if_all_of_it_has_arrived() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        async with home() as here:
+            job = await here.start([PYTHON, "-c", DOWNLOAD, str(server.getsockname()[1]), "4"])
+            with server.accept()[0] as peer:
+                peer.sendall(b"half")
+                await job.sink.until(lambda: job.sink.out() == b"half\n")
+                peer.sendall(b"rest")
+            await job.hop("close")
+            job.type(b"\n")
+            assert await job.sink.status() == 0
+            assert job.sink.out() == b"half\nrest\n"
 
 
 async def test_a_dump_with_closing_that_is_undone_leaves_the_connection() -> None:

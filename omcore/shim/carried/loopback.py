@@ -16,7 +16,7 @@ import struct
 import time
 
 from omcore.linux import syscalls
-from omcore.linux.tcp_queues import MOST_UNREAD, is_loopback, unacknowledged, unread
+from omcore.linux.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.shim import processes
 from omcore.shim.carried import tcp
 
@@ -33,6 +33,7 @@ _MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
 NEVER_MET = 255
 """As the least time to live: no usual packet has that much."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
+_ONLY_SIX = _socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY
 _SETTLES_S = 1.0
 _CHANGING = "a TCP connection of it is just opening or closing"
 _FULL = "a TCP connection inside it has too much unread data"
@@ -106,12 +107,25 @@ def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
     try:
         for one in found:
             sock = borrowed.take(one.pid, one.fd)
+            if _events(sock, select.POLLERR) and closed_by_move(sock):
+                continue  # `restore` resets it again
             if _events(sock, select.POLLERR):  # only reading it would show which, and that clears it
                 raise InFlux("it has not read yet why one of its TCP connections broke")
             name = tcp.plain(sock.getsockname())
             rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]])
     finally:
         borrowed.give_back()
+    return rows
+
+
+def save_complete(tasks: list[Task]) -> list[list[Any]]:
+    """Of connections that are to be closed, those whose data has all arrived, as `save_finished` gives them."""
+    rows = []
+    for one in (*tcp.finished(tasks), *tcp.connections(tasks, (_CLOSE_WAIT,))):
+        try:
+            rows += save_finished([one])
+        except ValueError:
+            continue  # it will be reset like the others
     return rows
 
 
@@ -151,10 +165,16 @@ def _until(done: Callable[[], bool], complaint: str) -> None:
 
 
 def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
-    """Connect the closed sockets of a restored job as `save` saw them.  Raises OSError, ValueError or TypeError."""
-    borrowed = Borrowed()
+    """Connect the closed sockets of a restored job as `save` saw them.  Raises OSError, ValueError or TypeError.
+
+    The others report a reset.  As CRIU leaves them, a program would take half a download for all of it.
+    """
+    borrowed, saved = Borrowed(), {(end[0], end[1]) for pair in pairs for end in pair[:2]}
     try:
-        for one in tcp.connections(tasks, (_LISTEN,)):  # accepted connections have the ports of these
+        for one in tcp.connections(tasks, (tcp.CLOSED,)):
+            if (one.pid, one.fd) not in saved:
+                _reset(borrowed, one.pid, one.fd)
+        for one in tcp.connections(tasks, (_LISTEN,)) if pairs else ():  # accepted connections have the ports of these
             _deafen(borrowed.take(one.pid, one.fd), borrowed)
         for first, *rest in pairs:
             if not rest:
@@ -196,6 +216,28 @@ def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares:
         _settle([sock])
     finally:
         peer.close()
+
+
+def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
+    """Connect to a listener of our own, and close that: the kernel resets what it has not accepted."""
+    if not _events(sock := borrowed.take(pid, fd), select.POLLRDHUP):
+        return  # it was never connected
+    syscalls.disconnect(sock.fileno())
+    os.set_blocking(sock.fileno(), False)
+    listener = _socket.socket()
+    try:
+        if sock.family == _socket.AF_INET6 and sock.getsockopt(*_ONLY_SIX):
+            sock.setsockopt(*_ONLY_SIX, 0)
+        listener.bind(_address(listener, RESETTER, 0))
+        listener.listen()
+        sock.connect_ex(_address(sock, RESETTER, listener.getsockname()[1]))
+        _until(lambda: bool(_events(listener, select.POLLIN)), _CHANGING)
+    except (OSError, InFlux):  # a firewall on loopback; unconnected, it fails each call with ENOTCONN
+        syscalls.disconnect(sock.fileno())
+        return
+    finally:
+        listener.close()
+    _until(lambda: bool(_events(sock, select.POLLERR)), _CHANGING)
 
 
 def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int) -> _socket.socket:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     Address = tuple[str, int]
 
 _SOL_SOCKET, _SO_REUSEADDR, _SO_PEERNAME = 1, 2, 28
-_CLOSED = 7
+CLOSED = 7
 _IPPROTO_TCP, _TCP_INFO, _TCP_REPAIR = 6, 11, 19
 _CONNECTED = (1, 2, 4, 5, 8, 9, 11)  # TCP_ESTABLISHED and the states of a connection that one side has closed
 ANY_STATE = tuple(range(1, 12))
@@ -65,7 +65,7 @@ def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> 
 def finished(tasks: Iterable[Task]) -> list[Connection]:
     """Sockets whose connection is over: both ends have shut it down, or it was reset.  CRIU takes them for open."""
     found = []
-    for one in connections(tasks, (_CLOSED,)):
+    for one in connections(tasks, (CLOSED,)):
         borrowed = processes.borrow(one.pid, one.fd)
         if borrowed >= 0:
             if syscalls.answers_option(borrowed, _SOL_SOCKET, _SO_PEERNAME, bytes(16)):
