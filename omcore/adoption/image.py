@@ -62,7 +62,7 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
         waits.use_remainders()
         carried = CarriedState(standing.pid, frozen=True)
         carried.collect(found, waits, settings.usual())
-        carried.fix_images(directory)
+        carried.fix_images(directory, found)
         last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others
         return carried.save(directory, found, clock, {"last": last, "papers": papers, "relay": relay_state(standing)})
     finally:

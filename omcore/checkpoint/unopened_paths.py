@@ -85,9 +85,9 @@ def add_places_of_sockets(found: Findings) -> None:
         place = os.path.dirname(sock.local)
         if not place.startswith("/"):
             pid = sock.owner.rpartition(" ")[2]
-            if found.rootless and not os.path.lexists(f"/proc/{pid}/cwd/{sock.local}"):
+            if found.rootless and not os.path.exists(f"/proc/{pid}/cwd/{sock.local}"):
                 found.hold("unix_relative", sock.owner, sock.local)
-        elif not os.path.lexists(f"/proc/{found.root_pid}/root{sock.local}"):
+        elif not os.path.exists(f"/proc/{found.root_pid}/root{sock.local}"):
             if found.rootless:
                 found.hold("unix_deleted", sock.owner, sock.local)
         elif place not in found.directories and not f"{place}/".startswith(_OF_EACH_POD):

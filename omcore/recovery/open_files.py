@@ -6,7 +6,7 @@ import contextlib
 import ctypes
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -24,7 +24,7 @@ from omcore.recovery.directories import Directories, is_shared
 from omcore.recovery.inodes import stamp_of
 from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Use, content_of, copy, summary, tail_of
 from omcore.recovery.spares import SYSTEM, Spares, is_installed, with_digest
-from omcore.shim.scratch.files import PLACES, RUN, place_of
+from omcore.shim.scratch.files import PLACES, RUN, leased_by, place_of
 from omcore.text import clean, mib
 from omcore.types import replace
 
@@ -127,11 +127,13 @@ class OpenFiles:
         self._in_image = (*job.apart, RUN)
         self._images = images
         self._most_bytes = self._room = job.most_bytes
+        self._leased: Container[tuple[int, int]] = ()
         self.found = Found(job)
         self._saved = self.found.saved
 
     def save(self) -> None:
         pids = proc.tree(self._pid)
+        self._leased = leased_by(pids)
         uses: dict[str, Use] = {}
         for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
             if self._counts(path):
@@ -178,6 +180,9 @@ class OpenFiles:
             self._saved.append(Saved(path, use))
             return
         info = os.stat(self._root + path)
+        if (info.st_dev, info.st_ino) in self._leased:
+            text = f"it has a lease on {clean(path, 200)}, and copying the file would break that"
+            raise CheckpointFailed(text, "It can have a checkpoint when it has given up the lease.")
         size, content, stamp = info.st_size, None, stamp_of(self._root + path, info, self.found.job.own_root)
         if use == "writes" and size > self._room:
             text = f"it has more than {mib(self._most_bytes)} open for writing, {mib(size)} in {clean(path, 200)}"

@@ -192,7 +192,7 @@ class Dumping(JobCopy):
             late_sends.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
         terminal_files.correct(work.images, (task.pid for task in found), relay.pty.key if relay.pty else "")
         podimages.free_terminal(work.images)
-        self.carried.fix_images(work.images)
+        self.carried.fix_images(work.images, found)
         if work.call["scratch"]:
             wanted = Wanted(**work.call["scratch"])
             wanted.look(task.pid for task in found)

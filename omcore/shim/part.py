@@ -262,7 +262,7 @@ class Departure:
         found = [task for task in self._found() if task.pid in self.pids]
         terminal_files.correct(images, self.pids, call["key"], keys_come=0 in call["tty"])
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
-        self.carried.fix_images(images)
+        self.carried.fix_images(images, found)
         self.signals = stops.saved_signals(images, self.root)
         tty = call["tty"]
         pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=True) if tty else None

@@ -10,7 +10,7 @@ from omcore.linux import ptrace
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
 from omcore.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
-from omcore.shim.carried.descriptors import deleted_directories, named_pipes, proc_files, unnamed_files
+from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -46,7 +46,7 @@ class Restoring(JobCopy):
             self.told = self.scratch.load(images)
             self.hardening.old_libraries.lay_out(images)
             named_pipes.prepare(images, podimages.rows(saved.get("readers", []), named_pipes.SAVED))
-            deleted_directories.prepare(images)
+            deleted_files.prepare(images)
             unnamed_files.prepare(images, self.stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
             self.carried = CarriedState(saved["root"], self.hardening.userns)
@@ -212,10 +212,10 @@ class Restoring(JobCopy):
 
     def _reconnect(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
         """Give the job what CRIU has left out; raises OSError, ValueError or TypeError."""
-        if saved.get("tcp") == "inner":
-            if "loopback" not in saved:
-                raise ValueError("it was started by an older omview, which cannot save the connections inside it")
-            loopback.restore(found, saved["loopback"])
+        if saved.get("tcp") == "inner" and "loopback" not in saved:
+            raise ValueError("it was started by an older omview, which cannot save the connections inside it")
+        if saved.get("tcp") in ("inner", "close"):
+            loopback.restore(found, saved.get("loopback", []))
         try:
             self.rings.restore(saved.get("rings", []))
         except ptrace.SeizeError as error:

@@ -50,6 +50,24 @@ def test_a_difference_is_found_and_shrunk():
     assert "/ host_name: plain node1, job node2\n  --replay 'move node2 plain; / host_name'\n" in said
 
 
+FOUND = (
+    "/ create 16 work/c rw 4096 5; / lease 16 write; / open_input 15 work/c; move node2 plain; / open_input 14 work/c",
+    "/ create 13 tmp/a r 9 4; / lease 13 write; / open 10 tmp/a rw; rollback node2 restored; / open_input 16 tmp/a",
+    "/ listen 15 tmp/c stream; / connect 13 tmp/c; / accept 15 15; move node2 plain; / connect 13 tmp/c",
+    "/ create 16 tmp/c rw 9 1; / directory tmp/a; / link tmp/c tmp/a/b; / unlink tmp/c; move node2 plain",
+)
+"""Cases that once showed a fault, and that no other test has."""
+
+
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.long
+def test_what_it_has_found_stays_fixed():
+    status, said = generate("--shrink", "0", *(word for case in FOUND for word in ("--replay", case)))
+    assert status == 0, said
+    assert " in case " not in said, said
+
+
 def test_a_seed_is_one_case_and_its_printed_form_is_that_case():
     for seed in range(100):
         steps = draw(seed)

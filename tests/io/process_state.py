@@ -465,6 +465,54 @@ async def unnamed_file_and_idle_pipe() -> None:
         await same_every_way(UNNAMED, expected, "env", f"PLACE={place}")
 
 
+DELETED_FILES = """
+import os
+os.chdir(os.environ["PLACE"])
+def scene():
+    os.mkdir("build")
+    files = [os.open(f"build/{name}", os.O_RDWR | os.O_CREAT) for name in "ab"]
+    os.write(files[0], b"content")
+    os.setxattr(files[0], "user.origin", b"here")
+    os.fchmod(files[0], 0o400)
+    [os.unlink(f"build/{name}") for name in "ab"]
+    os.rmdir("build")
+    open("build", "w").close()
+    yield
+    found = [{name: os.getxattr(fd, name) for name in os.listxattr(fd)} for fd in files]
+    found += [os.fstat(files[0]).st_mode & 0o777, os.pread(files[0], 9, 0), os.listdir()]
+    [os.close(fd) for fd in files]
+    os.unlink("build")
+    yield found
+"""
+
+
+async def deleted_files() -> None:
+    expected = [{"user.origin": b"here"}, {}, 0o400, b"content", ["build"]]
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as place:  # tmpfs has such attributes only from Linux 6.6 on
+        await same_every_way(DELETED_FILES, expected, "env", f"PLACE={place}")
+
+
+CLOSED_LISTENER = """
+import os, socket
+os.chdir(os.environ["PLACE"])
+def scene():
+    with socket.create_server(os.path.abspath("socket"), family=socket.AF_UNIX) as listener:
+        near = socket.socket(socket.AF_UNIX)
+        near.connect("socket")
+        far = listener.accept()[0]
+    near.send(b"sent")
+    yield
+    found = [far.recv(9), os.listdir()]
+    near.close(), far.close(), os.unlink("socket")
+    yield found
+"""
+
+
+async def closed_listener() -> None:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
+        await same_every_way(CLOSED_LISTENER, [b"sent", ["socket"]], "env", f"PLACE={place}")
+
+
 async def restored_twice() -> None:
     """A restore rewrites some images, and they must still serve for another."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as place:

@@ -23,6 +23,8 @@ SCENES = {
     "half_closed_connection": [LONG],
     "process_directories": [],
     "unnamed_file_and_idle_pipe": [],
+    "deleted_files": [],
+    "closed_listener": [],
     "restored_twice": [LONG],
     "java": [LONG, pytest.mark.skipif(not shutil.which("javac"), reason="no Java")],
 }

@@ -32,6 +32,7 @@ ROWS = (
     carried(("fd directory", "fd path"), "open directories, and descriptors opened with `O_PATH`", HELD),
     carried((), "`/proc/PID` of a process of the job, or of one that has ended", state("process_directories")),
     carried("fd deleted", "deleted files of up to 256 MiB", kind("deleted-file")),
+    carried((), "their extended attributes, also where their directory is gone", state("deleted_files")),
     carried(
         (),
         "files made with `O_TMPFILE`, and named pipes that wait for their first writer",

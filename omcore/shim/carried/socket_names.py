@@ -3,6 +3,9 @@
 Where both nodes see one file system, CRIU deletes the socket's file in order to bind the copy.  The original could not
 be reached again, because a socket is bound for good.  So the destination first renames that file.  Whoever rolls
 back renames it again, and a copy that resumes deletes it.
+
+CRIU also deletes the file of a connection whose listener is closed or is another program's, and binds nothing in its
+place.  Such a file gets its name back in either case.
 """
 
 from __future__ import annotations
@@ -50,36 +53,36 @@ def load(saved: object) -> Names:
 
 
 def keep(names: Names) -> None:
-    """Before a restore: set aside each of the original's files that this node sees."""
+    """Before a restore: set aside the socket files that have these names on this node."""
     for path, inode in names.items():
-        if _is_file_of(path, inode):
+        if _is_socket(path):
             _try(os.rename, path, _second(path, inode))
 
 
 def put_back(names: Names) -> None:
     """Before the original resumes: let the names lead to it again."""
     for path, inode in names.items():
-        if _is_file_of(_second(path, inode), inode):
+        if _is_socket(_second(path, inode)):
             _try(os.rename, _second(path, inode), path)
 
 
 def forget(names: Names) -> None:
-    """Before the copy resumes: delete the files that were set aside."""
+    """Before the copy resumes: delete the files that were set aside, where it has new ones."""
     for path, inode in names.items():
-        if _is_file_of(_second(path, inode), inode):
+        if _is_socket(path) and _is_socket(_second(path, inode)):
             _try(os.unlink, _second(path, inode))
+    put_back(names)
 
 
 def _second(path: str, inode: int) -> str:
     return os.path.join(os.path.dirname(path), f".omview-socket-{inode}")
 
 
-def _is_file_of(path: str, inode: int) -> bool:
+def _is_socket(path: str) -> bool:
     try:
-        about = os.lstat(path)
+        return stat.S_ISSOCK(os.lstat(path).st_mode)
     except (OSError, ValueError):
         return False
-    return stat.S_ISSOCK(about.st_mode) and about.st_ino == inode
 
 
 def _try(call: Callable[..., None], *paths: str) -> None:

@@ -31,7 +31,7 @@ from omcore.shim.carried import (
     timers,
     waking,
 )
-from omcore.shim.carried.descriptors import epoll_sets, leases, named_pipes, proc_files, terminal_files
+from omcore.shim.carried.descriptors import deleted_files, epoll_sets, leases, named_pipes, proc_files, terminal_files
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.state import Memory
 from omcore.shim.proof.check import Original
@@ -73,6 +73,7 @@ class CarriedState:
         self._listings: list[listings.Listing] = []
         self._epolls: list[epoll_sets.Row] = []
         self._leases: list[leases.Lease] = []
+        self._attributes: deleted_files.Attributes = {}
         self._listeners: list[child_signals.Listener] = []
         self._reuse: list[reuse.Row] = []
         self._socket_names: socket_names.Names = {}
@@ -108,8 +109,9 @@ class CarriedState:
             self._original.look(found, early)
             self._reuse = reuse.look([task.pid for task in found])
 
-    def fix_images(self, images: int) -> None:
+    def fix_images(self, images: int, found: list[processes.Task]) -> None:
         """Correct the images that CRIU has written."""
+        self.memory.correct_names(images, [task.pid for task in found])
         self._restarted = list(interrupted_calls.wait_on(images, self.waits))
         stops.drop_continue(images)
         labels.drop(images, labels.own())
@@ -143,6 +145,7 @@ class CarriedState:
             "timers": timers.look(self._timer_fds, clock),
             "listings": listings.look(pids),
             "leases": leases.take_out(images),
+            "attributes": deleted_files.look(pids),
             "listeners": child_signals.look(found),
             "reuse": self._reuse,
             "socket_names": self._socket_names,
@@ -192,6 +195,7 @@ class CarriedState:
         self.reports.load(saved.get("reports", {}))
         self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
         self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
+        self._attributes = saved.get("attributes", {})
         self._readers = podimages.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
         self._starts = saved.get("starts")
 
@@ -201,6 +205,7 @@ class CarriedState:
         listings.go_on(self._listings)
         reuse.give(self._reuse)
         self.reports.give()
+        deleted_files.give(self._attributes)
         leases.break_again(self._leases)
         named_pipes.give(self._readers)
         epoll_sets.give(self._epolls)
@@ -217,6 +222,8 @@ class CarriedState:
 
 def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:
     """The entries by which the next pod restores TCP connections that are over; no engine counts those as open."""
+    if state["tcp"] == "close":
+        return {"loopback": loopback.save_complete(found)}
     if state["tcp"] not in ("", "inner") or not (finished := tcp.finished(found)):
         return {}
     tcp.mend(found, finished)  # one may have ended after `criu_words`

@@ -12,6 +12,7 @@ import termios
 
 from omcore.linux import io_uring, procfs, syscalls
 from omcore.shim import processes
+from omcore.shim.scratch.state import ACLS, attributes_of
 
 Facts = dict[str, str]
 
@@ -105,6 +106,7 @@ def _of_descriptor(pid: int, fd: int, known: dict[tuple[int, str], str]) -> Fact
         facts |= _of_kernel_object(rows)
     if link.endswith(procfs.DELETED) and stat.S_ISREG(about.st_mode) and not link.startswith(_OURS):
         facts |= {"size": str(about.st_size), "mode": f"{stat.S_IMODE(about.st_mode):o}"}
+        facts["attributes"] = " ".join(sorted(name for name in attributes_of(path) if name not in ACLS))
     return facts
 
 

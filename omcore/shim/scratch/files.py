@@ -135,12 +135,16 @@ def used_by(pids: Iterable[int]) -> set[str]:
 
 
 def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
-    """By inode, the PID and descriptor of each write lease of these processes: opening the file would break it."""
+    """By inode, the PID and descriptor of each lease of these processes that opening the file would break or wait for.
+
+    Of a lease that is being broken the kernel shows only what it shall become, so all of those count.
+    """
     found = {}
     for pid, fd, link in procfs.descriptors(pids):
         try:
             rows = procfs.fdinfo_rows(pid, fd) if link.startswith("/") and not link.startswith(_NO_FILES) else ()
-            if any(name == "lock" and {"LEASE", "WRITE"} <= set(value.split()) for name, value in rows):
+            locks = (value.split()[1:4] for name, value in rows if name == "lock")
+            if any(lock[0] == "LEASE" and lock[1:] != ["ACTIVE", "READ"] for lock in locks):
                 info = os.stat(f"/proc/{pid}/fd/{fd}")
                 found[info.st_dev, info.st_ino] = pid, fd
         except OSError:

@@ -33,11 +33,21 @@ def take_out(images: int) -> list[Lease]:
         pid, fd, kind = int(lock[_PID]), int(lock[_FD]), int(lock[_TYPE])
         if int(lock[_KIND]) & _IS_LEASE and kind & _BREAKING:
             found.append([pid, fd, target := kind & ~_BREAKING])
-            reads = int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE == os.O_RDONLY
-            lock[_TYPE] = fcntl.F_RDLCK if reads and target == fcntl.F_UNLCK else fcntl.F_WRLCK
+            lock[_TYPE] = fcntl.F_WRLCK if target == fcntl.F_RDLCK or _keeps_readers_out(pid, fd) else fcntl.F_RDLCK
     if found:
         podimages.write_entries(images, _LOCKS, [podimages.message(lock.items()) for lock in locks])
     return found
+
+
+def _keeps_readers_out(pid: int, fd: int) -> bool:
+    """Whether a breaking lease is a write lease, which the kernel does not show.  Its holder is not signalled again."""
+    try:
+        os.close(os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+    except BlockingIOError:
+        return True
+    except PermissionError:
+        return int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE != os.O_RDONLY
+    return False
 
 
 def break_again(leases: list[Lease]) -> None:

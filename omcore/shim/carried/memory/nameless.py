@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import os
 import stat
+from itertools import islice
 
 from omcore.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     Key = tuple[str, int, bool]  # device, inode, and whether that is the number of a System V segment
 
@@ -22,6 +23,7 @@ _OF_THE_KERNEL = ("/[aio]", "/secretmem", "/dmabuf:")
 _HUGE = "/anon_hugepage"
 _NO_OTHER_NAME = (MEMFD, SYSTEM_V, "/dev/zero", _HUGE, _NAMED_ANONYMOUS)
 _NOT_TO_STAY = ("link_remap.", ".nfs")  # names that CRIU and NFS give to deleted files
+_MOST_SEARCHED = 2000  # the job is frozen meanwhile
 
 
 class NamelessFile:
@@ -94,13 +96,33 @@ def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
 
 
 def name_of(about: os.stat_result, directory: str, pids: list[int]) -> str:
-    """A name of a file that has lost one in `directory`: there, or one by which these processes use it; or ""."""
+    """A name of a file that has lost one in `directory`: there, as these processes use it, or nearby; or ""."""
     if name := _name_in(about.st_ino, [directory]):
         return name
     used = [link for _, _, link, one in _open_files(pids, only_deleted=False) if os.path.samestat(one, about)]
     wanted = device_of(about), about.st_ino
     used += [one.path for pid in pids for one in procfs.maps(pid) if (one.device, one.inode) == wanted]
-    return next((path for path in used if not path.endswith(procfs.DELETED)), "")
+    name = next((path for path in used if not path.endswith(procfs.DELETED)), "")
+    return name or _name_in(about.st_ino, _around(directory, about.st_dev))
+
+
+def _around(directory: str, device: int) -> Iterator[str]:
+    """Directories of one file system, the nearest first, until `_MOST_SEARCHED` names have been read."""
+    waiting, seen, count = [directory], {directory}, 0
+    for place in waiting:
+        try:
+            if os.lstat(place).st_dev != device:
+                continue
+            with os.scandir(place) as listing:
+                entries = list(islice(listing, _MOST_SEARCHED - count))
+        except OSError:
+            entries = []
+        if (count := count + len(entries)) >= _MOST_SEARCHED:
+            return
+        yield place
+        near = [*(one.path for one in entries if one.is_dir(follow_symlinks=False)), os.path.dirname(place)]
+        waiting += [one for one in near if one not in seen]
+        seen.update(near)
 
 
 def _name_in(inode: int, directories: Iterable[str]) -> str:

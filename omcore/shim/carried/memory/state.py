@@ -37,6 +37,10 @@ class Memory:
             self._lookups = Lookups(root, self._rootless, thorough)
         return self._lookups.serve if self._lookups else None
 
+    def correct_names(self, images: int, pids: list[int]) -> None:
+        """Call before the files in /tmp are copied: it removes the links that CRIU has made there."""
+        names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
+
     def save(self, images: int, mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> dict[str, Any]:
         """Complete the images of the stopped tree, and return its entries for relay.img; raises OSError, ValueError.
 
@@ -44,7 +48,6 @@ class Memory:
         """
         lookups = self._lookups
         record_locks.add_missing(images, list(mappings))
-        names.correct(images, list(mappings), lookups.links if lookups else {}, self._rootless)
         if self._rootless:
             stand_ins.fill(images, mappings, lookups, frozen)
         runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)
