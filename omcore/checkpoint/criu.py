@@ -175,6 +175,7 @@ def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
 SEE_LOG = "What CRIU said: omview logs --criu JOB"
 _HARMLESS = ("RLIMIT_NOFILE", "net.c:1253", "Unable to create tun", "Dumping FAILED", "Restoring FAILED")
 _FOLLOWS = re.compile(r"^Dump \w+ \(pid: \d+\) failed with|^Unable to (?:open fd|detach)")
+_OF_NETWORK = re.compile(r"\b(sk-(inet|tcp|packet|netlink)|soccr|net|tun)\.c:")  # CRIU's source files
 _ERROR = re.compile(r"^(?:\(\d+\.\d+\))?\s*(?:pie: )?(?:\d+: )?Error \(([^)]*)\): (.*)$")
 
 
@@ -186,6 +187,11 @@ def last_errors(log: str) -> list[str]:
         if match and not any(word in line for word in _HARMLESS):
             found.append(match[2].strip())
     return found
+
+
+def failed_at_network(log: str) -> bool:
+    """Whether a CRIU log has an error about an address, a port or a network device."""
+    return any((match := _ERROR.match(line)) and _OF_NETWORK.search(match[1]) for line in log.splitlines())
 
 
 Explain = Callable[[re.Match[str]], tuple[str, str]]

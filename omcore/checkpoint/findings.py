@@ -182,6 +182,7 @@ class _Examination:
                 name=stat.comm,
                 threads=stat.threads,
                 session=stat.session,
+                group=stat.group,
                 uids=tuple(map(int, status.get("Uid", "").split())),
                 gid=int((status.get("Gid", "").split() or ["0"])[0]),
                 tracer=_name(tracer) if tracer else "",

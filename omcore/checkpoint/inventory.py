@@ -25,6 +25,7 @@ def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_
         *_tasks(findings),
         *_users(findings),
         *_leaders(findings),
+        *_groups(findings),
         *_memory(findings),
         *_files(findings, ghost_limit),
         *_sockets(findings),
@@ -91,6 +92,14 @@ def _leaders(findings: Findings) -> _Holds:
             above = tasks.get(above.parent)
         if above is None:
             yield "leaderless", f"{task.name} {task.pid}", f"{parent.name} {parent.pid}"
+
+
+def _groups(findings: Findings) -> _Holds:
+    """Processes in a group that its founder has left for another; CRIU lets only the founder make it again."""
+    tasks = {task.pid: task for task in findings.tasks}
+    for task in findings.tasks:
+        if (founder := tasks.get(task.group)) and founder.group != founder.pid:
+            yield "group_left", f"{task.name} {task.pid}", f"{founder.name} {founder.pid}"
 
 
 def _memory(findings: Findings) -> _Holds:

@@ -22,6 +22,7 @@ class Task(msgspec.Struct, frozen=True):
     tracer: str = ""  # "strace 4711" while another process traces it
     seccomp: bool = False
     parent: int = 0
+    group: int = 0
 
 
 class MappedFile(msgspec.Struct, frozen=True):

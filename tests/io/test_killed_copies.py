@@ -271,25 +271,30 @@ async def test_a_lock_goes_along_and_never_do_two_pods_want_it(
     await well(reader, root)
 
 
-def spoil_rehearsals(patch: pytest.MonkeyPatch) -> None:
-    """Have the images give another umask than the original has."""
+def spoil_rehearsals(patch: pytest.MonkeyPatch, spoil=change_umask) -> None:
+    """Have the images give another umask than the original has, or spoil them otherwise."""
     rehearse = Pod.rehearse
 
     async def spoiled(self: Pod, images: Path, timeout: float) -> None:
-        change_umask(images)
+        spoil(images)
         await rehearse(self, images, timeout)
 
     patch.setattr(Pod, "rehearse", spoiled)
 
 
-async def test_a_holder_of_locks_is_not_killed_if_its_copy_would_differ(
-    ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
+def lose_memory_map(images: Path) -> None:
+    next(images.glob("mm-*.img")).unlink()
+
+
+@pytest.mark.parametrize(("spoil", "reason"), [(change_umask, "umask"), (lose_memory_map, "CRIU")])
+async def test_a_holder_of_locks_is_not_killed_if_its_copy_would_differ_or_fail(
+    ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch, spoil, reason: str
 ) -> None:
     await pair(ash, birch)
     home, reader = await locking(ash, root)
     original = pod_at(ash, home.id).root_pid
-    spoil_rehearsals(monkeypatch)
-    with pytest.raises(MigrationError, match="umask"):
+    spoil_rehearsals(monkeypatch, spoil)
+    with pytest.raises(MigrationError, match=reason):
         await ash.client.migrate(home.id, "birch")
     assert pod_at(ash, home.id).root_pid == original
     await well(reader, root)

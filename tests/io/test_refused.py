@@ -34,6 +34,8 @@ def other():
     while ") Z " not in open("/proc/self/stat").read(): time.sleep(0.001)
     up()
 threading.Thread(target=other).start(); libc.syscall({exit}, 0)""",
+    "group_left": """
+a, b = child(lambda: 0), child(lambda: 0); os.setpgid(a, a); os.setpgid(b, a); os.setpgid(a, os.getpgrp())""",
     "shared_process": "if libc.syscall({clone}, 0x200 | 17, 0, 0, 0, 0) == 0: signal.pause()",
     "program_in_memory": """
 r, w = os.pipe(); f = os.memfd_create("prog", 0); os.write(f, open("/bin/sh", "rb").read()); os.set_inheritable(w, True)

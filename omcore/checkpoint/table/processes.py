@@ -111,6 +111,13 @@ ROWS = (
         io("preflight", "only_sessions_that_cannot_be_made_again_stand_in_the_way"),
     ),
     refused(
+        "group_left",
+        "a process group whose founder has joined another",
+        "{owner} is in the process group of {thing}, which has left that group",
+        ENDED,
+        refusal("group_left"),
+    ),
+    refused(
         "weak_root",
         "a process of another user, where root lacks CAP_SYS_RESOURCE",
         "{owner} is not root's, and this engine lacks CAP_SYS_RESOURCE",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from omcore.errors import CopyDiffers, OmError
+from omcore.checkpoint.criu import failed_at_network
+from omcore.errors import CheckpointFailed, CopyDiffers, OmError
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
@@ -17,10 +18,10 @@ REHEARSAL_S = 120.0
 
 
 async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[str, ...]) -> None:
-    """Raise `CopyDiffers` if the images of this move would not give the original back.
+    """Raise `CheckpointFailed` if the images of this move would not give the original back.
 
-    `apart`: the places whose files travel in the images.  A rehearsal that cannot be made proves nothing and stops
-    nothing: the original may be in its way, and the destination still compares.
+    `apart`: the places whose files travel in the images.  A rehearsal that cannot be set up, or that lacks the node's
+    addresses, proves nothing and stops nothing: the destination still compares.
     """
     records, context = jobs.records, jobs.context
     if jobs.measuring.rss_bytes(held.id) > jobs.room():
@@ -37,6 +38,9 @@ async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[s
     except CopyDiffers:
         raise
     except (OmError, OSError) as error:
+        if isinstance(error, CheckpointFailed) and error.log_tail and not failed_at_network(error.log_tail):
+            jobs.criu_logs.note(held.id, held.home(), error)
+            raise  # once the original has ended, no node could restore these images either
         log.info("no rehearsal job=%s reason=%s", held.id[:8], error)
     finally:
         if pod is not None:
