@@ -27,14 +27,17 @@ def generate(*words):
     return done.returncode, done.stdout + done.stderr
 
 
+def being(who):
+    if who == "root" and os.getuid():
+        pytest.skip("needs root")
+    return ("--user", ANY_USER) if who == "user" and not os.getuid() else ()
+
+
 @pytest.mark.criu
 @pytest.mark.lab
 @pytest.mark.parametrize("who", SEEDS)
 def test_jobs_do_what_plain_runs_do(who):
-    if who == "root" and os.getuid():
-        pytest.skip("needs root")
-    user = ("--user", ANY_USER) if who == "user" and not os.getuid() else ()
-    status, said = generate("--seeds", SEEDS[who], "--shrink", "0", *user)
+    status, said = generate("--seeds", SEEDS[who], "--shrink", "0", *being(who))
     assert status == 0, said
     assert " in case " not in said, said  # not even a harmless rollback
     moves = next(line.split() for line in said.splitlines() if line.startswith("  move "))
@@ -55,6 +58,10 @@ FOUND = (
     "/ create 13 tmp/a r 9 4; / lease 13 write; / open 10 tmp/a rw; rollback node2 restored; / open_input 16 tmp/a",
     "/ listen 15 tmp/c stream; / connect 13 tmp/c; / accept 15 15; move node2 plain; / connect 13 tmp/c",
     "/ create 16 tmp/c rw 9 1; / directory tmp/a; / link tmp/c tmp/a/b; / unlink tmp/c; move node2 plain",
+    "/ listen 16 tmp/c datagram; move node3 plain; rollback node1 restored",
+    "/ listen 15 work/c stream; / connect 13 work/c; / accept 15 15; move node2 plain; / connect 13 work/c",
+    "/ fork a bare; /a listen 11 work/a stream; / connect 12 work/a; move node2 plain; /a accept 11 13",
+    "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""
 
@@ -62,8 +69,9 @@ FOUND = (
 @pytest.mark.criu
 @pytest.mark.lab
 @pytest.mark.long
-def test_what_it_has_found_stays_fixed():
-    status, said = generate("--shrink", "0", *(word for case in FOUND for word in ("--replay", case)))
+@pytest.mark.parametrize("who", SEEDS)
+def test_what_it_has_found_stays_fixed(who):
+    status, said = generate("--shrink", "0", *(word for case in FOUND for word in ("--replay", case)), *being(who))
     assert status == 0, said
     assert " in case " not in said, said
 

@@ -22,6 +22,7 @@ from omcore.linux.thread_settings import (
     scheduler,
     usual,
 )
+from omcore.shim import images as podimages
 from omcore.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 __all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
+
+_THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto; nice, policy and priority in it
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
@@ -40,6 +43,22 @@ def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
         if own:
             found[thread] = own
     return found
+
+
+def hold_back_priorities(images: int, found: dict[int, Settings], tasks: Iterable[procfs.Stat]) -> None:
+    """Leave the priority of each main thread to `give`; raises OSError or ValueError.
+
+    CRIU sets it before it makes the other threads.  They inherit it, and only root could raise theirs again.
+    """
+
+    def without(part: int, value: int | bytes) -> int | bytes:
+        if part != _THREAD:
+            return value
+        return podimages.message(one for one in podimages.fields(value) if one[0] not in _SCHEDULING)
+
+    for task in tasks:
+        if task.threads > 1 and SCHEDULER in found.get(task.pid, {}):
+            podimages.rewrite(images, f"core-{task.pid}.img", without)
 
 
 class Missing:

@@ -52,24 +52,39 @@ def load(saved: object) -> Names:
     return saved
 
 
-def keep(names: Names) -> None:
-    """Before a restore: set aside the socket files that have these names on this node."""
+def keep(names: Names) -> dict[str, int]:
+    """Before a restore: set aside each of the original's files that this node sees.
+
+    Returns the modes of the other socket files with these names, such as the copies in /tmp.
+    """
+    others = {}
     for path, inode in names.items():
-        if _is_socket(path):
+        if (about := _socket_file(path)) and about.st_ino == inode:
             _try(os.rename, path, _second(path, inode))
+        elif about:
+            others[path] = about.st_mode
+    return others
+
+
+def make_again(others: dict[str, int]) -> None:
+    """After a restore: replace those of the other files that CRIU has only deleted; raises OSError."""
+    for path, mode in others.items():
+        if not os.path.lexists(path):
+            os.mknod(path, mode)
+            os.chmod(path, stat.S_IMODE(mode))
 
 
 def put_back(names: Names) -> None:
     """Before the original resumes: let the names lead to it again."""
     for path, inode in names.items():
-        if _is_socket(_second(path, inode)):
+        if _is_file_of(_second(path, inode), inode):
             _try(os.rename, _second(path, inode), path)
 
 
 def forget(names: Names) -> None:
     """Before the copy resumes: delete the files that were set aside, where it has new ones."""
     for path, inode in names.items():
-        if _is_socket(path) and _is_socket(_second(path, inode)):
+        if os.path.lexists(path) and _is_file_of(_second(path, inode), inode):
             _try(os.unlink, _second(path, inode))
     put_back(names)
 
@@ -78,11 +93,16 @@ def _second(path: str, inode: int) -> str:
     return os.path.join(os.path.dirname(path), f".omview-socket-{inode}")
 
 
-def _is_socket(path: str) -> bool:
+def _socket_file(path: str) -> os.stat_result | None:
     try:
-        return stat.S_ISSOCK(os.lstat(path).st_mode)
+        about = os.lstat(path)
     except (OSError, ValueError):
-        return False
+        return None
+    return about if stat.S_ISSOCK(about.st_mode) else None
+
+
+def _is_file_of(path: str, inode: int) -> bool:
+    return (about := _socket_file(path)) is not None and about.st_ino == inode
 
 
 def _try(call: Callable[..., None], *paths: str) -> None:

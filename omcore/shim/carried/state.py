@@ -31,7 +31,15 @@ from omcore.shim.carried import (
     timers,
     waking,
 )
-from omcore.shim.carried.descriptors import deleted_files, epoll_sets, leases, named_pipes, proc_files, terminal_files
+from omcore.shim.carried.descriptors import (
+    deleted_files,
+    epoll_sets,
+    leases,
+    named_pipes,
+    proc_files,
+    terminal_files,
+    waiting_callers,
+)
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.state import Memory
 from omcore.shim.proof.check import Original
@@ -77,6 +85,7 @@ class CarriedState:
         self._listeners: list[child_signals.Listener] = []
         self._reuse: list[reuse.Row] = []
         self._socket_names: socket_names.Names = {}
+        self._namesakes: dict[str, int] = {}
         self._readers: list[named_pipes.Reader] = []
         self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose interrupted call has a deadline
@@ -114,6 +123,9 @@ class CarriedState:
         self.memory.correct_names(images, [task.pid for task in found])
         self._restarted = list(interrupted_calls.wait_on(images, self.waits))
         stops.drop_continue(images)
+        waiting_callers.put_listeners_first(images)
+        if self.rootless:
+            settings.hold_back_priorities(images, self.settings, found)
         labels.drop(images, labels.own())
 
     def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
@@ -176,7 +188,7 @@ class CarriedState:
         self._listeners = podimages.rows(saved.get("listeners", []), child_signals.SAVED)
         child_signals.block(images, self._listeners)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
-        socket_names.keep(self._socket_names)
+        self._namesakes = socket_names.keep(self._socket_names)
 
     def drop_copy(self) -> None:
         """Call when a restored copy has been killed."""
@@ -204,6 +216,7 @@ class CarriedState:
         child_signals.unblock(self._listeners)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
+        socket_names.make_again(self._namesakes)
         self.reports.give()
         deleted_files.give(self._attributes)
         leases.break_again(self._leases)
