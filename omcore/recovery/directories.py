@@ -40,6 +40,13 @@ class Directories:
             if stat.S_ISDIR(node.stamp.mode):
                 self.nodes[path] = replace(node, partial=self._has_others(path, known))
 
+    def record_above(self, files: Iterable[str]) -> None:
+        """Record the directories above further files, so that another node can tell whether it shares them."""
+        for path in set().union(*map(above, files)) - self.nodes.keys():
+            self._note(path)
+            if path in self.nodes:
+                self.nodes[path] = replace(self.nodes[path], partial=True)
+
     def _note(self, path: str, held: bool = False) -> None:
         with contextlib.suppress(OSError):  # it was deleted, and CRIU has it; or it is not ours to look at
             info = os.lstat(there := self._root + path)

@@ -8,13 +8,14 @@ from __future__ import annotations
 import filecmp
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
 import msgspec
 
 from omcore.errors import Refused
+from omcore.recovery.closed_logs import was_appended_to
 from omcore.recovery.directories import is_shared
 from omcore.recovery.inodes import Renamed, untouched
 from omcore.recovery.open_files import writers
@@ -32,6 +33,7 @@ class Step(NamedTuple):
     file: Saved
     source: str = ""  # of "rename"
     modes: tuple[int, int] = (0, 0)  # before and after "chmod"
+    closed: bool = False  # a log that the job did not have open
 
     @property
     def start(self) -> int:
@@ -65,6 +67,7 @@ class Planner:
         self._renamed = Renamed()
         self._moved: dict[str, str] = {}  # where paths are now that a step renames
         self._made: set[str] = set()
+        self.grown: list[Saved] = []  # after `plan`: closed logs that somebody has appended to
 
     def plan(self) -> list[Step]:
         """Return the steps in their order."""
@@ -82,6 +85,7 @@ class Planner:
         busy = {} if restart.running else writers(self.now(file.path) for file in saved.files if file.use != "reads")
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
+        steps += self._closed_logs()
         for step in steps:
             self._allow(step)
         return steps
@@ -227,6 +231,23 @@ class Planner:
         back = f"To get that back: {self._command('--put-back')}" if file.spare is not None else "Put it back"
         raise Refused(text, f"{back}; or, if it was rotated: {self._command('--as-is')}")
 
+    def _closed_logs(self) -> Iterator[Step]:
+        """Another job may have appended too, so only a person has them cut."""
+        restart = self._restart
+        own = (file for file in self._saved.logs if self._own(file.path) and not self._leads_elsewhere(file.path))
+        grown = [file for file in own if was_appended_to(file, self.now(file.path))]
+        # One that another program holds open is that program's, such as the file that `omview run` cuts back itself.
+        busy = {} if restart.running else writers(self.now(file.path) for file in grown)
+        self.grown = [file for file in grown if self.now(file.path) not in busy]
+        if restart.running or not self.grown:
+            return
+        if restart.put_back:
+            yield from (Step("cut", file, closed=True) for file in self.grown)
+        elif not restart.as_is:
+            text = f"{have_grown([file.path for file in self.grown])}, and the job may append the same lines again."
+            cut = f"If nothing else wrote there, set the new lines aside: {self._command('--put-back')}"
+            raise Refused(text, f"{cut}; or keep them, and they may come twice: {self._command('--as-is')}")
+
     def _mode(self, file: Saved, mode: int, asked: bool) -> Iterator[Step]:
         """CRIU insists on the old mode.  With `asked` the file is not the job's own, and a person must agree."""
         now = stat.S_IMODE(mode)
@@ -262,8 +283,11 @@ class Planner:
         """Test if the path lies where the job saw it, and not in a namesake on another disk."""
         return self._restart.same_node or is_shared(os.path.dirname(path), self._saved.nodes)
 
+    def _leads_elsewhere(self, path: str) -> bool:
+        return "\0" in path or os.path.realpath(path) != path or (path + "/").startswith(self._hidden)
+
     def _guard(self, path: str) -> None:
-        if "\0" in path or os.path.realpath(path) != path or (path + "/").startswith(self._hidden):
+        if self._leads_elsewhere(path):
             text = f"{clean(path, 200)} leads elsewhere than at the checkpoint."
             raise Refused(text, self._then("If there is a new link on that path, move it away"))
 
@@ -293,6 +317,13 @@ class Planner:
 
     def _then(self, step: str) -> str:
         return f"{step}, then: {self._command()}"
+
+
+def have_grown(paths: Sequence[str]) -> str:
+    """Say of closed logs that they have grown, in so few words that the next steps fit behind."""
+    names = ", ".join((clean(paths[0], 200), *(clean(os.path.basename(path), 40) for path in paths[1:4])))
+    more = f" and {len(paths) - 4} more" if paths[4:] else ""
+    return f"{names}{more} {'have' if paths[1:] else 'has'} grown since the checkpoint"
 
 
 def _copied(file: Saved) -> bool:

@@ -20,6 +20,7 @@ from omcore.files.volumes import identity
 from omcore.linux import proc, procfs
 from omcore.protocol.codec import pack
 from omcore.recovery.archive import path_of
+from omcore.recovery.closed_logs import Candidates, of_the_job
 from omcore.recovery.directories import Directories, is_shared
 from omcore.recovery.inodes import stamp_of
 from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Use, content_of, copy, summary, tail_of
@@ -61,6 +62,8 @@ class Found(msgspec.Struct, frozen=True):
     closed: list[Saved] = []
     number: int = 0  # of the next copy
     room: int = 0  # bytes that further copies may take
+    logs: list[Saved] = []  # these two: see `Candidates`
+    programs: tuple[str, ...] = ()
 
 
 class Volumes(msgspec.Struct, frozen=True):
@@ -94,7 +97,7 @@ def finish(found: Found, images: int) -> bytes:
     Returns the summary of the list.
     """
     job, directories = found.job, (*found.volumes, *found.working)
-    common = writers((one.path for one in found.saved if one.use == "appends"), beside=job.pid)
+    common = writers((one.path for one in (*found.saved, *found.logs) if one.use == "appends"), beside=job.pid)
     files = [replace(one, common=one.path in common) for one in found.saved]
     spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
     inputs, written, closed = (
@@ -102,10 +105,11 @@ def finish(found: Found, images: int) -> bytes:
         for kind in (found.inputs, files, found.closed)
     )
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
-    saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed)
+    logs = of_the_job([one for one in found.logs if one.path not in common], job.pid, path_of(images), found.programs)
+    saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed, logs)
     (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
-    for directory in directories:
+    for directory in (*directories, *{os.path.dirname(one.path) for one in logs}):
         path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
         # The job may have removed the directory by now.
         fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
@@ -152,13 +156,22 @@ class OpenFiles:
                     self._note_directory(self.found.working, path)
                     if place_of(path):
                         self.found.modes[path] = os.stat(self._root + path).st_mode
+        self.found = self._with_logs(pids, uses.keys())
         self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
+
+    def _with_logs(self, pids: list[int], opened: Container[str]) -> Found:
+        found, job = self.found, self.found.job
+        beside = (os.path.dirname(one.path) for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM))
+        candidates = Candidates(self._root, pids, job.since_ns, job.own_root)
+        logs = candidates.record((*found.working, *beside), lambda path: path in opened or self._outside(path))
+        return replace(found, logs=logs, programs=candidates.programs() if logs else ())
 
     def _with_directories(self, held: set[str]) -> Found:
         found, job = self.found, self.found.job
         files = {one.path for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM)}
         directories = Directories(self._root, job.own_root)
         directories.record(held, files, job.since_ns)
+        directories.record_above(one.path for one in found.logs)
         budget = min(self._room, FROZEN_BYTES)
         spares = Spares(job.pid, job.since_ns, self._images, len(found.saved), budget)
         inputs, saved, closed = (

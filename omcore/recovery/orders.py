@@ -17,6 +17,7 @@ from omcore.protocol.requests import CONTROL, Checkpoint, Restore
 from omcore.recovery import verdict
 from omcore.recovery.calls import ASK_S, Once, ask_long
 from omcore.recovery.owners import about_of
+from omcore.recovery.prospects import IF_LOST
 from omcore.recovery.protected import Protected
 from omcore.recovery.restart import choose
 from omcore.recovery.supervisor import Supervisor
@@ -34,6 +35,10 @@ def _by_job(told: dict[NodeId, messages.Standings]) -> dict[JobId, dict[NodeId, 
         for standing in one.jobs:
             surveys[standing.job][node] = standing
     return surveys
+
+
+def _refuses(kept: messages.Kept) -> bool:
+    return bool(kept.why_not) and not kept.why_not.startswith(IF_LOST)
 
 
 class Orders:
@@ -78,16 +83,19 @@ class Orders:
                 size_bytes=max(kept.size_bytes for kept in keepers.values()),
                 freeze_s=max(kept.freeze_s for kept in keepers.values()),
                 kept_on=tuple(sorted(map(name, keepers))),
-                goes_on=tuple(sorted(name(node) for node, kept in keepers.items() if not kept.why_not)),
+                goes_on=tuple(sorted(name(node) for node, kept in keepers.items() if not _refuses(kept))),
                 why_not=self._why_not(keepers),
             )
             for serial, keepers in verdict.keepers(survey).items()
         ]
 
     def _why_not(self, keepers: dict[NodeId, messages.Kept]) -> str:
-        """Return the reason of one keeper, preferably of one where a restart can still succeed."""
-        node, kept = max(keepers.items(), key=lambda one: ("omview restore" in one[1].why_not, bool(one[1].why_not)))
-        return kept.why_not and f"on {self._context.cluster.name(node)}: {clean(kept.why_not, 800)}"
+        """Return the reason of one keeper, preferably of one where a restart can still succeed; and one warning."""
+        said = sorted(keepers.items(), key=lambda one: "omview restore" not in one[1].why_not)
+        warnings = [one for one in said if one[1].why_not.startswith(IF_LOST)]
+        refusals = [one for one in said if _refuses(one[1])]
+        name = self._context.cluster.name
+        return "; ".join(f"on {name(node)}: {clean(kept.why_not, 800)}" for node, kept in warnings[:1] + refusals[:1])
 
     async def _carry(self, caller: Caller, request: Checkpoint | Restore) -> object:
         self._check(request)

@@ -13,7 +13,7 @@ from omcore.protocol.messages import CheckNeeds, Look, Manifest, Serial
 from omcore.recovery import open_files, rollback
 from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import in_words
-from omcore.recovery.file_plan import Restart
+from omcore.recovery.file_plan import Restart, have_grown
 from omcore.recovery.owners import about_of
 from omcore.recovery.saved_files import Saved, SavedFiles, Stamp
 from omcore.recovery.spares import SYSTEM
@@ -24,6 +24,8 @@ from omcore.types import JobId, NodeId, replace
 
 PASSING = ("port_taken", "no_memory", "no_room")
 """Checks that say nothing about the day on which the job is lost."""
+IF_LOST = "if it is lost, its restart may need --put-back or --as-is: "
+"""Begins an answer that is no refusal.  The lister of an older omview takes it for one, and shows it."""
 _ELSEWHERE = "Choose another node with --on."
 
 
@@ -47,13 +49,14 @@ class Prospects:
         return ""
 
     async def now(self, entry: Entry, home: NodeId, owner: Owner, look: Look) -> str:
-        """Return why a restart would be refused at this moment, and what helps; or ""."""
+        """Return why a restart would be refused at this moment, and what helps; or "", or see `IF_LOST`."""
         try:
             await self.check_node(entry.manifest, home, owner, look)
-            await self._check_files(entry, owner, look, _list_of(entry.manifest))
+            grown = await self._check_files(entry, owner, look, _list_of(entry.manifest))
         except OmError as no:
             return f"{no.text} {no.hint}".rstrip(". ")
-        return "" if look.trying else self.failed.get((entry.manifest.job, entry.manifest.serial), "")
+        failed = "" if look.trying else self.failed.get((entry.manifest.job, entry.manifest.serial), "")
+        return failed or (IF_LOST + have_grown(grown) if grown and look.running else "")
 
     async def check_node(
         self, manifest: Manifest, home: NodeId, owner: Owner, look: Look, unasked: bool = False
@@ -93,9 +96,9 @@ class Prospects:
         restart = Restart(images, self._jobs.masks(), manifest.disk == self._context.me, look.as_is, older=older)
         return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
 
-    async def _check_files(self, entry: Entry, owner: Owner, look: Look, saved: SavedFiles) -> None:
+    async def _check_files(self, entry: Entry, owner: Owner, look: Look, saved: SavedFiles) -> tuple[str, ...]:
         with in_words(self._context):
-            await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
+            return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
 
 
 def _list_of(manifest: Manifest) -> SavedFiles:

@@ -42,9 +42,11 @@ class Foresight(msgspec.Struct, frozen=True):
     saved: SavedFiles
 
 
-def foresee(question: Foresight) -> None:
-    """Raise as `check` would, without the images."""
-    Planner(question.restart, question.saved).plan()
+def foresee(question: Foresight) -> tuple[str, ...]:
+    """Raise as `check` would, without the images; return the closed logs that have grown."""
+    planner = Planner(question.restart, question.saved)
+    planner.plan()
+    return tuple(file.path for file in planner.grown)
 
 
 def check(restart: Restart) -> None:
@@ -60,7 +62,8 @@ def carry_out(restart: Restart) -> Outcome:
         undo.callback(take_back, done)
         _put_back(restart, saved, done)
         undo.pop_all()
-    return Outcome(done, _changed_since(restart, saved))
+    cut = {step.file.path for step, _ in done if step.closed}
+    return Outcome(done, tuple(path for path in _changed_since(restart, saved) if path not in cut))
 
 
 def take_back(done: Done) -> None:
@@ -102,7 +105,8 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
         done.append((step, ""))
     if restart.fence:  # first: then nothing can grow between the copy aside and the cut
         for step in steps:
-            if step.deed in ("cut", "replace"):
+            # A closed log is opened by its name, and the next restart must know it by its inode.
+            if step.deed in ("cut", "replace") and not step.closed:
                 _renew(step.file.path)
     fits = Planner(restart, saved).fits  # all has its old name by now
     writing = [step for step in steps if step.deed in ("create", "cut", "replace", "remove") and not fits(step)]

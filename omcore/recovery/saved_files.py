@@ -66,11 +66,12 @@ class SavedFiles(msgspec.Struct, frozen=True):
     inputs: tuple[Saved, ...] | None = None  # that it only reads; None: an older omview did not record them
     nodes: dict[str, Node] = {}  # what it holds, and the directories above all that is listed here
     closed: tuple[Saved, ...] = ()  # in directories that it has made
+    logs: tuple[Saved, ...] = ()  # closed ones that it may append to: see `closed_logs.py`
 
 
 def summary(saved: SavedFiles) -> bytes:
     """Pack as much of the list as a message has room for."""
-    most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed))
+    most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
     while len(packed := pack(saved)) > SUMMARY_BYTES:
         if not (most := most * 3 // 4):
             return b""
@@ -79,6 +80,7 @@ def summary(saved: SavedFiles) -> bytes:
         needed = sorted(nodes.items(), key=lambda item: (not item[1].held, item[0].count("/")))[:most]
         inputs, closed = (saved.inputs or ())[:most], saved.closed[:most]
         saved = replace(saved, files=saved.files[:most], inputs=inputs, nodes=dict(needed), closed=closed)
+        saved = replace(saved, logs=saved.logs[:most])
     return packed
 
 
@@ -87,9 +89,9 @@ def content_of(images: Path, number: int) -> Path:
     return images / f"saved-file-{number}.img"
 
 
-def tail_of(fd: int, size: int) -> bytes:
+def tail_of(fd: int, size: int, length: int = TAIL_BYTES) -> bytes:
     """Return a digest of what is just before `size`: it tells a log that has grown from one that was rotated."""
-    return hashlib.sha256(os.pread(fd, min(size, TAIL_BYTES), max(0, size - TAIL_BYTES))).digest()
+    return hashlib.sha256(os.pread(fd, min(size, length), max(0, size - length))).digest()
 
 
 def digest_of(fd: int, size: int) -> bytes:
