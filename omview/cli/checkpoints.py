@@ -73,8 +73,8 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 @click.argument("job")
 @click.option("--at", default="", metavar="NO|TIME", help="From this checkpoint, or the last one up to 12:40.")
 @click.option("--on", default="", metavar="NODE", help="On this node; else where it ran, at home, or on a keeper.")
-@click.option("--as-is", is_flag=True, help="Go on despite a rotated log, or what cannot be proven the same.")
-@click.option("--put-back", is_flag=True, help="Set aside inputs that were changed since, and put the old ones back.")
+@click.option("--as-is", is_flag=True, help="Go on despite a rotated or grown log, or what is not proven the same.")
+@click.option("--put-back", is_flag=True, help="Put changed inputs and grown logs back; what is new is set aside.")
 @click.option("--dry-run", is_flag=True, help="Only say what it would cost; nothing is changed.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bool, yes: bool) -> None:
