@@ -107,17 +107,16 @@ def pack(value: Any) -> bytes:
 
 
 def _pack(value: Any, out: bytearray) -> None:
-    if value is None or value is True or value is False:
+    if isinstance(value, str):  # first, because a fingerprint is packed in the freeze and consists of these
+        raw = value.encode("utf-8", "surrogateescape")
+        out += b"s%d;%b" % (len(raw), raw)
+    elif value is None or value is True or value is False:
         out += {None: b"n", True: b"t", False: b"f"}[value]
     elif isinstance(value, int):
         out += b"i%d;" % value
     elif isinstance(value, (bytes, bytearray, memoryview)):
         out += b"b%d;" % len(value)
         out += value
-    elif isinstance(value, str):
-        raw = value.encode("utf-8", "surrogateescape")
-        out += b"s%d;" % len(raw)
-        out += raw
     elif isinstance(value, (list, tuple)):
         out += b"l%d;" % len(value)
         for item in value:

@@ -110,7 +110,7 @@ class Dumping(JobCopy):
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
-            if self.stood and (ringed or connected):
+            if ringed or connected:  # the dump changes these; the job stands, or a cgroup holds it
                 self.carried.look_at_original(self._tasks(), early=True)
             if ringed:
                 self._take_out_rings()

@@ -155,9 +155,9 @@ class Restoring(JobCopy):
         streams += [channel.job_end for channel in relay.channels.all()]
         comparison = Comparison(work.images, streams, saved["root"] if saved.get("outsider") else 0, rehearsed)
         if saved.get("ahead"):
-            comparison.read_mappings(found)
+            mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
-            self.store.fill(work.images, saved["ahead"], {task.pid for task in found})
+            self.store.fill(work.images, saved["ahead"], mapped)
         self._reconnect(saved, found)
         relay.close_job_ends()
         self.root, self.stopped = saved["root"], saved["stopped"]

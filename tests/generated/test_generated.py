@@ -61,6 +61,7 @@ FOUND = (
     "/ listen 16 tmp/c datagram; move node3 plain; rollback node1 restored",
     "/ listen 15 work/c stream; / connect 13 work/c; / accept 15 15; move node2 plain; / connect 13 work/c",
     "/ fork a bare; /a listen 11 work/a stream; / connect 12 work/a; move node2 plain; /a accept 11 13",
+    "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""

@@ -1,5 +1,6 @@
 """Holding and releasing the threads of a running program."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -38,10 +39,14 @@ input()
 """
 
 
+@contextlib.contextmanager
 def start(program):
     child = subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     child.stdout.readline()
-    return child
+    try:
+        yield child
+    finally:
+        child.kill()  # without a wait: that would hang if a failed test had left a thread traced
 
 
 def test_no_signal_is_lost():

@@ -21,6 +21,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
+    from omcore.linux.procfs import Mapping
+
+    Mapped = dict[int, list[Mapping]]  # the lines of smaps, by PID
+
 _SHARE = 4 << 20  # taken by a thread at a time
 _MOST_THREADS = 8
 _VECTOR = struct.Struct("2Q")
@@ -42,7 +46,7 @@ class Store:
             self._map.close()
         self._map = None
 
-    def fill(self, images: int, packed_runs: bytes, pids: Collection[int]) -> None:
+    def fill(self, images: int, packed_runs: bytes, mapped: Mapped) -> None:
         """Write all runs into these processes; raises OSError or ValueError, and then the job must not run."""
         runs = line.unpack_runs(packed_runs)
         fd = os.open(line.STORE, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
@@ -50,11 +54,11 @@ class Store:
             store = self._map = FileMap(fd, os.fstat(fd).st_size)
         finally:
             os.close(fd)
-        foreign = any(pid not in pids or offset + size > store.size or at >> 63 for pid, at, size, offset in runs)
+        foreign = any(pid not in mapped or offset + size > store.size or at >> 63 for pid, at, size, offset in runs)
         if foreign or sum(run[2] for run in runs) > store.size:
             raise ValueError("the pages that were copied ahead do not fit the job")
         _share(lambda start: store.populate(start, _SHARE), range(0, store.size, _SHARE))
-        _share(lambda batch: _write(store, batch), list(line.batches(_place(store, runs), _SHARE)))
+        _share(lambda batch: _write(store, batch), list(line.batches(_place(store, runs, mapped), _SHARE)))
 
 
 def _share(work: Callable[..., None], shares: Collection[object]) -> None:
@@ -76,7 +80,7 @@ def _share(work: Callable[..., None], shares: Collection[object]) -> None:
             work(share)
 
 
-def _place(store: FileMap, runs: list[line.Run]) -> list[line.Run]:
+def _place(store: FileMap, runs: list[line.Run], mapped: Mapped) -> list[line.Run]:
     """Make small pages by userfaultfd; returns the runs that are still to be written."""
     left: list[line.Run] = []
     faults: dict[int, int] = {}
@@ -88,7 +92,7 @@ def _place(store: FileMap, runs: list[line.Run]) -> list[line.Run]:
 
     try:
         for pid in {run[0] for run in runs}:
-            faults[pid] = _expect_pages(pid)
+            faults[pid] = _expect_pages(pid, mapped[pid])
         _share(place, list(line.batches(runs, _SHARE)))
     finally:
         for fd in faults.values():
@@ -97,12 +101,12 @@ def _place(store: FileMap, runs: list[line.Run]) -> list[line.Run]:
     return left
 
 
-def _expect_pages(pid: int) -> int:
+def _expect_pages(pid: int, mappings: list[Mapping]) -> int:
     """Return a userfaultfd that takes pages for the mappings of a process that get no huge ones; -1 for none."""
     faults = -1
     try:
         # CRIU's SIGSTOP may still be on its way, and a tracer could swallow it.
-        if (small := memory.of_small_pages(pid)) and stops.stands(pid):
+        if (small := memory.of_small_pages(mappings)) and stops.stands(pid):
             try:
                 faults = while_held(pid, userfaultfd_of)
             finally:

@@ -22,15 +22,18 @@ class Mappings:
         for one in procfs.maps(pid):
             self.end = self.end if one.path == "[vsyscall]" else one.end
             self.rings = self.rings or any(ring in one.path for ring in _RINGS)
-            plain = not one.inode and (not one.path or one.path.startswith(("[heap]", "[anon:")))
-            if plain and one.permissions == "rw-p" and one.size >= _LEAST_MAPPING:
+            if _can_be_copied(one):
                 self.private.append((one.start, one.end))
 
 
-def of_small_pages(pid: int) -> spans.Spans:
-    """The mappings of a process that can be copied ahead, and in which a fault makes no huge page; raises OSError."""
-    huge = {one.start for one in procfs.smaps(pid) if one.may_get_huge_pages}
-    return [span for span in Mappings(pid).private if span[0] not in huge]
+def of_small_pages(mappings: list[procfs.Mapping]) -> spans.Spans:
+    """Those of these lines of smaps that can be copied ahead, and in which a fault makes no huge page."""
+    return [(one.start, one.end) for one in mappings if _can_be_copied(one) and not one.may_get_huge_pages]
+
+
+def _can_be_copied(mapping: procfs.Mapping) -> bool:
+    plain = not mapping.inode and (not mapping.path or mapping.path.startswith(("[heap]", "[anon:")))
+    return plain and mapping.permissions == "rw-p" and mapping.size >= _LEAST_MAPPING
 
 
 def _sizes(pid: int, name: str) -> dict[str, int]:

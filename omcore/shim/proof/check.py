@@ -74,10 +74,11 @@ class Comparison:
         """Whether the source has summed all memory."""
         return self._original is not None and self._original.contents.get("everything") is True
 
-    def read_mappings(self, found: list[procfs.Stat]) -> None:
+    def read_mappings(self, found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
         """Read the mappings while most pages are still missing, which is far quicker; they are tried first."""
-        if self._original is not None and not self.has_all_memory:
-            self._mapped = fingerprint.mappings_of(found)
+        mapped = fingerprint.mappings_of(found)
+        self._mapped = None if self.has_all_memory else mapped
+        return mapped
 
     def result(self, found: list[procfs.Stat]) -> str:
         """What differs that may not; "" if nothing does, or if an older omview wrote the images."""
