@@ -92,7 +92,8 @@ class Dumping(JobCopy):
         self.carried.prepare_images(images, found)
         more = self.pages.ends() if call["lazy"] else None
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
-        unopened = ["--file-validation=filesize"] if leased_by(pids) else []
+        leased = bool(leased_by(pids))
+        unopened = ["--file-validation=filesize"] if leased else []
 
         def start(first: Callable[[], None] | None) -> int:
             argv = [*self._argv(call), *criu_words(found, self.root, call["tcp"]), *unopened]
@@ -102,7 +103,7 @@ class Dumping(JobCopy):
         ringed = not call["lazy"] and bool(rings.used(pids))
         connected = call["tcp"] == "keep"
         self.stood = not call["lazy"] and (
-            terminals or ringed or connected or waits.endangered(pids) or stops.parent_listens(found)
+            terminals or ringed or connected or leased or waits.endangered(pids) or stops.parent_listens(found)
         )
         if self.stood:
             stops.stand_still()
@@ -110,6 +111,8 @@ class Dumping(JobCopy):
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
+            if leased:
+                _check_leases([task.pid for task in self._tasks()])
             if ringed or connected:  # the dump changes these; the job stands, or a cgroup holds it
                 self.carried.look_at_original(self._tasks(), early=True)
             if ringed:
@@ -244,3 +247,10 @@ class Dumping(JobCopy):
         frozen = self.pages.pid > 0  # by the cgroup that holds it while its pages are served
         self.pages.stop()
         self._go_on(call, frozen)
+
+
+def _check_leases(pids: list[int]) -> None:
+    """Preflight saw the job running, so it may have deleted such a file since.  CRIU would wait for the lease."""
+    for pid, fd in leased_by(pids).values():
+        if not os.stat(f"/proc/{pid}/fd/{fd}").st_nlink:
+            raise Refused("it has a lease on a deleted file, and saving the file would break that", "Try again later.")
