@@ -20,7 +20,7 @@ _O_FORK, _O_VFORK, _O_CLONE, _O_EXIT = 0x02, 0x04, 0x08, 0x40
 _EVENT_BIRTH, _EVENT_EXIT, _EVENT_STOP = (1, 2, 3), 6, 128
 _NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
 _STOPPING = (19, 20, 21, 22)  # SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU
-_SIGINFO, _MOST_WAITING, _OF_PROCESS = 128, 64, 1
+_SIGINFO, _AT_ONCE, _OF_PROCESS = 128, 64, 1
 _UNTOUCHED = 2**64 - 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ARGUMENTS = ("first", "second", "third", "fourth", "fifth", "sixth")
@@ -155,14 +155,17 @@ def mask(tid: int, blocked: int | None = None) -> int:
     return int(now)
 
 
-def waiting(tid: int) -> list[bytes]:
-    """The signals that wait for the process of a stopped thread, as the kernel describes them; raises SeizeError."""
-    data = ctypes.create_string_buffer(_SIGINFO * _MOST_WAITING)
-    wanted = ctypes.create_string_buffer(struct.pack("<QIi", 0, _OF_PROCESS, _MOST_WAITING), 16)
-    count = _libc.ptrace(_PEEKSIGINFO, tid, ctypes.addressof(wanted), ctypes.addressof(data))
-    if count < 0:
-        raise SeizeError(f"the signals of thread {tid} cannot be read")
-    return [data.raw[at : at + _SIGINFO] for at in range(0, count * _SIGINFO, _SIGINFO)]
+def waiting(tid: int, own: bool = False) -> list[bytes]:
+    """The kernel's description of each signal for a stopped thread's process, or of its `own`; raises SeizeError."""
+    data, found = ctypes.create_string_buffer(_SIGINFO * _AT_ONCE), list[bytes]()
+    while True:
+        wanted = ctypes.create_string_buffer(struct.pack("<QIi", len(found), 0 if own else _OF_PROCESS, _AT_ONCE), 16)
+        count = _libc.ptrace(_PEEKSIGINFO, tid, ctypes.addressof(wanted), ctypes.addressof(data))
+        if count < 0:
+            raise SeizeError(f"the signals of thread {tid} cannot be read")
+        found += (data.raw[at : at + _SIGINFO] for at in range(0, count * _SIGINFO, _SIGINFO))
+        if count < _AT_ONCE:
+            return found
 
 
 def sequence_area(tid: int) -> int:

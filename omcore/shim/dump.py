@@ -12,6 +12,7 @@ from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.carried import (
+    alarms,
     both_ends,
     inner_terminals,
     interrupted_calls,
@@ -167,7 +168,8 @@ class Dumping(JobCopy):
             self._give_back_rings()
             self._wake(self._tasks())
             self.phase = "running"
-            hint = "Try again in a moment." if isinstance(error, (loopback.InFlux, stand_ins.Unanswered)) else ""
+            passing = isinstance(error, (loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut))
+            hint = "Try again in a moment." if passing else ""
             self._answer(work.call, ok=False, text=f"its image cannot be finished: {error}", hint=hint, log="")
             return
         self.carried.memory.exits.disarm_original(frozen=work.call["lazy"])

@@ -513,6 +513,40 @@ async def closed_listener() -> None:
         await same_every_way(CLOSED_LISTENER, [b"sent", ["socket"]], "env", f"PLACE={place}")
 
 
+RUNNING_OUT = """
+import ctypes, os, signal, struct
+libc = ctypes.CDLL(None)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM, signal.SIGRTMIN])
+def alarm_in(seconds):
+    if not (pid := os.fork()):
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+        signal.sigwait([signal.SIGALRM])
+        os.read(reader, 1)
+        os._exit(signal.SIGALRM in signal.sigpending())
+    return pid
+def scene():
+    global reader
+    reader, writer = os.pipe()
+    children = [alarm_in(0.03 * number) for number in range(1, 11)]
+    timers = [ctypes.c_void_p() for _ in range(200)]
+    for number, timer in enumerate(timers, 1):
+        assert not libc.timer_create(1, struct.pack("qii48x", number, signal.SIGRTMIN, 0), ctypes.byref(timer))
+        libc.timer_settime(timer, 0, struct.pack("4q", 0, 0, 0, number * 2_000_000), None)
+    yield
+    for timer in timers:
+        signal.sigwait([signal.SIGRTMIN])
+    os.write(writer, bytes(len(children)))
+    twice = [os.waitpid(pid, 0)[1] for pid in children] + list(signal.sigpending())
+    [libc.timer_delete(timer) for timer in timers], os.close(reader), os.close(writer)
+    yield any(twice)
+"""
+
+
+async def timers_that_run_out() -> None:
+    """Some run out between CRIU's look at the pending signals and its look at the timers; each must signal once."""
+    await same_every_way(RUNNING_OUT, False)
+
+
 async def restored_twice() -> None:
     """A restore rewrites some images, and they must still serve for another."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as place:

@@ -25,6 +25,7 @@ SCENES = {
     "unnamed_file_and_idle_pipe": [],
     "deleted_files": [],
     "closed_listener": [],
+    "timers_that_run_out": [],
     "restored_twice": [LONG],
     "java": [LONG, pytest.mark.skipif(not shutil.which("javac"), reason="no Java")],
 }

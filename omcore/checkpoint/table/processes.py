@@ -30,6 +30,7 @@ ROWS = (
         state("start_times"),
     ),
     carried("signals", "signal handlers, blocked and pending signals, interval timers", kind("signals")),
+    carried((), "a timer that runs out during the move", state("timers_that_run_out")),
     carried(words("clock", "0 1 7 11 cpu"), "POSIX timers on the real-time, monotonic, boot, TAI and CPU clocks", HELD),
     carried(
         words("policy", "0 1 2 3 5"),

@@ -14,6 +14,7 @@ from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
+    alarms,
     child_signals,
     ignored_traps,
     inotify,
@@ -123,6 +124,7 @@ class CarriedState:
         self.memory.correct_names(images, [task.pid for task in found])
         self._restarted = list(interrupted_calls.wait_on(images, self.waits))
         stops.drop_continue(images)
+        alarms.keep(images, [task.pid for task in found if not task.ended], self.frozen)
         waiting_callers.put_listeners_first(images)
         if self.rootless:
             settings.hold_back_priorities(images, self.settings, found)

@@ -57,10 +57,14 @@ def _quiet(signals: int | bytes) -> bytes:
 
 def saved_signals(images: int, pid: int) -> list[int]:
     """The signals that an image has as pending for a process or its main thread; raises OSError or ValueError."""
-    core = dict(podimages.messages(images, f"core-{pid}.img")[0])
+    return [int.from_bytes(info[:4], "little") for info in saved_infos(images, pid)]
+
+
+def saved_infos(images: int, thread: int) -> list[bytes]:
+    """The same for any thread, as the kernel has described them."""
+    core = dict(podimages.messages(images, f"core-{thread}.img")[0])
     queues = (dict(podimages.fields(core.get(part, b""))).get(queue, b"") for part, queue in _CORE_SIGNALS)
-    infos = (bytes(dict(podimages.fields(one))[1]) for queue in queues for _, one in podimages.fields(queue))
-    return [int.from_bytes(info[:4], "little") for info in infos]
+    return [bytes(dict(podimages.fields(one))[1]) for queue in queues for _, one in podimages.fields(queue)]
 
 
 def parent_listens(found: list[processes.Task]) -> bool:
