@@ -21,7 +21,16 @@ from omcore.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
-from omcore.shim.carried import clocks, ignored_traps, inner_terminals, interrupted_calls, settings, stops, waking
+from omcore.shim.carried import (
+    clocks,
+    ignored_traps,
+    inner_terminals,
+    interrupted_calls,
+    settings,
+    stop_reports,
+    stops,
+    waking,
+)
 from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState, criu_words
@@ -106,11 +115,11 @@ def _lay_down(path: bytes, program: bytes) -> None:
     os.replace(new, path)
 
 
-def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits) -> None:
+def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, heard: list[int]) -> None:
     """Remove what held threads would notice of their children, or of themselves, having been stopped."""
     for tid, pid in hold.threads.items():
         try:
-            stops.forget_held(tid, pid, asleep, waits)
+            stops.forget_held(tid, pid, asleep, waits, heard)
         except (SeizeError, OSError):
             continue  # it has ended
 
@@ -198,6 +207,7 @@ class Departure:
         found = self._found()
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock), self.usual)
         self.carried.prepare_images(images, found)
+        heard = stop_reports.heard_of(processes.tasks())  # also by the parent that stays
         script = f"/run/omview-part-{os.getpid()}"
         with open(os.open(script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:
             file.write(_SCRIPT)
@@ -227,7 +237,7 @@ class Departure:
                     # While the parent is held, or that would hear of it later
                     waking.continue_held(pid, reported=pid in self.carried.reports.continued)
             self.stopping = False
-            _forget_stops(above, [], interrupted_calls.Waits())
+            _forget_stops(above, [], interrupted_calls.Waits(), heard)
         finally:
             above.release()
             os.unlink(script)
@@ -300,7 +310,7 @@ class Departure:
         self.carried.roll_back()
         self.carried.memory.exits.arm()
         ignored_traps.ignore_again(self.carried.trapless, self.held.threads)
-        _forget_stops(self.held, self.carried.asleep, self.carried.waits)
+        _forget_stops(self.held, self.carried.asleep, self.carried.waits, self.carried.reports.heard)
         waking.send_again(self.carried.reports.pending)
         for pid in self.carried.owed:
             if pid in self.held.threads:

@@ -1,7 +1,6 @@
 """What cases leave out, because a job is known to differ from a plain run there.  There is no other such place."""
 
 import select
-import signal
 
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
@@ -27,22 +26,12 @@ def documented(name, expected, got, steps):
         return "a unix datagram socket whose peer is closed"
     if ("restart",) in steps and any(step[1:2] == ("tcp_pair",) for step in steps) and _hung_up(name, expected, got):
         return "TCP connections, with `--tcp close`"
-    if name in ("caught", "pending") and _more_child_signals(expected, got, steps):
-        return "a child that has ended, and whose status is not collected yet"
     edges = {step[3] for step in steps if step[1:2] == ("watch",) and step[5] == "edge"}
     edges &= {step[2] for step in steps if step[1:2] == ("timerfd",)}
     if name == "events" and isinstance(got, list) and isinstance(expected, list):
         once = [event for event in got if event in expected or str(event[0]) not in edges]
         return "an epoll event that was reported, and whose file is still ready" if once == expected else ""
     return ""
-
-
-def _more_child_signals(expected, got, steps):
-    """Whether the signals differ only by SIGCHLD that came more often, in a case with a child that has ended."""
-    if not any(step[1:2] in (("kill",), ("end",)) for step in steps) or None in (expected, got):
-        return False
-    before, after = (dict(one if isinstance(one, list) else (one, 1) for one in signals) for signals in (expected, got))
-    return after.pop(signal.SIGCHLD, 0) > before.pop(signal.SIGCHLD, 0) and before == after
 
 
 def _hung_up(name, expected, got):

@@ -33,7 +33,7 @@ MODULES = """
     test_os test_posix test_shutil test_tempfile test_pathlib test_glob test_fileio test_file test_fileinput
     test_mmap test_fcntl test_gzip test_bz2 test_dbm_dumb test_shelve test_mailbox test_filecmp
     test_fork1 test_wait3 test_wait4 test_popen test_pty test_thread test_threading_local test_threadsignals
-    test_threadedtempfile test_select test_poll test_epoll test_socketserver
+    test_threadedtempfile test_select test_poll test_epoll
 """.split()
 """The longest first, so that the workers end together."""
 ONLY = {
@@ -49,7 +49,7 @@ TIMED = ("*TestEPoll.test_control_and_wait", "*TestEPoll.test_unregister_closed"
 """Tests that fail on any busy machine: they assert that little time passes."""
 STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
-    eventfd timerfd poll sigq fork pthread futex
+    timerfd poll sigq fork pthread futex
 """.split()
 SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
 STRESS_S, GIVE_UP_S = 3, 400

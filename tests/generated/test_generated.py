@@ -62,6 +62,8 @@ FOUND = (
     "/ listen 15 work/c stream; / connect 13 work/c; / accept 15 15; move node2 plain; / connect 13 work/c",
     "/ fork a bare; /a listen 11 work/a stream; / connect 12 work/a; move node2 plain; /a accept 11 13",
     "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
+    "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; rollback node3 sent; move node2 plain",
+    "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; part /a node2",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""

@@ -250,7 +250,6 @@ ROWS = (
         "a host name that the program has written down",
         "It is now on another host. Emacs, for one, asks before it overrides its own lock file.",
     ),
-    unseen("a child that has ended, and whose status is not collected yet", "Its parent may get `SIGCHLD` once more."),
     unseen("the pending signal of a deleted POSIX timer", "It is delivered, as before Linux 6.13."),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),

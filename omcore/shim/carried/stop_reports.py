@@ -35,6 +35,7 @@ class StopReports:
     def __init__(self) -> None:
         self.continued: list[int] = []  # children whose parent has not collected that they go on
         self.pending: list[list[int]] = []  # PID and a stop signal that it blocks
+        self.heard: list[int] = []  # ended children whose parent has had its SIGCHLD
         self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
         self._told: dict[int, bool] = {}
 
@@ -44,6 +45,7 @@ class StopReports:
         children = [task for task in found if task.ppid in pids and not task.ended]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
         self.continued = _continued([task.pid for task in found if task.ppid > 1 and task.state not in "TZX"])
+        self.heard = heard_of(found)
         self.pending = [[task.pid, number] for task in found for number in _blocked_stops(task.pid)]
 
     def save(self) -> dict[str, list[list[int]]]:
@@ -53,7 +55,8 @@ class StopReports:
             [task.pid, task.field(_EXIT_CODE) if shown else SIGSTOP, int(self._told[task.pid])]
             for task in procfs.stats(self._told)
         ]
-        return {"stopped": stopped, "continued": [[pid] for pid in self.continued], "pending": self.pending}
+        continued, heard = ([[pid] for pid in pids] for pids in (self.continued, self.heard))
+        return {"stopped": stopped, "continued": continued, "pending": self.pending, "heard": heard}
 
     def load(self, saved: Any) -> None:
         """Take over what `save` returned; raises ValueError."""
@@ -61,6 +64,7 @@ class StopReports:
             raise ValueError("the stop reports are damaged")
         self._stopped = podimages.rows(saved.get("stopped", []), 3)
         self.continued = [pid for (pid,) in podimages.rows(saved.get("continued", []), 1)]
+        self.heard = [pid for (pid,) in podimages.rows(saved.get("heard", []), 1)]
         self.pending = podimages.rows(saved.get("pending", []), 2)
         if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
             raise ValueError("the stop reports are damaged")
@@ -83,9 +87,14 @@ class StopReports:
                 with ThreadHold() as hold:
                     hold.take_stopped([parent])
                     if stops.origin(parent, SIGCHLD)[0] in (os.CLD_STOPPED, os.CLD_CONTINUED):
-                        stops.drop_child_signal(parent)
+                        stops.drop_child_signal(parent, self.heard)
         except SeizeError as error:
             raise ValueError(f"a stopped child cannot be restored: {error}") from error
+
+
+def heard_of(found: list[procfs.Stat]) -> list[int]:
+    """The ended processes among these whose parent has had its SIGCHLD."""
+    return [task.pid for task in found if task.ended and not processes.pending(task.ppid, SIGCHLD)]
 
 
 def _blocked_stops(pid: int) -> list[int]:

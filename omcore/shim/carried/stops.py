@@ -19,6 +19,10 @@ from omcore.shim import processes
 from omcore.shim.carried import interrupted_calls, short_calls
 from omcore.shim.processes import SIGCHLD, SIGCONT
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Container
+
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
 _EINTR = 2**64 - 4
@@ -91,12 +95,12 @@ def stand_still() -> None:
 
 
 def forget(
-    found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool = False
+    found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, heard: Container[int]
 ) -> list[int]:
     """Wait until these processes have stopped, remove the traces of that, and return those that stand.
 
     `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted; `frozen`: a cgroup holds
-    the job instead of a signal.
+    the job instead of a signal; `heard`: see `drop_child_signal`.
     """
     until = time.monotonic() + _STANDS_S
     standing = [task.pid for task in found if frozen or task.state == "T" or stands(task.pid, until)]
@@ -109,7 +113,7 @@ def forget(
                     arrive(thread, until)
                     wait_on(thread, waits, frozen)
                     if told and thread == pid:
-                        _unsay(thread, asleep)
+                        _unsay(thread, asleep, heard)
                 finally:
                     ptrace.let_go(thread)
             except (ptrace.SeizeError, OSError):
@@ -117,11 +121,13 @@ def forget(
     return standing
 
 
-def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_calls.Waits) -> None:
+def forget_held(
+    thread: int, pid: int, asleep: list[int], waits: interrupted_calls.Waits, heard: Container[int]
+) -> None:
     """Remove the traces of our SIGSTOP and SIGCONT from a held thread; raises SeizeError if it has ended."""
     wait_on(thread, waits)
     if thread == pid:
-        _unsay(pid, asleep)
+        _unsay(pid, asleep, heard)
         if origin(pid, SIGCONT) == (0, os.getpid()):
             drop_signal(pid, SIGCONT)
 
@@ -171,11 +177,11 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
             print(f"a call of thread {thread} stays short: {error}", file=sys.stderr, flush=True)
 
 
-def _unsay(pid: int, asleep: list[int]) -> None:
+def _unsay(pid: int, asleep: list[int], heard: Container[int]) -> None:
     """Drop the SIGCHLD that reports a stopped child, unless the user stopped that child."""
     code, child = origin(pid, SIGCHLD)
     if code == _STOPPED and child not in asleep:
-        drop_child_signal(pid)
+        drop_child_signal(pid, heard)
 
 
 def origin(pid: int, number: int) -> tuple[int, int]:
@@ -184,11 +190,14 @@ def origin(pid: int, number: int) -> tuple[int, int]:
     return next(found, (0, 0))
 
 
-def drop_child_signal(pid: int) -> None:
-    """Drop the pending SIGCHLD of a held process, but not the news that a child has ended."""
+def drop_child_signal(pid: int, heard: Container[int]) -> None:
+    """Drop the pending SIGCHLD of a held process, but not the news that a child has ended.
+
+    `heard`: ended children whose SIGCHLD was delivered before the stop.
+    """
     drop_signal(pid, SIGCHLD)
     # Only one SIGCHLD can be pending, so that of a child's end may have been merged into the one just dropped.
-    if any(procfs.state(child) == "Z" for child in procfs.children(pid)):
+    if any(procfs.state(child) == "Z" for child in procfs.children(pid) if child not in heard):
         os.kill(pid, SIGCHLD)
 
 

@@ -36,15 +36,17 @@ def go_on(
     frozen: bool = False,
     continued: Container[int] = (),
     pending: Iterable[list[int]] = (),
+    heard: Container[int] = (),
 ) -> None:
     """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
 
     `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
     last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
     `continued`: their parents have still to collect an earlier SIGCONT.  `pending`: see `send_again`.
+    `heard`: see `stops.drop_child_signal`.
     """
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
-    standing = set(stops.forget(stopped, asleep, waits, frozen))
+    standing = set(stops.forget(stopped, asleep, waits, frozen, heard))
     pids = [task.pid for task in processes.leaves_first(processes.tasks())]
     if frozen or (len(pids) == 1 and not processes.notices(pids[0], SIGCONT)):  # the usual job keeps its short freeze
         standing.clear()
@@ -55,7 +57,7 @@ def go_on(
             if pid not in asleep:
                 continue_held(pid, reported=pid in continued)
             if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
-                stops.drop_child_signal(pid)
+                stops.drop_child_signal(pid, heard)
         except (ptrace.SeizeError, OSError):
             continue  # it was killed
     for pid in pids:
