@@ -7,7 +7,7 @@ from tests.generated.steps import child_of, is_operation, process_of, traits, wi
 
 def comparable(steps):
     """The steps without those that the rules below leave out."""
-    kept = _without_what_a_restart_cannot_repeat(_without_deleting_expired_timers(steps))
+    kept = _without_what_a_restart_cannot_repeat(_without_unseen_state_of_timers(steps))
     for rule in (_faults_of_parts_not_fixed_yet, _what_is_different_for_a_part):
         kept = [step for step, left, leaving in _with_parts(kept) if not (leaving and rule(step, left, leaving, kept))]
     return kept
@@ -47,10 +47,12 @@ def _without_reset(events):
     return events & ~select.POLLERR if isinstance(events, int) and events & select.POLLHUP else events
 
 
-def _without_deleting_expired_timers(steps):
-    """docs/what-is-carried.md: the pending signal of a deleted POSIX timer."""
-    expired = {(step[0], "timer_delete", step[2]) for step in steps if step[1:2] == ("timer",) and step[4] == "0"}
-    return [step for step in steps if step not in expired]
+def _without_unseen_state_of_timers(steps):
+    """docs/what-is-carried.md: the pending signal of a deleted POSIX timer, and the ignored one of a periodic timer."""
+    expired = [step for step in steps if step[1:2] == ("timer",) and step[4] == "0"]
+    unseen = {(step[0], "timer_delete", step[2]) for step in expired}
+    unseen |= {(step[0], "handle", step[6], how) for step in expired if step[5] != "0" for how in ("ignore", "default")}
+    return [step for step in steps if step not in unseen]
 
 
 def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
@@ -79,17 +81,22 @@ def _what_is_different_for_a_part(step, left, leaving, _steps):
 
 
 def _without_what_a_restart_cannot_repeat(steps):
-    """docs/checkpoints.md: closed files do not go back, and a job with checkpoints has no parts."""
+    """docs/checkpoints.md: closed files do not go back, also in home's /tmp; a job with checkpoints has no parts."""
     kept, since = [], None
     for step in steps:
         if step[0] == "restart" and since is None:
             continue
         if step[0] == "restart":
-            kept[since:] = [one for one in kept[since:] if not (is_operation(one) and "disk" in traits(one))]
+            moved = any(one[0] in ("move", "rollback") for one in kept[since:])
+            kept[since:] = [one for one in kept[since:] if not (is_operation(one) and _stays_on_disk(one, moved))]
         elif step[0] == "checkpoint":
             since = len(kept)
         kept.append(step)
     return [step for step in kept if since is None or step[0] != "part"]
+
+
+def _stays_on_disk(step, moved):
+    return "disk" in traits(step) or (moved and "blind" in traits(step) and _in_tmp(step))
 
 
 def _in_tmp(step):

@@ -251,6 +251,10 @@ ROWS = (
         "It is now on another host. Emacs, for one, asks before it overrides its own lock file.",
     ),
     unseen("the pending signal of a deleted POSIX timer", "It is delivered, as before Linux 6.13."),
+    unseen(
+        "the signal of a periodic POSIX timer that ran out while it was ignored",
+        "A new handler gets it with the next period, as before Linux 6.13.",
+    ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )
