@@ -23,6 +23,8 @@ from tests.chaos.plan import HALVES, Fault, Plan
 
 COUNTED = signal.SIGRTMIN + 5
 SETTLE_S = 60.0
+LAZY_PATIENCE = 10
+"""The pages of a lazy move come one by one, which takes minutes on a busy machine."""
 QUIET_S = 10.0
 MOVE_S = 75.0
 RUNS = itertools.count()
@@ -207,7 +209,7 @@ class Run:
         assert self.job is not None
         for _ in range(3):
             try:
-                async with asyncio.timeout(MOVE_S), await self.home.ready() as client:
+                async with asyncio.timeout(max(MOVE_S, self._patience_s)), await self.home.ready() as client:
                     moved = await client.migrate(self.job, to)
                     self.result.moves.append(f"to {moved.dest} in {moved.total_s:.2f} s")
             except EngineUnreachable:
@@ -215,7 +217,7 @@ class Run:
             except OmError as error:
                 self.result.moves.append(error.text)
             except TimeoutError:
-                self.result.moves.append(f"no end within {MOVE_S:g} s")
+                self.result.moves.append("no end")
             self.note(f"move: {self.result.moves[-1]}")
             if self.result.fired or self.ending or "in" in self.result.moves[-1].split():
                 return
@@ -228,7 +230,7 @@ class Run:
         for host in self.lab.hosts.values():
             await host.serve()
         counted = self._counted()
-        deadline = time.monotonic() + SETTLE_S
+        deadline = time.monotonic() + self._patience_s
         seen: JobView | None = None
         while time.monotonic() < deadline:
             if await self._ended_with() is not None:
@@ -243,9 +245,7 @@ class Run:
                 return
             await asyncio.sleep(0.1)
         state = f"{seen.state.value}, {seen.note}" if seen else "not listed"
-        raise RuntimeError(
-            f"the job did not settle within {SETTLE_S:g} s: {state}, counted {self._counted() - counted}"
-        )
+        raise RuntimeError(f"the job did not settle: {state}, counted {self._counted() - counted}")
 
     async def _talk(self) -> None:
         """Type and send signals all the time."""
@@ -529,7 +529,7 @@ class Run:
         view = await self._view()
         if status is None:
             state = f"{view.state.value}, {view.note}" if view else "not listed"
-            self.problem(f"the job did not end within {SETTLE_S:g} s: {state}")
+            self.problem(f"the job did not end within {self._patience_s:g} s: {state}")
             return
         if status in (-9, 137):
             self.result.outcome = "killed"
@@ -578,8 +578,12 @@ class Run:
         went_on = {"home.go.before_send", "dest.go.before_record"} & set(self.result.hits)
         return self.legal | (self.may_lose if went_on else set())
 
+    @property
+    def _patience_s(self) -> float:
+        return SETTLE_S * (LAZY_PATIENCE if self.plan.lazy else 1)
+
     async def _status(self) -> int | None:
-        deadline = time.monotonic() + SETTLE_S
+        deadline = time.monotonic() + self._patience_s
         while time.monotonic() < deadline:
             status = await self._ended_with()
             if status is not None:

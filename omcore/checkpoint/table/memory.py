@@ -145,6 +145,10 @@ ROWS = (
         "the robust mutexes that a job holds in a shared file, if it is lost or discarded while it is frozen",
         "They stay locked, because a frozen copy must not release them.",
     ),
+    unseen(
+        "in a lazy move or an adoption, a protection key that no mapping has and to which no thread has a right",
+        "It is no longer allocated.",
+    ),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",
