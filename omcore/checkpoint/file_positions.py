@@ -59,6 +59,7 @@ class Turns(msgspec.Struct, frozen=True):
     path: str
     owner: str  # "bash 4711"
     reads: bool
+    appends: bool = False  # then the position does not matter
 
 
 def position(pid: int, fd: int, path: str) -> Position | None:

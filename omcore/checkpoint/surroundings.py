@@ -326,8 +326,8 @@ def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], p
         for fd, end in enumerate(found.ends)
     ]
     found.ends = (ends[0], ends[1], ends[2])
-    paths = {file.path for file in (*carried.values(), *(file for file in files if file.appends))}
-    found.turns = tuple(one for one in turns if one.path not in paths)
+    paths = {file.path for file in carried.values()}
+    found.turns = tuple(one for one in turns if not one.appends and one.path not in paths)
 
 
 def _holders(
@@ -337,7 +337,7 @@ def _holders(
     wanted, mine = set(inodes), {*own, os.getpid()}
     found: dict[int, list[Holder]] = {}
     named: dict[str, str] = {}
-    turns: dict[str, Turns] = {}
+    turns: dict[tuple[str, bool], Turns] = {}
     for pid in others:
         if pid in mine:
             continue
@@ -348,8 +348,8 @@ def _holders(
                 elif path in fifos:
                     named[path] = f"{_name(pid)} {pid}"
                 for file in files:
-                    if file.path == path and path not in turns and is_shared(file, pid, int(fd)):
-                        turns[path] = Turns(path, f"{_name(pid)} {pid}", file.reads)
+                    if file.path == path and (path, file.appends) not in turns and is_shared(file, pid, int(fd)):
+                        turns[path, file.appends] = Turns(path, f"{_name(pid)} {pid}", file.reads, file.appends)
         except (OSError, ValueError):
             continue
     return found, tuple(named.items()), tuple(turns.values())

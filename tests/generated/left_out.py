@@ -19,6 +19,11 @@ def environment(steps):
     return {"OMVIEW_START_TIMES": "1"} if any(step[1:2] == ("same_start",) for step in steps) else {}
 
 
+def port_outlived_the_reboot(reason):
+    """A lab's power failure leaves the kernel running, so a connection that the job had closed may hold its port."""
+    return "of a TCP connection inside it: Address already in use" in reason
+
+
 def documented(name, expected, got, steps):
     """The row of docs/what-is-carried.md that allows this difference in an operation's answer, or ""."""
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
@@ -77,12 +82,16 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
     return "holds" in traits(step) and _in_tmp(step) and not within(process_of(step), leaving[0])
 
 
-def _what_is_different_for_a_part(step, left, leaving, _steps):
+def _what_is_different_for_a_part(step, left, leaving, steps):
     """The section of that name in docs/spread.md."""
     if "family" in traits(step):  # it cannot see or signal the other processes, nor set the terminal's mode
         return bool(left)
     if step[1] == "stop" and step[3] != "STOP":  # its parent cannot give it a process group
         return child_of(process_of(step), step[2]) in left
+    if step[1] == "open_input" or (step[1] in ("create", "open") and step[4] in ("r", "append")):
+        heirs = {child_of(process_of(one), one[2]) for one in steps if one[1:2] + one[3:] == ("fork", "inheriting")}
+        if any(part in heirs and not within(process_of(step), part) for part in leaving):
+            return True  # it gets a position of its own in an inherited file that is read or appended to
     if _in_tmp(step) and left:  # part and job do not see each other's changes in /tmp
         return len(left) > 1 or not within(process_of(step), left[0]) or not within(left[0], leaving[0])
     return False

@@ -19,7 +19,7 @@ from omcore.errors import EngineUnreachable, NotMovable, OmError, Refused
 from omcore.protocol.requests import Restore
 from omcore.types import JobState, Pace
 from tests.generated.hosts import ARGUMENT, below, status_of
-from tests.generated.left_out import environment
+from tests.generated.left_out import environment, port_outlived_the_reboot
 from tests.generated.program.paths import content, described, remove_tree
 from tests.generated.steps import NODES, POINTS, is_operation, with_ending, within
 
@@ -303,7 +303,7 @@ class Job(Plain):
         if self._try("restart", hosts.client.restore(Restore(self._id))):
             return
         self.events[-1] = self.events[-1]._replace(outcome="refused")
-        if not listed or listed[0].goes_on:
+        if (not listed or listed[0].goes_on) and not port_outlived_the_reboot(self.events[-1].reason):
             raise Stuck(f"the checkpoint is listed as good, but: {self.events[-1].reason}")
         raise Lost
 

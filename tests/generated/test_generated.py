@@ -64,6 +64,7 @@ FOUND = (
     "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; rollback node3 sent; move node2 plain",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; part /a node2",
+    "/ create 17 work/c rw 9 5; / fork b inheriting; /b open 16 work/c append; part /b node3",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""
