@@ -117,16 +117,17 @@ def _without_what_a_restart_cannot_repeat(steps):
         if step[0] == "restart" and since is None:
             continue
         if step[0] == "restart":
-            moved = any(one[0] in ("move", "rollback") for one in kept[since:])
-            kept[since:] = [one for one in kept[since:] if not (is_operation(one) and _stays_on_disk(one, moved))]
+            in_tmp = any(map(_in_tmp, filter(is_operation, kept)))
+            kept[since:] = [one for one in kept[since:] if not _stays_on_disk(one, in_tmp)]
         elif step[0] == "checkpoint":
             since = len(kept)
         kept.append(step)
     return [step for step in kept if since is None or step[0] != "part"]
 
 
-def _stays_on_disk(step, moved):
-    return "disk" in traits(step) or (moved and "blind" in traits(step) and _in_tmp(step))
+def _stays_on_disk(step, in_tmp):
+    """`in_tmp`: the job has files in /tmp, which any move may bring to its home."""
+    return "disk" in traits(step) if is_operation(step) else in_tmp and step[0] in ("move", "rollback")
 
 
 def _in_tmp(step):
