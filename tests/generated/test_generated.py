@@ -65,6 +65,8 @@ FOUND = (
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; rollback node3 sent; move node2 plain",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; part /a node2",
     "/ create 17 work/c rw 9 5; / fork b inheriting; /b open 16 work/c append; part /b node3",
+    "/ map_anonymous 9 1 private 5; / fork a inheriting; / protect 9 1 rx; move node2 plain; /a store 9 0 1",
+    "/ map_anonymous 9 1 private 5; / fork a inheriting; / protect 9 1 none; move node2 plain; /a load 9",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""

@@ -1,6 +1,6 @@
 """Carries what CRIU drops of a mapping: its protection key, its seal, its name, locking on fault, and mlockall().
 
-CRIU itself carries the advice of madvise(), plain locks and guard regions.
+CRIU itself carries the advice of madvise(), plain locks, guard regions, and rights unless they are `disputed`.
 """
 
 from __future__ import annotations
@@ -49,8 +49,18 @@ def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
         podimages.rewrite(images, f"mm-{pid}.img", fixed)
 
 
-def save(images: int, pid: int, mappings: list[Mapping], frozen: bool) -> dict[str, Any]:
-    """What `give` needs for a stopped process; empty for most."""
+def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
+    """Where private mappings begin that processes have with different rights, as after fork() and mprotect().
+
+    CRIU lets a child inherit such a mapping, and corrects its rights only if it is not writable.
+    """
+    first: dict[tuple[int, int], int] = {}
+    private = (one for mappings in mapped.values() for one in mappings if not one.shared) if len(mapped) > 1 else ()
+    return {one.start for one in private if first.setdefault((one.start, one.end), one.protection) != one.protection}
+
+
+def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
+    """What `give` needs for a stopped process; empty for most.  `in_dispute`: see `disputed`."""
     allocated = keys.allocated(images, pid, mappings, frozen)
     rows, names = [], []
     for one in mappings:
@@ -61,9 +71,12 @@ def save(images: int, pid: int, mappings: list[Mapping], frozen: bool) -> dict[s
         if one.path.startswith(_NAMED):
             names.append([one.start, one.size, one.path[len(_NAMED) : -1]])
     future = _future_locking(pid, mappings, frozen) if any("lo" in one.flags for one in mappings) else 0
-    if not (allocated or rows or names or future):
+    writable = (one for one in mappings if one.start in in_dispute and "w" in one.permissions and not one.shared)
+    rights = [[one.start, one.size, one.protection] for one in writable]
+    if not (allocated or rows or names or future or rights):
         return {}
-    return {"mappings": rows, "names": names, "process": [[allocated, keys.rights(images, pid), future]]}
+    process = [[allocated, keys.rights(images, pid), future]]
+    return {"mappings": rows, "names": names, "process": process, "rights": rights}
 
 
 def _future_locking(pid: int, mappings: list[Mapping], frozen: bool) -> int:
@@ -90,6 +103,8 @@ def give(pid: int, saved: dict[str, Any]) -> None:
     rows, ((allocated, rights, future),) = podimages.rows(saved["mappings"], 5), podimages.rows(saved["process"], 3)
     try:
         with Inside(pid) as agent:
+            for row in podimages.rows(saved.get("rights", []), 3):
+                agent.call("mprotect", *row)
             keys.give(agent, allocated, rights, [row[:4] for row in rows if row[3]])
             for start, size, name in saved["names"]:
                 ((start, size),) = podimages.rows([[start, size]], 2)

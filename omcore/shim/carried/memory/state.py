@@ -53,10 +53,10 @@ class Memory:
         runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)
         if runs and frozen:
             raise ValueError("it has memory that it cannot read itself, which only a plain move carries")
-        own = {}
+        own, in_dispute = {}, attributes.disputed(mappings)
         for pid, its in mappings.items():
             attributes.fix_images(images, pid, its)
-            if saved := attributes.save(images, pid, its, frozen):
+            if saved := attributes.save(images, pid, its, frozen, in_dispute):
                 own[str(pid)] = saved
         self.exits.find(mappings, images)
         segments = system_v.save(mappings if self._rootless else {})
