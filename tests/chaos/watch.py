@@ -160,7 +160,8 @@ def _about_to_stop(pid: int) -> bool:
         for line in file:
             if line.startswith(("SigPnd:", "ShdPnd:")):
                 pending |= int(line.split()[1], 16)
-    return bool(pending & (1 << (signal.SIGSTOP - 1) | 1 << (signal.SIGKILL - 1)))
+    obeyed = (now := _stat(pid)).exiting or now.state in "TtZX"  # since it was seen; then nothing is pending any more
+    return obeyed or bool(pending & (1 << (signal.SIGSTOP - 1) | 1 << (signal.SIGKILL - 1)))
 
 
 def _criu(pid: int) -> str:
