@@ -255,6 +255,10 @@ ROWS = (
         "the signal of a periodic POSIX timer that ran out while it was ignored",
         "A new handler gets it with the next period, as before Linux 6.13.",
     ),
+    unseen(
+        "`pause()`, `select()` or another wait that a signal should end, if a timer sends that while the job is frozen",
+        "**The handler runs, but the wait goes on**, so a program that waits for nothing else hangs.",
+    ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )
