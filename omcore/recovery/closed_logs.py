@@ -1,7 +1,7 @@
 """Notices the files that a job appends to and closes again, as `echo >> log` does.  Blocking.
 
 In the freeze `record` notes those that it may have written.  Afterwards `of_the_job` keeps those whose names it knows.
-At a restart `was_appended_to` tells a log from a file that is written anew each time.
+At a restart `was_appended_to` tells a log from a file that is rewritten each time.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ MOST_WORDS, MOST_ENTRIES, MOST_LOGS = 200, 2000, 200
 LOOK_S = 0.25
 """For looking, and again for reading: on a network file system those numbers alone would allow seconds."""
 _LEAST_LOOKED_AT, _LEAST_READ = 300, 20  # whatever the clock says, or a busy machine would miss a log by chance
-_TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job stands still
+_TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job is frozen
 _WORD = re.compile(r"""[^\0\s"'<>|&;()=]+""")
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class Candidates:
-    """The closed files of the job's user that have changed since it began, while the job stands still."""
+    """The closed files of the job's user that have changed since it began, while the job is frozen."""
 
     def __init__(self, root: str, pids: Sequence[int], since_ns: int, local: bool) -> None:
         """`root` leads to the files as the job sees them; `local`: see `stamp_of`."""

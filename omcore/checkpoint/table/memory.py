@@ -147,7 +147,7 @@ ROWS = (
     ),
     unseen(
         "in a lazy move or an adoption, a protection key that no mapping has and to which no thread has a right",
-        "It is no longer allocated.",
+        "It is free after the move.",
     ),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
