@@ -12,6 +12,7 @@ SIGCONT = 18
 SIGSTOP = 19
 MOUNTS_NOTE = "/run/omview/mounts"
 """In a pod of root: the IDs of the mounts that were there before the job."""
+_OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -106,6 +107,17 @@ def notices(pid: int, number: int) -> bool:
     except (FileNotFoundError, ProcessLookupError):
         return False
     return bool((int(fields["SigCgt"], 16) | int(fields["SigBlk"], 16)) >> (number - 1) & 1)
+
+
+def expects_signal(pid: int) -> bool:
+    """Whether a process handles a signal that is due, or that one of its timers may send; False if it has ended."""
+    try:
+        fields = procfs.status(pid)
+        caught = int(fields["SigCgt"], 16)
+        due = (int(fields["ShdPnd"], 16) | int(fields["SigPnd"], 16)) & ~int(fields["SigBlk"], 16)
+        return bool(caught & (_OF_TIMERS | due) or (caught and procfs.read(pid, "timers")))
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def filters_calls(pid: int) -> bool:

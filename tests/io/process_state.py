@@ -547,6 +547,57 @@ async def timers_that_run_out() -> None:
     await same_every_way(RUNNING_OUT, False)
 
 
+ENDED_WAITS = """
+import ctypes, os, select, signal, threading, time
+libc = ctypes.CDLL(None)
+def ring(*_):
+    raise TimeoutError
+def compute():
+    while True:
+        pass
+def beside_a_thread():
+    threading.Thread(target=time.sleep, args=(999,), daemon=True).start()
+    lock = threading.Lock()
+    lock.acquire(), lock.acquire()
+def restarted():
+    signal.signal(signal.SIGALRM, lambda *_: None), signal.siginterrupt(signal.SIGALRM, False)
+    os._exit(libc.read(reader, ctypes.create_string_buffer(1), 1) != 1)
+WAITS = [signal.pause, lambda: select.select([], [], []), lambda: os.read(os.pipe()[0], 1), lambda: time.sleep(999)]
+WAITS += [lambda: select.poll().poll(), lambda: select.epoll().poll(), beside_a_thread, restarted]
+def child(wait, seconds):
+    if not (pid := os.fork()):
+        try:
+            signal.signal(signal.SIGALRM, ring), signal.setitimer(signal.ITIMER_REAL, seconds)
+            wait()
+        except TimeoutError:
+            os._exit(0)
+    return pid
+def has(pid, states):
+    return open(f"/proc/{pid}/stat").read().split()[2] in states
+def scene():
+    global reader
+    reader, writer = os.pipe()
+    children = [child(wait, seconds) for seconds in (0.4, 0.2) for wait in WAITS]
+    while not all(has(pid, "SZ") for pid in children):
+        time.sleep(0.001)
+    children.append(child(compute, 0.1))
+    yield
+    until = time.monotonic() + 10
+    while sum(not has(pid, "Z") for pid in children) > 2 and time.monotonic() < until:
+        time.sleep(0.01)
+    os.write(writer, bytes(2))
+    while not all(has(pid, "Z") for pid in children) and time.monotonic() < until:
+        time.sleep(0.01)
+    [os.kill(pid, 9) for pid in children], os.close(reader), os.close(writer)
+    yield [number for number, pid in enumerate(children) if os.waitpid(pid, 0)[1]]
+"""
+
+
+async def signals_that_end_waits() -> None:
+    """The alarms come while the job is frozen.  Each ends its wait, but not the read() whose handler has SA_RESTART."""
+    await same_every_way(ENDED_WAITS, [])
+
+
 async def restored_twice() -> None:
     """A restore rewrites some images, and they must still serve for another."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as place:

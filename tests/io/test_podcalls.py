@@ -19,37 +19,34 @@ from omcore.shim import images
 from omcore.shim.carried import interrupted_calls
 from omcore.shim.carried.clocks import Clock
 
-EINTR, PAUSE, POLL, FOREVER = 2**64 - 4, 34, 7, 2**32 - 1
+EINTR, PAUSE, POLL, FORK, FOREVER = 2**64 - 4, 34, 7, 57, 2**32 - 1
 
 
-def core(ax: int, asked: int, dx: int) -> bytes:
+def core(ax: int, asked: int, dx: int, rewound: bool = False) -> bytes:
     """An image of a thread as CRIU writes it, with the registers that count."""
-    values = {10: 1, 11: ax, 13: dx, 16: asked, 17: 0x7F00_0000_0080, 18: 51}
+    values = {10: 1, 11: ax, 12: 0x7F00_0000_0080, 13: dx, 16: asked, 17: 0x7F00_0000_0080 - 2 * rewound, 18: 51}
     registers = b"".join(images.number(field << 3) + images.number(value) for field, value in values.items())
     thread = b"\x08\x05" + b"\x12" + images.number(len(registers)) + registers
     message = b"\x08\x01" + b"\x12" + images.number(len(thread)) + thread + b"\x1a\x02\x08\x01"
     return bytes(8) + len(message).to_bytes(4, "little") + message
 
 
-def after(data: bytes, place: Path) -> bytes:
-    name = f"core-{os.getpid()}.img"
-    (place / name).write_bytes(data)
-    fd = os.open(place, os.O_RDONLY | os.O_DIRECTORY)
+def noted(data: bytes, place: Path) -> list[list[int]]:
+    (place / f"core-{os.getpid()}.img").write_bytes(data)
+    fd, waits = os.open(place, os.O_RDONLY | os.O_DIRECTORY), interrupted_calls.Waits()
     try:
-        interrupted_calls.wait_on(fd, interrupted_calls.Waits())
+        return [row[2:] for row in waits.save(interrupted_calls.note(fd, waits))]
     finally:
         os.close(fd)
-    return (place / name).read_bytes()
 
 
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="registers of x86-64")
-def test_what_waits_is_made_again_and_nothing_else(tmp_path: Path) -> None:
-    changed = after(core(EINTR, POLL, FOREVER), tmp_path)
-    assert len(changed) == len(core(EINTR, POLL, FOREVER))
-    assert b"\x58" + interrupted_calls._padded(POLL, 10) in changed
-    assert b"\x88\x01" + images.number(0x7F00_0000_007E)[:-1] in changed  # back before the instruction
-    for other in (core(EINTR, PAUSE, FOREVER), core(1, POLL, FOREVER)):
-        assert after(other, tmp_path) == other
+def test_only_calls_that_the_dump_interrupted_are_noted(tmp_path: Path) -> None:
+    assert noted(core(EINTR, POLL, FOREVER), tmp_path) == [[POLL, 0, 0, FOREVER, 0]]
+    assert noted(core(PAUSE, PAUSE, 0, rewound=True), tmp_path) == [[PAUSE, 0, 0, 0, 0]]
+    about_to_call = core(PAUSE, 2**64 - 1, 0, rewound=True)
+    for other in (core(EINTR, PAUSE, 0), core(1, POLL, FOREVER), core(FORK, FORK, 0, rewound=True), about_to_call):
+        assert noted(other, tmp_path) == []
 
 
 POLLING = """

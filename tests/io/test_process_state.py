@@ -26,6 +26,7 @@ SCENES = {
     "deleted_files": [],
     "closed_listener": [],
     "timers_that_run_out": [],
+    "signals_that_end_waits": [],
     "restored_twice": [LONG],
     "java": [LONG, pytest.mark.skipif(not shutil.which("javac"), reason="no Java")],
 }

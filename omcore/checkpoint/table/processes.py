@@ -31,6 +31,7 @@ ROWS = (
     ),
     carried("signals", "signal handlers, blocked and pending signals, interval timers", kind("signals")),
     carried((), "a timer that runs out during the move", state("timers_that_run_out")),
+    carried((), "a signal that comes during the move, and ends a wait", state("signals_that_end_waits")),
     carried(words("clock", "0 1 7 11 cpu"), "POSIX timers on the real-time, monotonic, boot, TAI and CPU clocks", HELD),
     carried(
         words("policy", "0 1 2 3 5"),
@@ -254,10 +255,6 @@ ROWS = (
     unseen(
         "the signal of a periodic POSIX timer that ran out while it was ignored",
         "A new handler gets it with the next period, as before Linux 6.13.",
-    ),
-    unseen(
-        "`pause()`, `select()` or another wait that a signal should end, if a timer sends that while the job is frozen",
-        "**The handler runs, but the wait goes on**, so a program that waits for nothing else hangs.",
     ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),

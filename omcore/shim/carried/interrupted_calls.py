@@ -1,6 +1,6 @@
 """Restarts the system calls that a dump interrupted.
 
-CRIU restarts most calls itself.  But poll(), sleeps and a few others would return EINTR without a signal.  Programs
+CRIU restarts most calls itself, but so that no signal ends them before they have begun again.  And poll(), sleeps and a few others would return EINTR without a signal.  Programs
 take that for an error (tail -f and script end), ignore it (perl), or sleep their whole time again (sleep).  So these
 calls are restarted too, with the time that they have left.  `short_calls.py` finishes those that are done in part.
 
@@ -29,8 +29,8 @@ _THREAD, _REGISTERS = 2, 2  # fields of core_entry and thread_info_x86 in CRIU's
 _AX, _CX, _ASKED, _IP = 11, 12, 16, 17  # of user_x86_regs_entry
 _ARGUMENTS = 15, 14, 13, 8  # di, si, dx, r10
 _EINTR, _FOREVER = 2**64 - 4, 2**32 - 1
-_OUR_STOP = 1 << 18 | 1 << 16  # SIGSTOP, by which CRIU leaves all stopped, and SIGCHLD, which tells their parents
-_CALL_BYTES = 2  # of the instruction that calls the kernel
+_RESTARTS_IF_ASKED = 2**64 - 512  # ERESTARTSYS: a handler ends the call, unless it was set with SA_RESTART
+CALL_BYTES = 2  # of the instruction that calls the kernel
 
 # Numbers of calls of x86-64.
 _READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 45, 47, 65
@@ -42,6 +42,11 @@ _OF_SOCKETS = (*_RECEIVING, *short_calls.WRITES, _SENDFILE, _CONNECT, _SPLICE, _
 """Calls that return EINTR after a stop only if their socket has a timeout."""
 _PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP, _IO_GETEVENTS, _IO_URING_ENTER)
 """Calls that are restarted with unchanged arguments."""
+_UNTIL_SIGNAL = (23, 34, 69, 70, 130, _POLL, _CLOCK_NANOSLEEP, 270, 271, 333)
+"""Calls that any handler ends: select, pause, msgsnd, msgrcv, sigsuspend, pselect, ppoll and io_pgetevents too."""
+_RESTARTABLE = (*_OF_SOCKETS, 2, 16, 61, 72, 73, 242, 243, 247, 257, 276, 278, 327, 328, 437, 449)
+"""Calls that SA_RESTART restarts: also open, ioctl, wait, fcntl, flock, those of message queues, tee and vmsplice."""
+_FUTEX_COMMAND, _FUTEX_WAITS = 0x7F, (0, 9)  # no handler ends the wait for a lock with priority inheritance
 _MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
 """For each call, the argument that is its timeout in milliseconds."""
 _TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3}
@@ -154,11 +159,14 @@ class Waits:
     def endangered(self, pids: Iterable[int]) -> bool:
         """Whether a dump that fails would interrupt one of these processes, which CRIU then lets run at once.
 
-        Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.
+        Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.  Not so one
+        that expects a signal: even after a good dump it would start the handler, and the copy would never get that.
         """
         if any(_shows(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
             return True
-        return any(pid not in self._calls and processes.mostly_waits(pid) for pid in pids)
+        return any(
+            processes.expects_signal(pid) or (pid not in self._calls and processes.mostly_waits(pid)) for pid in pids
+        )
 
     def of(self, pid: int) -> list[int]:
         """The threads of a process that may have been interrupted."""
@@ -170,9 +178,14 @@ class Waits:
         known = self._calls.get(thread)
         return known[0] if self.came and known and known[1] == arguments else asked
 
-    def note_short(self, thread: int, call: Call) -> None:
-        """Have `save` name a call that is to be finished after the restore."""
+    def note(self, thread: int, call: Call) -> None:
+        """Have `save` name a call without a known deadline."""
         self._calls[thread] = call
+        self._ends.pop(thread, None)
+
+    def was_in(self, thread: int, call: Call) -> bool:
+        """Whether a thread was waiting in this call when the job was stopped."""
+        return self._calls.get(thread) == call
 
     def again(self, thread: int, number: int, arguments: list[int]) -> Call | None:
         """The call that replaces a thread's interrupted one; None if the thread must get EINTR."""
@@ -310,50 +323,53 @@ def _shortened(thread: int, number: int, arguments: list[int], left: int) -> Cal
 # -- in the images
 
 
-def wait_on(images: int, waits: Waits) -> list[int]:
-    """Have the threads of a dumped, stopped job go on waiting where it interrupted them; x86-64 only.
+def note(images: int, waits: Waits) -> list[int]:
+    """Note the calls that the dump of a job has interrupted, and return their threads; x86-64 only.
 
-    Returns the threads with a known deadline or a short call; those are mended when the job is resumed.
+    `stops.wait_on` mends these calls when the job is resumed.
     """
-    timed: list[int] = []
     if os.uname().machine != "x86_64":
-        return timed
-    for name in os.listdir(images):
-        if name.startswith("core-"):
-            data = bytearray(podimages.read(images, name))
-            thread = int(name[5:-4])
-            if _again(data, thread, waits, timed) and not _signalled(thread):
-                podimages.write(images, name, bytes(data))
-    return [thread for thread in timed if not _signalled(thread)]
+        return []
+    threads = [int(name[5:-4]) for name in os.listdir(images) if name.startswith("core-")]
+    return [thread for thread in threads if _note(podimages.read(images, f"core-{thread}.img"), thread, waits)]
 
 
-def _again(data: bytearray, tid: int, waits: Waits, timed: list[int]) -> bool:
-    """Put the thread back before its call, if that can be made again as it is."""
-    thread = _fields(data, _HEADER, len(data)).get(_THREAD)
-    place = _fields(data, *thread).get(_REGISTERS) if thread else None
+def _note(core: bytes, thread: int, waits: Waits) -> bool:
+    part = _fields(core, _HEADER, len(core)).get(_THREAD)
+    place = _fields(core, *part).get(_REGISTERS) if part else None
     if place is None:
         return False
-    registers = _fields(data, *place)
-    values = {number: podimages.varint(data, place[0])[0] for number, place in registers.items()}
+    values = {number: podimages.varint(core, at)[0] for number, (at, _) in _fields(core, *place).items()}
+    asked, result, pc, rcx = (values.get(number, 0) for number in (_ASKED, _AX, _IP, _CX))
     arguments = [values.get(number, 0) for number in _ARGUMENTS]
-    if values[_AX] != _EINTR:
-        if short_calls.is_short(tid, values[_ASKED], arguments, values[_AX], values[_IP], values.get(_CX, 0)):
-            waits.note_short(tid, (values[_ASKED], arguments))
-            timed.append(tid)
+    call: Call | None = asked, arguments
+    if result == _EINTR:
+        if waits.timed(thread, asked, arguments):
+            return True
+        call = waits.again(thread, asked, arguments)
+    elif (result, pc + CALL_BYTES) == (asked, rcx):
+        if not (restart_code(asked, arguments) and int(procfs.status(thread)["SigCgt"], 16)):
+            return False
+    elif not short_calls.is_short(thread, asked, arguments, result, pc, rcx):
         return False
-    if waits.timed(tid, values[_ASKED], arguments):
-        timed.append(tid)
-        return False
-    call = waits.again(tid, values[_ASKED], arguments)
-    if call is None:
-        return False
-    for number, value in ((_AX, call[0]), (_IP, values[_IP] - _CALL_BYTES)):
-        start, end = registers[number]
-        data[start:end] = _padded(value, end - start)
-    return True
+    if call is not None:
+        waits.note(thread, call)
+    return call is not None
 
 
-def _fields(data: bytes | bytearray, at: int, end: int) -> dict[int, tuple[int, int]]:
+def restart_code(number: int, arguments: list[int]) -> int:
+    """The result that the kernel had for a waiting call before CRIU put the thread back in front of it; 0 if unknown.
+
+    By that result the kernel decides whether a signal handler ends the call.  Without it the call would go on waiting.
+    """
+    if number in _UNTIL_SIGNAL:
+        return short_calls.RESTARTS
+    if number == _FUTEX:
+        return _RESTARTS_IF_ASKED if arguments[1] & _FUTEX_COMMAND in _FUTEX_WAITS else 0
+    return _RESTARTS_IF_ASKED if number in _RESTARTABLE else 0
+
+
+def _fields(data: bytes, at: int, end: int) -> dict[int, tuple[int, int]]:
     """Where the value of each field of a message begins and ends; raises ValueError for fields of unknown kind."""
     found = {}
     while at < end:
@@ -366,16 +382,3 @@ def _fields(data: bytes | bytearray, at: int, end: int) -> dict[int, tuple[int, 
             raise ValueError("core: unexpected field")
         found[tag >> 3] = start, at
     return found
-
-
-def _padded(value: int, size: int) -> bytes:
-    """Encode a varint in exactly `size` bytes, so that it can replace another in place."""
-    groups = [value >> 7 * place & 0x7F | 0x80 for place in range(size)]
-    return bytes((*groups[:-1], groups[-1] & 0x7F))
-
-
-def _signalled(thread: int) -> bool:
-    """Whether an unblocked signal is pending for a thread, in which case EINTR is right."""
-    fields = procfs.status(thread)
-    pending, blocked = (int(fields[name], 16) for name in ("SigPnd", "SigBlk"))
-    return bool((pending | int(fields["ShdPnd"], 16)) & ~blocked & ~_OUR_STOP)

@@ -15,7 +15,7 @@ from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import (
     alarms,
-    child_signals,
+    early_signals,
     ignored_traps,
     inotify,
     interrupted_calls,
@@ -83,13 +83,13 @@ class CarriedState:
         self._epolls: list[epoll_sets.Row] = []
         self._leases: list[leases.Lease] = []
         self._attributes: deleted_files.Attributes = {}
-        self._listeners: list[child_signals.Listener] = []
+        self._masks: list[early_signals.Mask] = []
         self._reuse: list[reuse.Row] = []
         self._socket_names: socket_names.Names = {}
         self._namesakes: dict[str, int] = {}
         self._readers: list[named_pipes.Reader] = []
         self._starts: Any = {}
-        self._restarted: list[int] = []  # threads whose interrupted call has a deadline
+        self._restarted: list[int] = []  # threads whose call is mended when the job is resumed
 
     # -- at the source
 
@@ -122,7 +122,7 @@ class CarriedState:
     def fix_images(self, images: int, found: list[processes.Task]) -> None:
         """Correct the images that CRIU has written."""
         self.memory.correct_names(images, [task.pid for task in found])
-        self._restarted = list(interrupted_calls.wait_on(images, self.waits))
+        self._restarted = interrupted_calls.note(images, self.waits)
         stops.drop_continue(images)
         alarms.keep(images, [task.pid for task in found if not task.ended], self.frozen)
         waiting_callers.put_listeners_first(images)
@@ -160,7 +160,7 @@ class CarriedState:
             "listings": listings.look(pids),
             "leases": leases.take_out(images),
             "attributes": deleted_files.look(pids),
-            "listeners": child_signals.look(found),
+            "masks": early_signals.look(found),
             "reuse": self._reuse,
             "socket_names": self._socket_names,
             "readers": named_pipes.look(images, pids),
@@ -187,8 +187,8 @@ class CarriedState:
     def before_restore(self, images: int, saved: dict[str, Any]) -> None:
         """Prepare the images, and protect what CRIU would take from an original; `drop_copy` gives that back."""
         self.memory.exits.disarm_images(images, saved)
-        self._listeners = podimages.rows(saved.get("listeners", []), child_signals.SAVED)
-        child_signals.block(images, self._listeners)
+        self._masks = podimages.rows(saved.get("masks", []), early_signals.SAVED)
+        early_signals.block(images, self._masks)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
         self._namesakes = socket_names.keep(self._socket_names)
 
@@ -215,7 +215,7 @@ class CarriedState:
 
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
-        child_signals.unblock(self._listeners)
+        early_signals.unblock(self._masks)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
         socket_names.make_again(self._namesakes)

@@ -7,6 +7,7 @@ by ptrace while they get the signal, and are released when all three traces are 
 from __future__ import annotations
 
 import os
+import time
 
 from omcore import faults
 from omcore.linux import procfs, ptrace
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterable
 
 _CONTINUED = 6  # CLD_CONTINUED
+_TAKES_S = 1.0
 
 
 def owed(found: list[processes.Task]) -> list[int]:
@@ -48,7 +50,7 @@ def go_on(
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
     standing = set(stops.forget(stopped, asleep, waits, frozen, heard))
     pids = [task.pid for task in processes.leaves_first(processes.tasks())]
-    if frozen or (len(pids) == 1 and not processes.notices(pids[0], SIGCONT)):  # the usual job keeps its short freeze
+    if frozen or (len(pids) == 1 and not _needs_hold(pids[0])):  # the usual job keeps its short freeze
         standing.clear()
     held = {pid: threads for pid in pids if pid in standing and (threads := _hold(pid))}
     told = [pid for pid in held if processes.pending(pid, SIGCHLD)]
@@ -66,8 +68,32 @@ def go_on(
         if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
             _continue(pid)
         send_again([row for row in pending if row[0] == pid])
-        for thread in held.get(pid, ()):
+        _let_go(pid, held.get(pid, []))
+
+
+def _needs_hold(pid: int) -> bool:
+    return processes.notices(pid, SIGCONT) or (len(procfs.threads(pid)) > 1 and processes.expects_signal(pid))
+
+
+def _let_go(pid: int, threads: list[int]) -> None:
+    """Release the main thread first, and let it take the signals that have come, as it would have without the freeze."""
+    if pid in threads:
+        ptrace.let_go(pid)
+        until = time.monotonic() + _TAKES_S
+        while len(threads) > 1 and _has_signal_to_take(pid) and time.monotonic() < until:
+            time.sleep(0.0001)
+    for thread in threads:
+        if thread != pid:
             ptrace.let_go(thread)
+
+
+def _has_signal_to_take(pid: int) -> bool:
+    try:
+        fields = procfs.status(pid)
+    except OSError:
+        return False
+    due = int(fields["ShdPnd"], 16) & int(fields["SigCgt"], 16) & ~int(fields["SigBlk"], 16)
+    return bool(due) and fields["State"].strip()[0] not in "TZX"
 
 
 def _hold(pid: int) -> list[int]:
