@@ -591,7 +591,9 @@ class Run:
             view = None
             with contextlib.suppress(OmError):
                 view = await self._view()
-            if view is not None and view.state is JobState.DOUBT:
+            doubt = view.doubt if view is not None and view.state is JobState.DOUBT else None
+            # A fault may strike while the job's files come home.  Its node is then missing until the link is back.
+            if doubt is not None and ("doubt" in self._legal() or doubt.unheard_s is None):
                 return None
             await asyncio.sleep(0.1)
         return None
