@@ -200,7 +200,7 @@ class Dumping(JobCopy):
         self.carried.fix_images(work.images, found)
         if work.call["scratch"]:
             wanted = Wanted(**work.call["scratch"])
-            wanted.look(task.pid for task in found)
+            wanted.look((task.pid for task in found), locks=lambda: self.host.read("/proc/locks"))
             self.scratch.save(work.images, wanted)
         ahead = work.skipping.runs(work.images) if work.skipping else b""
         own = {

@@ -279,7 +279,7 @@ class Departure:
         wanted = Wanted(**call["scratch"])
         if self.hardening.apart:  # these places hold the job's files only, and home's clock says nothing of them
             wanted = Wanted(wanted.elsewhere, 0, call["scratch"]["others"])
-        wanted.look(self.pids)
+        wanted.look(self.pids, locks=lambda: self.host.read("/proc/locks"))
         Scratch([]).save(images, wanted)
         relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
         return self.carried.save(images, found, self.clock, {"last": call["first"], "relay": relay})

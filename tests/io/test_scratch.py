@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,6 +35,13 @@ def place() -> Iterator[Path]:
     path.mkdir()
     yield path
     shutil.rmtree(path)
+
+
+@pytest.fixture
+def own_place() -> Iterator[Path]:
+    """The same with a name that the jobs of other tests leave alone: they take along what is new in /tmp."""
+    with tempfile.TemporaryDirectory(prefix="omview-scratch-", dir="/tmp") as path:
+        yield Path(path)
 
 
 class Trip:
@@ -284,12 +293,28 @@ async def test_files_that_root_has_given_away_in_its_own_directory_go_along(plac
         assert await trip.ask(f"cd {place}; find * -type f -printf '%p %U:%G\\n'") == "ours/dir/file 5:6"
 
 
-async def test_copying_a_file_does_not_break_the_jobs_lease_on_it(place):
+async def test_copying_a_file_does_not_break_the_jobs_lease_on_it(own_place):
     async with home() as here:
         trip = Trip(here, await here.start([sys.executable, "-c", LISTING]), 1 << 62)
-        await trip.ask(f"import fcntl; fd = os.open('{place}/leased', os.O_RDWR | os.O_CREAT); os.write(fd, bytes(99))")
-        await trip.ask("os.lseek(fd, 1, 0); fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)")
+        await trip.ask(f"import fcntl; fd = os.open('{own_place}/leased', os.O_RDWR | os.O_CREAT)")
+        await trip.ask("os.write(fd, bytes(99)); os.lseek(fd, 1, 0); fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)")
         for apart in (EVERYWHERE, EVERYWHERE, ()):
             await trip.go(apart)
             state = "print(fcntl.fcntl(fd, fcntl.F_GETLEASE) == fcntl.F_WRLCK, os.lseek(fd, 0, 1), os.pread(fd, 1, 98))"
             assert await trip.ask(state) == r"True 1 b'\x00'"
+
+
+async def test_a_new_file_that_another_program_has_leased_is_not_opened(own_place):
+    lease = "from fcntl import *; import sys; fcntl(f := open(sys.argv[1], 'w'), F_SETLEASE, F_WRLCK); print(); input()"
+    async with home() as here:
+        trip = await setting_out(here)
+        await trip.ask(f"cd {own_place}; echo its own > plain")
+        command = sys.executable, "-uc", lease, own_place / "leased"
+        other = await asyncio.create_subprocess_exec(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        try:
+            await other.stdout.readline()
+            await trip.go()
+        finally:
+            await other.communicate(b"\n")
+        assert other.returncode == 0
+        assert await trip.ask("cat *") == "its own"

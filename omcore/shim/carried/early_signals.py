@@ -2,8 +2,8 @@
 
 CRIU lets all processes go at once, each with a SIGSTOP pending.  The kernel takes other signals first: the SIGCHLD of a
 child that has already stopped, a timer's, or one that was pending.  It would set up the handler in front of the
-interrupted call, and the call would then wait for a signal that has come and gone.  A process that may get such a signal
-is therefore restored with its signals blocked.  They stay pending, and `stops.py` drops the SIGCHLD.
+interrupted call, and the call would then wait for a signal that has come and gone.  A process that may get one is
+therefore restored with its signals blocked.  They stay pending, and `stops.py` drops the SIGCHLD.
 """
 
 from __future__ import annotations

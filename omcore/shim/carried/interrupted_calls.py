@@ -1,8 +1,9 @@
 """Restarts the system calls that a dump interrupted.
 
-CRIU restarts most calls itself, but so that no signal ends them before they have begun again.  And poll(), sleeps and a few others would return EINTR without a signal.  Programs
-take that for an error (tail -f and script end), ignore it (perl), or sleep their whole time again (sleep).  So these
-calls are restarted too, with the time that they have left.  `short_calls.py` finishes those that are done in part.
+CRIU restarts most calls itself, but a signal that comes before such a call has begun again would not end it.  And
+poll(), sleeps and a few others would return EINTR without a signal.  Programs take that for an error (tail -f and
+script end), ignore it (perl), or sleep their whole time again (sleep).  So the kernel is made to restart both kinds,
+with the time that they have left.  `short_calls.py` finishes those that are done in part.
 
 The kernel does not tell when a call began, so that is estimated from when its thread last ran.
 On ARM there is nothing to do: the kernel itself puts a thread back before its call when it stops it there.

@@ -76,7 +76,7 @@ def _needs_hold(pid: int) -> bool:
 
 
 def _let_go(pid: int, threads: list[int]) -> None:
-    """Release the main thread first, and let it take the signals that have come, as it would have without the freeze."""
+    """Release the main thread first, and let it take the signals that have come, as it would without a freeze."""
     if pid in threads:
         ptrace.let_go(pid)
         until = time.monotonic() + _TAKES_S

@@ -13,7 +13,7 @@ from omcore.shim.scratch.state import State, open_quietly
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from typing import Any
 
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
@@ -152,6 +152,17 @@ def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
     return found
 
 
+def leased_on_host(locks: bytes) -> set[tuple[int, int]]:
+    """The same inodes for all programs of a machine, from the text of its /proc/locks."""
+    found = set()
+    for words in (line.split() for line in locks.splitlines()):
+        if words[1] == b"LEASE" and words[2:4] != [b"ACTIVE", b"READ"] and words[5].count(b":") == 2:
+            major, minor, inode = words[5].split(b":")
+            if inode.isdigit():
+                found.add((os.makedev(int(major, 16), int(minor, 16)), int(inode)))
+    return found
+
+
 def tmpdirs_of(pids: Iterable[int]) -> set[str]:
     """Directories in the places that these processes were told to use for what they need for a while."""
     found: set[str] = set()
@@ -216,13 +227,15 @@ class Wanted:
                 path = os.path.dirname(path)
         self.used: set[str] = set()
         self.leased: dict[tuple[int, int], tuple[int, int]] = {}
+        self._locks: Callable[[], bytes] = bytes
+        self._leased_on_host: set[tuple[int, int]] | None = None
         self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
         self._leads: set[str] = set()  # all above what it uses
 
-    def look(self, pids: Iterable[int], root: str = "") -> None:
-        """Find out what the job uses; `root` as for `survey`."""
-        pids = list(pids)
+    def look(self, pids: Iterable[int], root: str = "", locks: Callable[[], bytes] = bytes) -> None:
+        """Find out what the job uses; `root` as for `survey`.  `locks` reads the machine's /proc/locks."""
+        pids, self._locks = list(pids), locks
         self.used, self._users = used_by(pids), users_of(pids)
         self.leased = leased_by(pids) if self.used else {}
         self.named = named_by(pids) if self.elsewhere else set()
@@ -263,6 +276,14 @@ class Wanted:
     def is_theirs(self, path: str) -> bool:
         """Whether others work there, and the job does not."""
         return path in self._rooms and path not in self._leads
+
+    def is_leased_by_others(self, entry: Entry) -> bool:
+        """Whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
+        if entry.used or entry.inode in self.leased or not stat.S_ISREG(entry.mode):
+            return False
+        if self._leased_on_host is None:  # only if needed, because the kernel takes milliseconds for it
+            self._leased_on_host = leased_on_host(self._locks())
+        return entry.inode in self._leased_on_host
 
     def is_new(self, path: str, info: os.stat_result, inside: bool) -> bool:
         """Whether the job may have made or changed it.

@@ -86,6 +86,10 @@ class Scratch:
             for entry in survey(self.apart, wanted):
                 if len(entries) >= MOST_ENTRIES and not ended:
                     raise OSError(errno.E2BIG, f"it has more than {MOST_ENTRIES} files in", place_of(entry.path))
+                if place_of(entry.path) not in (*self.apart, RUN) and wanted.is_leased_by_others(entry):
+                    if entry.path in wanted.named:
+                        raise OSError(errno.EBUSY, "a copy would break another program's lease on", entry.path)
+                    continue
                 if add(entry, fd, names, wanted.leased.get(entry.inode)):
                     entries.append(entry)
             now = {entry.path: entry.state() for entry in entries if place_of(entry.path) in PLACES}
