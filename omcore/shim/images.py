@@ -20,6 +20,7 @@ _HEADER = 8  # two magic numbers
 _SID, _UID, _GID = 6, 14, 15  # fields of tty_info_entry in CRIU's images/tty.proto
 _THREAD, _CREDENTIALS = 5, 10  # of core_entry, and of thread_core_entry in it, in images/core.proto
 _TABLE = 2  # of task_kobj_ids_entry there
+_IS_UNIX, _AS_UNIX = b"\x08\x05", 16  # how a unix socket's file_entry begins in images/fdinfo.proto, and its field
 Fields = list[tuple[int, int | bytes]]
 
 
@@ -165,6 +166,11 @@ def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Field
         )
 
     rewrite(images, core, in_core)
+
+
+def unix_socket(file: bytes) -> dict[int, int | bytes]:
+    """The fields of the unix_sk_entry in a message of files.img; none for a file of another kind."""
+    return dict(fields(dict(fields(file))[_AS_UNIX])) if file.startswith(_IS_UNIX) else {}
 
 
 def descriptor_table(images: int, pid: int) -> str:

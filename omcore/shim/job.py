@@ -168,11 +168,9 @@ class JobCopy:
         self.apply_signals()
 
     def _wake(self, stopped: list[processes.Task], half: str = "", frozen: bool = False) -> None:
-        was, reports = self.carried, self.carried.reports
+        was = self.carried
         ignored_traps.ignore_again([] if frozen else was.trapless)
-        waking.go_on(
-            stopped, was.asleep, was.owed, was.waits, half, frozen, reports.continued, reports.pending, reports.heard
-        )
+        waking.go_on(stopped, was.asleep, was.owed, was.waits, was.reports, half, frozen)
 
     def _clock(self) -> clocks.Clock:
         return clocks.Clock(self.own_time, self.root)

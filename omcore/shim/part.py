@@ -235,7 +235,7 @@ class Departure:
             for pid in reversed(self.pids):
                 if pid not in self.carried.asleep and pid in self.held.threads:
                     # While the parent is held, or that would hear of it later
-                    waking.continue_held(pid, reported=pid in self.carried.reports.continued)
+                    stops.continue_held(pid, reported=pid in self.carried.reports.continued)
             self.stopping = False
             _forget_stops(above, [], interrupted_calls.Waits(), heard)
         finally:

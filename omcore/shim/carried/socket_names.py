@@ -21,7 +21,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_IS_UNIX, _AS_UNIX = b"\x08\x05", 16  # how such a file_entry begins in CRIU's images/fdinfo.proto, and its field
 _NAME, _DIRECTORY, _DELETED = 11, 14, 15  # of unix_sk_entry in images/sk-unix.proto
 
 Names = dict[str, int]
@@ -34,7 +33,7 @@ def look(images: int, pids: list[int]) -> Names:
         return {}
     names = {}
     for file in podimages.entries(images, "files.img"):
-        entry = dict(podimages.fields(dict(podimages.fields(file))[_AS_UNIX])) if file[:2] == _IS_UNIX else {}
+        entry = podimages.unix_socket(file)
         name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
         if name and not entry.get(_DELETED):
             path = os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name))

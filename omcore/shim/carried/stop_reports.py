@@ -16,7 +16,7 @@ from omcore.linux.ptrace import SeizeError
 from omcore.linux.thread_hold import ThreadHold
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried import holding, stops, waking
+from omcore.shim.carried import holding, stops
 from omcore.shim.processes import SIGCHLD, SIGSTOP
 
 TYPE_CHECKING = False
@@ -150,7 +150,7 @@ def _stop_again(pid: int, number: int) -> None:
         return  # another thread has changed the action since
     with ThreadHold() as hold:
         hold.take_stopped([pid])
-        waking.continue_held(pid)
+        stops.continue_held(pid)
         if not _take_stop(pid, number):  # the kernel ignores it in a process group that has become an orphan
             _take_stop(pid, SIGSTOP)
     stops.stands(pid)

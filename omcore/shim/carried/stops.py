@@ -204,6 +204,17 @@ def drop_child_signal(pid: int, heard: Container[int]) -> None:
         os.kill(pid, SIGCHLD)
 
 
+def continue_held(pid: int, reported: bool = False) -> None:
+    """End the stop of a held process without showing it the signal; it still goes nowhere.
+
+    `reported`: wait() will tell its parent that it was continued.
+    """
+    os.kill(pid, SIGCONT)
+    drop_signal(pid, SIGCONT)  # on its way there the process sends SIGCHLD to its parent
+    if not reported:
+        os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
+
+
 def drop_signal(pid: int, number: int) -> None:
     """Drop a pending signal of a held process, none of whose threads runs; raises SeizeError.
 

@@ -18,7 +18,7 @@ from omcore.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from omcore.shim.carried.stop_reports import StopReports
 
 _CONTINUED = 6  # CLD_CONTINUED
 _TAKES_S = 1.0
@@ -34,21 +34,17 @@ def go_on(
     asleep: list[int],
     owed: list[int],
     waits: Waits,
+    reports: StopReports,
     half: str = "",
     frozen: bool = False,
-    continued: Container[int] = (),
-    pending: Iterable[list[int]] = (),
-    heard: Container[int] = (),
 ) -> None:
     """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
 
     `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
     last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
-    `continued`: their parents have still to collect an earlier SIGCONT.  `pending`: see `send_again`.
-    `heard`: see `stops.drop_child_signal`.
     """
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
-    standing = set(stops.forget(stopped, asleep, waits, frozen, heard))
+    standing = set(stops.forget(stopped, asleep, waits, frozen, reports.heard))
     pids = [task.pid for task in processes.leaves_first(processes.tasks())]
     if frozen or (len(pids) == 1 and not _needs_hold(pids[0])):  # the usual job keeps its short freeze
         standing.clear()
@@ -57,9 +53,9 @@ def go_on(
     for pid in held:
         try:
             if pid not in asleep:
-                continue_held(pid, reported=pid in continued)
+                stops.continue_held(pid, reported=pid in reports.continued)
             if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
-                stops.drop_child_signal(pid, heard)
+                stops.drop_child_signal(pid, reports.heard)
         except (ptrace.SeizeError, OSError):
             continue  # it was killed
     for pid in pids:
@@ -67,7 +63,7 @@ def go_on(
             faults.point(half)
         if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
             _continue(pid)
-        send_again([row for row in pending if row[0] == pid])
+        send_again([row for row in reports.pending if row[0] == pid])
         _let_go(pid, held.get(pid, []))
 
 
@@ -108,17 +104,6 @@ def _hold(pid: int) -> list[int]:
             ptrace.let_go(thread)
         return []
     return threads
-
-
-def continue_held(pid: int, reported: bool = False) -> None:
-    """End the stop of a held process without showing it the signal; it still goes nowhere.
-
-    `reported`: wait() will tell its parent that it was continued.
-    """
-    os.kill(pid, SIGCONT)
-    stops.drop_signal(pid, SIGCONT)  # on its way there the process sends SIGCHLD to its parent
-    if not reported:
-        os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
 
 
 def send_again(pending: list[list[int]]) -> None:
