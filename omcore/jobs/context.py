@@ -200,5 +200,7 @@ class JobContext:
     def masks(self) -> tuple[str, ...]:
         """Directories of the engine that no job may see: keys, sockets, the images of other jobs, the stores."""
         paths = self.context.paths
-        users = (paths.data / "files",) if self.permissions.system else ()
-        return tuple(str(path) for path in (paths.state, paths.runtime, self.images, *users))
+        more = [paths.data / "files"] if self.permissions.system else []
+        if not self.permissions.system and paths.state.parent.name == "omview":
+            more.append(paths.state.parent)  # in a shared home it holds the keys of the other nodes
+        return tuple(str(path) for path in (paths.state, paths.runtime, self.images, *more))

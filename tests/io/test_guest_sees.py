@@ -8,6 +8,8 @@ import pytest
 
 from omcore.checkpoint.criu import find_criu
 from omcore.client import Stream
+from omcore.config import Config
+from omcore.paths import Paths
 from omcore.protocol import requests
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
 
@@ -57,3 +59,20 @@ async def test_a_job_finds_nothing_of_the_engine(ash: Engine, birch: Engine, awa
     wanted = b"[] [0, 1, 2] 0\n"
     assert await said(stream, len(wanted)) == wanted
     assert await ended(stream) == 0
+
+
+async def test_a_job_finds_no_key_of_another_node_in_a_shared_home(root) -> None:
+    states = root / "omview"
+    (states / "other-host").mkdir(parents=True, mode=0o700)
+    (states / "other-host" / "node.key").write_text("secret")
+    places = Paths(states / "this-host", root / "run", root / "config.toml", root / "data", root / "images")
+    engine = await Engine.of(places, Config(name="ash", listen=("127.0.0.1",), port=0))
+    try:
+        stream = engine.client.run(spec(sys.executable, "-c", LOOK, str(states)))
+        await attached(stream)
+        stream.send(requests.Input(0, b"\n"))
+        wanted = b"up\n[] [0, 1, 2] 0\n"
+        assert await said(stream, len(wanted)) == wanted
+        assert await ended(stream) == 0
+    finally:
+        await engine.end()
