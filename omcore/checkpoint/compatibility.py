@@ -11,6 +11,7 @@ import hashlib
 import os
 import platform
 import subprocess
+import sys
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -23,6 +24,13 @@ from omcore.types import Check, Machine
 
 MAX_CPUINFO = 4096
 _ELSEWHERE = "Choose a node of the same architecture."
+NO_ANSWER = "CRIU could not be asked"
+_SAME_CPU = "Choose a node with the same kind of processor."
+_IN_USER_NAMESPACE = (
+    f"import os, sys; sys.path.insert(0, {str(Path(__file__).parents[2])!r}); from omcore.linux import namespaces; "
+    "namespaces.enter_user_namespace(0, 0); os.execvp(sys.argv[1], sys.argv[1:])"
+)
+"""Our own Python makes it, because AppArmor's profile for that does not cover the program `unshare`."""
 _IMAGE = "cpuinfo.img"
 _MOST_CACHED = 128
 _SECONDS = 20
@@ -103,7 +111,7 @@ def _cpus(source: Machine, dest: Machine) -> Iterator[Check]:
         names = clean(", ".join(missing[:_SHOWN]), 100)
         more = f" and {len(missing) - _SHOWN} more" if len(missing) > _SHOWN else ""
         text = f"The CPU here lacks {names}{more}, which what was started there may use"
-        yield Check(False, True, "cpu", text, "Choose a node with the same or a newer CPU.")
+        yield Check(False, True, "cpu", text, _SAME_CPU)
 
 
 def _systems(source: Machine, dest: Machine) -> Iterator[Check]:
@@ -121,7 +129,7 @@ def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
     """This node's CRIU's objection to the CPU in a `Machine.cpuinfo` image; "" if it has none.
 
     The image is a peer's: it is bounded, its answer is kept, so that asking again costs nothing, and one run of CRIU
-    goes on at a time: who would wait too long for his hears nothing against it.
+    goes on at a time.  Returns `NO_ANSWER` if CRIU does not run, or the wait for it is too long.
     """
     if criu is None or not cpuinfo:
         return ""
@@ -131,25 +139,34 @@ def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
     if key in _answers:
         return _answers[key]
     if not _one_at_a_time.acquire(timeout=_PATIENCE_S):
-        return ""
+        return NO_ANSWER
     try:
         with tempfile.TemporaryDirectory(prefix="omview-cpu-") as place:
             Path(place, _IMAGE).write_bytes(cpuinfo)
             done = _run(criu, "check", place)
     finally:
         _one_at_a_time.release()
-    if done is None:
-        return ""  # it does not run now: that is not the other CPU's fault
+    errors = last_errors(done.stderr + done.stdout) if done else []
+    if done is None or (done.returncode and not errors):
+        return NO_ANSWER
     if len(_answers) >= _MOST_CACHED:
         _answers.clear()
-    errors = last_errors(done.stderr + done.stdout)
-    return _answers.setdefault(key, clean(errors[-1], 200) if done.returncode and errors else "")
+    return _answers.setdefault(key, clean(errors[-1], 200) if done.returncode else "")
 
 
-def cpu_check(problem: str) -> Check:
-    """Turn the objection that `criu_says` returns into a check."""
-    text = f"CRIU cannot restore here what ran on that CPU: {clean(problem, 200)}"
-    return Check(False, True, "cpu", text, "Choose a node with the same or a newer CPU.")
+def cpu_checks(source: Machine, dest: Machine, problem: str) -> Iterator[Check]:
+    """Turn what `criu_says` returns at `dest` into a check.
+
+    A restore does not compare processors, and on x86 a job crashes after the commit if the registers take more room.
+    So without CRIU's answer only the very same model will do there.
+    """
+    unlike = source.arch == "x86_64" and (source.cpu, source.features) != (dest.cpu, dest.features)
+    if problem and problem != NO_ANSWER:
+        text = f"CRIU cannot restore here what ran on that CPU: {clean(problem, 200)}"
+        yield Check(False, True, "cpu", text, _SAME_CPU)
+    elif (problem or not source.cpuinfo) and unlike and dest.criu and source.criu:
+        text = "The two processors differ, and CRIU could not be asked whether that matters"
+        yield Check(False, True, "cpu", text, "Try again, or run `omview doctor` on both nodes.")
 
 
 def _cpuinfo(criu: Criu) -> bytes:
@@ -166,7 +183,7 @@ def _run(criu: Criu, what: str, place: str) -> subprocess.CompletedProcess[str] 
     """`criu cpuinfo`; for an ordinary user in a user namespace, where it finds the capability that it wants."""
     argv = [*criu.command, "cpuinfo", what, "--no-default-config", "-D", place]
     if os.geteuid():
-        argv = ["unshare", "--user", "--map-root-user", *argv, "--unprivileged"]
+        argv = [sys.executable, "-I", "-c", _IN_USER_NAMESPACE, *argv, "--unprivileged"]
     elif what == "check":
         argv.append("--cpu-cap=fpu,ins")
     try:

@@ -17,7 +17,7 @@ from ipaddress import ip_address
 import msgspec
 
 from omcore.checkpoint import priorities
-from omcore.checkpoint.compatibility import FATAL_KERNEL, compare, cpu_check, criu_says, versions
+from omcore.checkpoint.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, OpenFile
@@ -238,10 +238,10 @@ def _machine(needs: Needs, criu: tuple[int, ...], machine: Machine | None, progr
         return
     seen = [check for check in compare(needs.machine, machine) if check.code in _OF_MACHINES]
     yield from seen
-    if any(check.code == "cpu" for check in seen) or needs.machine.cpuinfo == machine.cpuinfo:
+    if any(check.code == "cpu" for check in seen):
         return
-    if problem := criu_says(program, needs.machine.cpuinfo):
-        yield cpu_check(problem)
+    same = needs.machine.cpuinfo == machine.cpuinfo
+    yield from cpu_checks(needs.machine, machine, "" if same else criu_says(program, needs.machine.cpuinfo))
 
 
 def _users(needs: Needs) -> Iterator[Check]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from omcore.checkpoint.compatibility import MAX_CPUINFO, compare, cpu_check, criu_says
+from omcore.checkpoint.compatibility import MAX_CPUINFO, compare, cpu_checks, criu_says
 from omcore.errors import OmError, RemoteProtocolError, UsageError
 from omcore.jobs.registry import Jobs
 from omcore.migration.reachability import Reachability
@@ -68,8 +68,8 @@ class Machines:
                 if source == dest:
                     continue
                 checks = list(compare(machine, known[dest]))
-                if not any(check.code == "cpu" for check in checks) and machine.cpuinfo in found:
-                    checks.append(cpu_check(found[machine.cpuinfo]))
+                if not any(check.code == "cpu" for check in checks):
+                    checks += cpu_checks(machine, known[dest], found.get(machine.cpuinfo, ""))
                 if checks:
                     cells.append(MatrixCell(source, dest, tuple(checks)))
         return MatrixView(tuple(nodes), tuple(cells), len(wanted) - len(asked))

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from omcore.checkpoint import compatibility as machines
-from omcore.checkpoint.compatibility import compare, criu_says, this_machine
+from omcore.checkpoint.compatibility import NO_ANSWER, compare, cpu_checks, criu_says, this_machine
 from omcore.checkpoint.criu import Criu, find_criu
 from omcore.types import Check, Machine, Verdict, replace, verdict
 
@@ -96,13 +96,24 @@ def test_criu_is_asked_about_a_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     assert criu_says(CRIU, b"no image")
 
 
-def test_a_criu_that_does_not_run_has_nothing_against_anybody(tmp_path: Path) -> None:
-    assert criu_says(Criu((str(tmp_path / "none"),), (4, 2)), b"any") == ""
+def test_a_criu_that_does_not_run_gives_no_answer(tmp_path: Path) -> None:
+    assert criu_says(Criu((str(tmp_path / "none"),), (4, 2)), b"any") == NO_ANSWER
+    assert criu_says(Criu(("false",), (4, 2)), b"any") == NO_ANSWER
     assert criu_says(None, b"any") == ""
 
 
-def test_who_waits_too_long_for_criu_hears_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_waits_too_long_for_criu_gets_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machines, "_PATIENCE_S", 0.01)
     monkeypatch.setattr(machines, "_run", lambda *words: pytest.fail("two at a time"))
     with machines._one_at_a_time:
-        assert criu_says(Criu(("criu",), (4, 2)), b"somebody's") == ""
+        assert criu_says(Criu(("criu",), (4, 2)), b"somebody's") == NO_ANSWER
+
+
+def test_without_an_answer_only_the_same_processor_will_do() -> None:
+    source = replace(BIRCH, cpuinfo=b"described")
+    for other in (replace(BIRCH, cpu="Xeon"), replace(BIRCH, features=(*BIRCH.features, "avx512f"))):
+        assert not list(cpu_checks(source, other, ""))
+        for checks in (cpu_checks(source, other, NO_ANSWER), cpu_checks(BIRCH, other, "")):
+            assert [(check.code, check.fatal) for check in checks] == [("cpu", True)]
+    assert not list(cpu_checks(source, BIRCH, NO_ANSWER))
+    assert not list(cpu_checks(BIRCH, BIRCH, ""))
