@@ -12,7 +12,7 @@ from pathlib import Path
 from omcore.linux import procfs
 from omcore.types import Account, Actor
 from omcore.users import cgroups
-from omcore.users.rules import Known
+from omcore.users.rules import Known, is_person
 
 SHELLS, LOGIN, SUBUID = Path("/etc/shells"), Path("/etc/login.defs"), Path("/etc/subuid")
 
@@ -68,7 +68,7 @@ def known(actor: Actor) -> Known:
 
 def is_ordinary(uid: int) -> bool:
     """Test if a uid is a person's, and neither root's nor a system account's."""
-    return _limits()[0] <= uid <= _limits()[1]
+    return is_person(uid, *_limits())
 
 
 @cache

@@ -19,6 +19,7 @@ from omcore.types import Actor, replace
 
 ROOT = 0
 NOBODY = 65534
+_OF_SERVICES = range(61_184, 65_536)  # systemd's dynamic users, and nobody
 
 
 class Deed(Enum):
@@ -74,6 +75,11 @@ class Known(msgspec.Struct, frozen=True):
     most_uid: int = 60_000
 
 
+def is_person(uid: int, least: int, most: int) -> bool:
+    """Whether a uid is a person's.  Directory services number people far above `most`, which is UID_MAX."""
+    return uid >= least and (uid <= most or uid not in _OF_SERVICES)
+
+
 def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bool) -> Refused | None:
     """Why `node` does nothing for this user of the node `sender`; None: it acts as him.
 
@@ -98,7 +104,7 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
             _clash(replace(actor, name=name), known, node, sender),
             "Give the user one name and one number on all nodes.",
         )
-    if not known.least_uid <= actor.uid <= known.most_uid:
+    if not is_person(actor.uid, known.least_uid, known.most_uid):
         return Refused(f"{who} is a system user: {node} does nothing for him.", f"Do it on {node} itself.")
     if known.shells and known.login_shell not in known.shells:
         return Refused(f"{who} may not log in to {node}.", "His shell there is none that logs in (/etc/shells).")

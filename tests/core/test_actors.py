@@ -41,6 +41,12 @@ def test_a_user_that_is_the_same_here_counts() -> None:
     assert why(ANA) == ""
 
 
+def test_a_user_from_a_directory_may_have_a_large_number() -> None:
+    assert why(Actor(1_201_104, "ana"), replace(HERE, uid=1_201_104)) == ""
+    for uid in (61_184, 65_534):
+        assert "is a system user" in why(Actor(uid, "ana"), replace(HERE, uid=uid))
+
+
 def test_every_other_one_is_refused_with_its_reason() -> None:
     """SECURITY case 18."""
     assert why(ANA, listed=False) == "birch does nothing for users of ash: it is not among its homes."
