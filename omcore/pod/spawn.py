@@ -251,7 +251,7 @@ def _pod_error(text: str, directory: Path) -> PodError:
             "this engine holds too few rights to run programs of root",
             "Run it as an ordinary user, or with root's own engine: XDG_RUNTIME_DIR=/run/user/0 omview serve --daemon",
         )
-    if "unshare" in text or "uid_map" in text:
+    if any(step in text for step in ("unshare", "setgroups", "uid_map")):  # Ubuntu 24.04 refuses only the second
         return PodError(
             f"this system does not let you make a pod ({text})",
             "User namespaces may be switched off: see `omview doctor`.",

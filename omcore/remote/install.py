@@ -126,7 +126,8 @@ def _old(host: str, version: str) -> OmError:
     need = ".".join(map(str, OLDEST))
     has = f"only {clean(version, 40)}" if version.strip() else "no Python"
     hint = (
-        f"There, as root: apt-get install python3 (Debian 12, Ubuntu 24.04 or newer), or any Python {need} in its PATH."
+        "There, as root: apt-get install python3 (Debian 12, Ubuntu 24.04 or newer), or dnf install python3.12 "
+        f"(RHEL 9, Rocky, Alma). Any Python {need} or newer in its PATH will do."
     )
     return OmError(f"{host} has {has}, and omview needs Python {need} or newer.", hint)
 
