@@ -17,6 +17,7 @@ from omcore.types import Check
 
 STOPPED = "stopped"
 _OWN_INPUT = "Start it with an input of its own, for example < /dev/null"
+_OWN_FILE = "Give each process a file of its own, or move all of the job."
 _TOGETHER = "Close it in the one or the other, or move all of the job."
 
 
@@ -46,7 +47,12 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         yield _no("jobserver", text, "Move the programs that it runs instead; balancing does.")
     for file in standing.scratch_shared[:1]:
         text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
-        yield _no("scratch_shared", text, "Keep that file on a disk that all nodes share.")
+        yield _no("scratch_shared", text, _OWN_FILE)
+    for file in standing.network_shared[:1]:
+        both = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open"
+        yield _no(
+            "network_shared", f"{both}, and over the network one could miss or overwrite the other's data", _OWN_FILE
+        )
     yield from _terminal(standing, who)
     yield from _descriptors(standing, who)
 
@@ -82,7 +88,7 @@ def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
     for turns in standing.turns:
         what = "read" if turns.reads else "write into"
         text = f"{who} and {clean(turns.owner, 60)} {what} {clean(turns.path, 120)} in turns, from one position"
-        yield _no("file_turns", text, _OWN_INPUT if turns.reads else "Have both append to it: >>")
+        yield _no("file_turns", text, _OWN_INPUT if turns.reads else _OWN_FILE)
     for path in standing.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
         yield _no("terminal", text, _TOGETHER)

@@ -31,6 +31,7 @@ class Position(msgspec.Struct, frozen=True):
     offset: int
     size: int
     unlinked: bool
+    device: int = 0
 
     @property
     def reads(self) -> bool:
@@ -69,7 +70,7 @@ def position(pid: int, fd: int, path: str) -> Position | None:
         return None
     info = procfs.fdinfo(pid, fd)
     flags, offset = int(info["flags"], 8), int(info["pos"])
-    return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0)
+    return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0, s.st_dev)
 
 
 def is_carried(end: Position, others: list[Position]) -> bool:

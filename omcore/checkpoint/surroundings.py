@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
+from omcore.checkpoint import network_mounts
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
@@ -87,6 +88,7 @@ class Standing(msgspec.Struct):
     takes_keys: bool = False  # it is in the foreground of its input, a terminal that is not in line mode
     jobserver: int = 0  # inode of the pipe, named or not, with make's tokens, if others hold it too
     scratch_shared: tuple[Turns, ...] = ()  # files in /tmp and its like that a process outside has open; one writes
+    network_shared: tuple[Turns, ...] = ()  # the same on a network file system
     traffic_bytes: int = 0  # read and written so far, in the directions in which it has streams to be carried
     nice: int = 0
     sockets: bool = False  # the tree has one open
@@ -275,8 +277,16 @@ def _pipes(found: Standing, part: bool) -> None:
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
                 found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
         outputs = {end.path for end in found.ends if end.kind == "output"}
-        copied = [file for file in files if (file.unlinked or place_of(file.path)) and file.path not in outputs]
-        found.scratch_shared = tuple(_open_elsewhere(copied, set(others) - set(found.pids)))
+        _shared_files(found, [file for file in files if file.path not in outputs], set(others) - set(found.pids))
+
+
+def _shared_files(found: Standing, files: list[Position], others: set[int]) -> None:
+    """Find the files that two machines cannot share with a writer: each would have a copy, or a cache, of its own."""
+    mounts = procfs.mounts(found.pid) if files else []
+    cached = [file for file in files if network_mounts.kind_of(file.device, mounts)]
+    copied = [file for file in files if (file.unlinked or place_of(file.path)) and file not in cached]
+    found.scratch_shared = tuple(_open_elsewhere(copied, others))
+    found.network_shared = tuple(_open_elsewhere(cached, others))
 
 
 def _has_other_end(path: str, reads: bool) -> bool:

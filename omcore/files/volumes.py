@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from omcore.checkpoint import network_mounts
 from omcore.linux import procfs
 
-_NETWORK = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2", "9p", "virtiofs", "glusterfs")
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -20,19 +20,11 @@ def identity(directory: str) -> str:
         info = os.stat(directory)
     except (OSError, ValueError):
         return ""
-    return f"{_network(info.st_dev) or f'{_BOOT.read_text().strip()} {info.st_dev}'} {info.st_ino}"
+    kind = network_mounts.kind_of(info.st_dev, procfs.mounts())
+    return f"{kind or f'{_BOOT.read_text().strip()} {info.st_dev}'} {info.st_ino}"
 
 
 def is_shared(directory: str) -> bool:
     """Test if a directory lies on a network file system."""
     paths = Path(directory), *Path(directory).parents  # the service may not enter a user's home
-    return next(filter(None, (identity(str(path)) for path in paths)), "").partition(" ")[0] in _NETWORK
-
-
-def _network(device: int) -> str:
-    wanted = f"{os.major(device)}:{os.minor(device)}"
-    for mount in procfs.mounts():
-        if mount.device == wanted:
-            kind = mount.kind.removeprefix("fuse.")
-            return next((one for one in _NETWORK if kind.startswith(one)), "")
-    return ""
+    return next(filter(None, (identity(str(path)) for path in paths)), "").partition(" ")[0] in network_mounts.KINDS
