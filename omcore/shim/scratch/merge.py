@@ -50,7 +50,8 @@ class Name:
         for fits in (here.same, here.same_writing):
             if found := next(filter(fits, self.seen), None):
                 return found
-        return self.seen[0]
+        # CRIU binds a socket again, which gives its file a new time.
+        return next(filter(here.same_content, self.seen[1:] if here.kind == stat.S_IFSOCK else ()), self.seen[0])
 
     @property
     def written_here(self) -> bool:
