@@ -42,6 +42,9 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
     for held in findings.locks[:1]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 120)}"
         yield _no("lock", text, "Try again when it has released it.")
+    for sock in [one for one in findings.sockets if one.sort == "unix/dgram" and one.local][:1]:
+        text = f"{clean(sock.owner, 40)} receives messages at {clean(sock.local, 120)}, which its job could not reach"
+        yield _no("socket_named", text, "Move all of the job.")
     if standing.jobserver and _may_hold_tokens(findings):
         text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
         yield _no("jobserver", text, "Move the programs that it runs instead; balancing does.")

@@ -62,6 +62,8 @@ FOUND = (
     "/ listen 15 work/c stream; / connect 13 work/c; / accept 15 15; move node2 plain; / connect 13 work/c",
     "/ fork a bare; /a listen 11 work/a stream; / connect 12 work/a; move node2 plain; /a accept 11 13",
     "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
+    "move node3 plain; / listen 15 tmp/b packet; rollback node3 killed; / put tmp/b 3 10 now",
+    "/ fork b bare; /b listen 12 work/a datagram; / connect 12 work/a; part /b node2; / write 12 1 3",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; rollback node3 sent; move node2 plain",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; part /a node2",
     "/ create 17 work/c rw 9 5; / fork b inheriting; /b open 16 work/c append; part /b node3",
