@@ -256,6 +256,7 @@ ROWS = (
         "the signal of a periodic POSIX timer that ran out while it was ignored",
         "A new handler gets it with the next period, as before Linux 6.13.",
     ),
+    unseen("bytes that it stored in a shared mapping beyond the end of the file", "They are zeros, as POSIX allows."),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )

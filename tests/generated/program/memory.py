@@ -1,9 +1,11 @@
 """Operations on memory: mappings in a row of pages at a fixed address, protection keys, and robust mutexes."""
 
+import contextlib
 import ctypes
 import errno
 import mmap
 import os
+import stat
 import zlib
 
 from tests.generated.program.paths import PLACE, located
@@ -49,6 +51,7 @@ COUNT, SOME_RIGHTS, MAPPED = (1, 1, 2, 3, 4), ("rw", "rw", "rw", *RIGHTS), Uses(
 BALLAST = 72 << 20
 
 large = []
+anonymous = set()
 keys = {}
 mutexes = {}
 
@@ -70,15 +73,37 @@ def through_kernel(address, size, data=None):
         os.close(writer)
 
 
+def may_lie_beyond_its_file(address):
+    """Linux may clear such a byte of a shared mapping at any time, so a plain run is no reference for it."""
+    for line in text_of("/proc/self/maps").splitlines():
+        span, rights, offset, _, inode, *_ = line.split()
+        start, end = (int(one, 16) for one in span.split("-"))
+        if start <= address < end and rights[3] == "s" and address // PAGE not in anonymous:
+            sizes = [info.st_size for info in open_files() if info.st_ino == int(inode) and stat.S_ISREG(info.st_mode)]
+            if sizes:
+                return int(offset, 16) + address - start >= sizes[0]
+            rest = attempt(through_kernel, address, PAGE - address % PAGE)
+            return isinstance(rest, bytes) and not any(rest)
+    return False
+
+
+def open_files():
+    for fd in range(3, 32):
+        with contextlib.suppress(OSError):
+            yield os.fstat(fd)
+
+
 @operation("memory keys", Makes("page"), COUNT, tuple(SHARING), DATA, weight=4)
 def map_anonymous(page, count, sharing, data):
     call("mmap", at(page), count * PAGE, 3, SHARING[sharing] | mmap.MAP_ANONYMOUS | MAP_FIXED, -1, 0)
+    anonymous.update(at(page + one) // PAGE for one in range(count))
     ctypes.memmove(at(page), pattern(data, count * PAGE), (count - data % 2) * PAGE)
 
 
 @operation("mappings", Makes("page"), COUNT, tuple(SHARING), SOME_RIGHTS, Uses("fd", "file"), (0, 0, 1, 2), weight=8)
 def map_file(page, count, sharing, rights, fd, offset):
     call("mmap", at(page), count * PAGE, RIGHTS[rights], SHARING[sharing] | MAP_FIXED, fd, offset * PAGE)
+    anonymous.difference_update(at(page + one) // PAGE for one in range(count))
 
 
 @operation("memory mappings", MAPPED, (1, 1, 2), weight=3)
@@ -100,6 +125,7 @@ def advise(page, count, advice):
 def remap(page, to, count):
     """Move one page and let it grow.  More pages would show which mappings the kernel happened to merge."""
     call("mremap", at(page), PAGE, count * PAGE, MREMAP_TO, at(to))
+    anonymous.difference_update(at(to + one) // PAGE for one in range(count))
 
 
 @operation("memory", MAPPED, weight=1)
@@ -114,6 +140,8 @@ def seal(page, count):
 
 @operation("memory mappings keys", MAPPED, (0, 100, 4000), DATA, weight=5, traits="thread")
 def store(page, offset, data):
+    if may_lie_beyond_its_file(at(page) + offset + 63):
+        return "beyond the end"
     return through_kernel(at(page) + offset, 64, pattern(data, 64))
 
 

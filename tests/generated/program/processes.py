@@ -209,6 +209,11 @@ def pause():
 
 
 @operation("")
+def count_children():
+    return len(children)
+
+
+@operation("")
 def settle():
     """Let every process handle the signals of a group or a lease, before more come and merge with them."""
     for child in children.values():
@@ -282,6 +287,8 @@ def stop(name, sent):
     if name not in children or children[name].state != "running":
         return
     child = children[name]
+    if os.getpgid(child.pid) != child.pid and child.ask("/", "count_children"):
+        sent = "STOP"  # they would stay in our group, and their end could orphan it and so send it SIGHUP
     if sent != "STOP":  # these stop no orphaned group: give the child one of its own, as a shell does
         os.setpgid(child.pid, child.pid)
     os.kill(child.pid, STOPS[sent])
