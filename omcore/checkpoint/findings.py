@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Iterable
 
-from omcore.checkpoint import losses, priorities, process_state, unopened_paths
+from omcore.checkpoint import losses, mapped_locks, priorities, process_state, unopened_paths
 from omcore.checkpoint.descriptors import Descriptors
 from omcore.checkpoint.job_facts import Findings, Held, Task
 from omcore.checkpoint.mappings import Mappings
@@ -92,6 +92,9 @@ class _Examination:
         found.highest_pid = max(self._numbers, default=0)
         self._directories_of_strangers()
         found.mapped = self._mappings.files()
+        if not self._glance:  # the kernel takes milliseconds to list the locks
+            for held in mapped_locks.find(self._mappings.lockable, self._pids):
+                found.hold("mapped_lock", held.owner, held.thing)
         found.sockets = SocketReader(self._descriptors.sockets, self._pids).read()
         if any(sock.external for sock in found.sockets):
             # A server may have accepted the connection, or forked for it, after we had listed its descriptors.

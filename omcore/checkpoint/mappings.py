@@ -7,7 +7,7 @@ import re
 
 from omcore.checkpoint.descriptors import HELPED, SECRET, device_name, object_kind
 from omcore.checkpoint.elf import build_id
-from omcore.checkpoint.job_facts import Findings, MappedFile
+from omcore.checkpoint.job_facts import Findings, Held, MappedFile
 from omcore.checkpoint.shared_memory import Key, memory_key
 from omcore.linux import io_uring, procfs
 from omcore.linux.procfs import DELETED, Mapping
@@ -22,6 +22,7 @@ class Mappings:
     def __init__(self, found: Findings) -> None:
         self._found = found
         self._files: dict[str, tuple[int, str, bool]] = {}  # by device and inode: a PID, the path, whether it is code
+        self.lockable: dict[str, Held] = {}  # files, also deleted ones, as /proc/locks names them
         self.shared: dict[Key, str] = {}  # what a process outside may have too
         self.rings: dict[tuple[int, int], str] = {}  # of io_uring, by PID and inode
 
@@ -71,6 +72,7 @@ class Mappings:
 
     def _file(self, pid: int, who: str, one: Mapping) -> str:
         found, path, deleted, key = self._found, one.path, one.deleted, f"{one.device} {one.inode}"
+        self.lockable.setdefault(f"{one.device}:{one.inode}", Held(who, path.removesuffix(DELETED)))
         if one.shared and (deleted or "w" in one.permissions or path.startswith(("/dev/shm/", "/memfd:"))):
             self.shared.setdefault(memory_key(pid, key, path), path)
         if path.startswith("/SYSV"):

@@ -48,6 +48,10 @@ os.read(r, 1)""",
         "import fcntl; f = os.open('/dev/shm', os.O_TMPFILE | os.O_RDWR);"
         "fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_WRLCK)"
     ),
+    "mapped_lock": """
+import fcntl
+f = os.open('locked', os.O_CREAT | os.O_RDWR); fcntl.flock(f, fcntl.LOCK_EX)
+assert libc.mmap(None, 4096, 1, 1, f, 0) != -1; os.close(f)""",
     "event_semaphore": "f = os.eventfd(3, os.EFD_SEMAPHORE)",
     "epoll_lost": """
 import select
@@ -94,6 +98,9 @@ r, w = os.pipe(); e = select.epoll(); e.register(r, 1); d = os.dup(r); os.close(
     "a connection that waits": """
 s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('s')""",
     "plain counters, timers and pipes": "f = os.eventfd(3), libc.timerfd_create(1, 0), os.pipe()",
+    "a locked file that is mapped and open": """
+import fcntl
+f = os.open('locked', os.O_CREAT | os.O_RDWR); fcntl.flock(f, fcntl.LOCK_EX); libc.mmap(None, 4096, 1, 1, f, 0)""",
     "kernel events": "s = socket.socket(16, 2, 15); s.bind((0, 1))",
     "a watch below a deep directory": """
 os.makedirs('a/b/c'); i = libc.inotify_init(); assert libc.inotify_add_watch(i, b'a/b/c', 2) >= 0""",

@@ -192,6 +192,13 @@ ROWS = (
         refusal("deleted_lease"),
     ),
     refused(
+        "mapped_lock",
+        "a file lock or lease whose descriptor is closed, and that a mapping keeps",
+        "{owner} has locked and mapped {thing} and then closed it, and such a lock cannot be saved",
+        "It can when it has unmapped the file.",
+        refusal("mapped_lock"),
+    ),
+    refused(
         "packet_pipe",
         "a pipe in packet mode",
         "{owner} has a pipe that keeps packets apart (O_DIRECT), which cannot be saved",
