@@ -32,25 +32,12 @@ def documented(name, expected, got, steps):
         return "a unix datagram socket whose peer is closed"
     if ("restart",) in steps and any(step[1:2] == ("tcp_pair",) for step in steps) and _hung_up(name, expected, got):
         return "TCP connections, with `--tcp close`"
-    if (name, expected, got) == ("ready", 0, select.POLLHUP) and _may_delete_named_pipe(steps):
-        return "a deleted named pipe that never had a writer"
     edges = {step[3] for step in steps if step[1:2] == ("watch",) and step[5] == "edge"}
     edges &= {step[2] for step in steps if step[1:2] == ("timerfd",)}
     if name == "events" and isinstance(got, list) and isinstance(expected, list):
         once = [event for event in got if event in expected or str(event[0]) not in edges]
         return "an epoll event that was reported, and whose file is still ready" if once == expected else ""
     return ""
-
-
-def _may_delete_named_pipe(steps):
-    """Whether a later step removes or replaces the name of a named pipe, or a directory above it."""
-    pipes = [(at, step[2]) for at, step in enumerate(steps) if step[1:2] == ("named_pipe",)]
-    removing = ("unlink", "remove", "put", "rename", "symlink", "link", "directory", "listen", "write_file")
-    return any(
-        step[1] in removing and any(within(path, word) for word in step[2:])
-        for at, path in pipes
-        for step in filter(is_operation, steps[at + 1 :])
-    )
 
 
 def _hung_up(name, expected, got):

@@ -249,7 +249,6 @@ ROWS = (
         code="fanotify",
     ),
     unknown("lock DELEG", "a delegation on a file"),
-    unseen("a deleted named pipe that never had a writer", "`poll()` reports a hang-up instead of waiting for ever."),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
     unseen(
         "a file lock, while the job is on its way",

@@ -35,8 +35,7 @@ def look(images: int, pids: list[int]) -> list[Reader]:
     for pid, fd, target in procfs.descriptors(pids):
         if not target.startswith("/") or not stat.S_ISFIFO((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
             continue
-        named = not target.endswith(procfs.DELETED)
-        pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd) if named else None)
+        pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd))
     return [reader for readers in pipes.values() if all(readers) for reader in readers if reader]
 
 
