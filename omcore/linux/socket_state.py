@@ -34,7 +34,7 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
             return "netlink_unread" if _unread(sock) else "netlink_groups" if any(groups[_GROUPS_SAVED:]) else ""
         if sock.family == socket.AF_UNIX:
             if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
-                return "unix_waiting" if not own_net and _waits_in_doubt(inode, inodes) else ""
+                return "" if own_net else _of_callers(inode, inodes)
             if _unsent(sock) and not own_net and peer_inode(inode) == 0:
                 return "unix_unaccepted"
             if _names_senders(sock) and _unread_text(sock):
@@ -82,10 +82,16 @@ def _names_senders(sock: socket.socket) -> bool:
     return False
 
 
-def _waits_in_doubt(inode: int, inodes: Container[int]) -> bool:
-    """Whether connections wait to be accepted whose maker has closed them, or is outside of the job."""
+def _of_callers(inode: int, inodes: Container[int]) -> str:
+    """The trouble with the connections that wait at a listener.
+
+    CRIU cannot save one whose maker has closed it or is outside of the job, and it restores several in any order.
+    """
     callers = _diag(inode, _SHOW_ICONS).get(_UNIX_DIAG_ICONS, b"")
-    return any(number not in inodes for (number,) in struct.iter_unpack("=I", callers))
+    numbers = [number for (number,) in struct.iter_unpack("=I", callers)]
+    if any(number not in inodes for number in numbers):
+        return "unix_waiting"
+    return "unix_queue" if len(numbers) > 1 else ""
 
 
 def peer_inode(inode: int) -> int | None:

@@ -64,6 +64,8 @@ while not s.recv(9, socket.MSG_PEEK): pass""",
     "netlink_groups": "s = socket.socket(16, 3, 0); s.bind((0, 0)); s.setsockopt(270, 1, 33)",
     "unix_waiting": """
 s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('s'); c.close()""",
+    "unix_queue": """
+s = socket.socket(1); s.bind('s'); s.listen(); c = [socket.socket(1) for _ in 'ab']; [one.connect('s') for one in c]""",
     "unix_unaccepted": """
 s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('s'); c.send(b'x')""",
     "unix_unread": "a, b = socket.socketpair(); b.setsockopt(1, socket.SO_PASSCRED, 1); a.send(b'x')",

@@ -138,6 +138,13 @@ ROWS = (
         refusal("unix_waiting"),
     ),
     refused(
+        "unix_queue",
+        "several callers that wait at one unix socket",
+        "{owner} has not accepted several connections at {thing}, and their order would be lost",
+        IN_A_MOMENT,
+        refusal("unix_queue"),
+    ),
+    refused(
         "unix_unaccepted",
         "bytes sent over a unix connection that is not accepted yet",
         "{owner} has sent something over a connection that is not accepted yet ({thing})",
