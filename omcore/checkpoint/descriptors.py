@@ -57,6 +57,7 @@ class Descriptors:
         self._pids = pids
         self._seen_files: set[tuple[str, int]] = set()
         self._first_rings: dict[int, tuple[int, int]] = {}  # by inode: PID and descriptor
+        self.leased: set[str] = set()  # files that nobody can open unnoticed, as /proc/locks names them
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
         self.mount_ids: set[str] = set()  # that the job sees
@@ -151,8 +152,10 @@ class Descriptors:
             found.hold(f"open {strange:#o}", who, path)
         for lock in (value.split() for name, value in rows if name == "lock"):
             found.hold(f"lock {lock[1]}", who, path)
-            if lock[1] == "LEASE" and not s.st_nlink and lock[2:4] != ["ACTIVE", "READ"]:
-                found.hold("deleted_lease", who, path.removesuffix(DELETED))
+            if lock[1] == "LEASE" and lock[2:4] != ["ACTIVE", "READ"]:
+                self.leased.add(lock[5])
+                if not s.st_nlink:
+                    found.hold("deleted_lease", who, path.removesuffix(DELETED))
         if key == "fd memfd":
             return
         if "lock" in info and (held := Held(who, path.removesuffix(DELETED))) not in found.locks:

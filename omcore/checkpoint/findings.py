@@ -92,6 +92,9 @@ class _Examination:
         found.highest_pid = max(self._numbers, default=0)
         self._directories_of_strangers()
         found.mapped = self._mappings.files()
+        for file, held in self._mappings.lockable.items():
+            if file in self._descriptors.leased:
+                found.hold("mapped_lease", held.owner, held.thing)
         if not self._glance:  # the kernel takes milliseconds to list the locks
             for held in mapped_locks.find(self._mappings.lockable, self._pids):
                 found.hold("mapped_lock", held.owner, held.thing)

@@ -7,7 +7,7 @@ import termios
 import time
 
 from omcore import faults
-from omcore.linux import ptrace, syscalls
+from omcore.linux import procfs, ptrace, syscalls
 from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
 from omcore.shim.ahead.skipping import Skipping
@@ -252,7 +252,10 @@ class Dumping(JobCopy):
 
 
 def _check_leases(pids: list[int]) -> None:
-    """Preflight saw the job running, so it may have deleted such a file since.  CRIU would wait for the lease."""
-    for pid, fd in leased_by(pids).values():
+    """Preflight saw the job running, so it may have deleted or mapped such a file since."""
+    mapped = {one.inode for pid in pids for one in procfs.maps(pid)}
+    for (_, inode), (pid, fd) in leased_by(pids).items():
+        if inode in mapped:
+            raise Refused("it has a lease on a mapped file, and mapping that again would break it", "Try again later.")
         if not os.stat(f"/proc/{pid}/fd/{fd}").st_nlink:
             raise Refused("it has a lease on a deleted file, and saving the file would break that", "Try again later.")

@@ -48,6 +48,10 @@ os.read(r, 1)""",
         "import fcntl; f = os.open('/dev/shm', os.O_TMPFILE | os.O_RDWR);"
         "fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_WRLCK)"
     ),
+    "mapped_lease": """
+import fcntl
+f = os.open('leased', os.O_CREAT | os.O_RDWR); fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+assert libc.mmap(None, 4096, 1, 1, f, 0) != -1""",
     "mapped_lock": """
 import fcntl
 f = os.open('locked', os.O_CREAT | os.O_RDWR); fcntl.flock(f, fcntl.LOCK_EX)

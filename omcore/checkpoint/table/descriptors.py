@@ -192,6 +192,13 @@ ROWS = (
         refusal("deleted_lease"),
     ),
     refused(
+        "mapped_lease",
+        "a write lease on a mapped file",
+        "{owner} has mapped {thing} under a write lease, and mapping it again would break that",
+        "It can when it has given up the lease.",
+        refusal("mapped_lease"),
+    ),
+    refused(
         "mapped_lock",
         "a file lock or lease whose descriptor is closed, and that a mapping keeps",
         "{owner} has locked and mapped {thing} and then closed it, and such a lock cannot be saved",
