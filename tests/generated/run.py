@@ -36,7 +36,7 @@ class Stuck(Exception):
 
 
 class Lost(Exception):
-    """A restart was refused, and the list of checkpoints said so beforehand."""
+    """A restart was refused, as the list of checkpoints had said, or came after `omview run` had ended."""
 
 
 class Plain:
@@ -185,7 +185,7 @@ class Job(Plain):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self._parts = {}  # process: (its PID, its job)
-        self._id, self._saved = None, False
+        self._id, self._saved, self._left_running = None, False, False
 
     def command(self):
         saved = ["--checkpoint", "1h", "--restart", "ask"] if ("checkpoint",) in self.steps else []
@@ -199,7 +199,16 @@ class Job(Plain):
             raise Stuck(f"{step[0]} does not end") from None
         except OmError as error:
             raise Stuck(error.text) from None
-        self._ask(f"after-{number}", "/")
+        try:
+            self._ask(f"after-{number}", "/")
+        except Stuck:
+            said = self.errors + (self.directory / "errors").read_text(errors="replace")
+            if (step, self._status) != (("restart",), 255) or "was rebooted; it has a checkpoint" not in said:
+                raise
+            # With `--restart ask`, `omview run` ends within a second of the loss, and the job resumes without it.
+            self.events[-1] = Event("restart, too late", "done")
+            self._left_running = True
+            raise Lost from None
 
     def _view(self):
         return self.hosts.wait(self.hosts.client.snapshot())
@@ -308,7 +317,7 @@ class Job(Plain):
         raise Lost
 
     def _clear(self):
-        if self._status is not None and not self.stuck:
+        if self._status is not None and not (self.stuck or self._left_running):
             super()._clear()
             return
         self.errors += self.hosts.complaints()
