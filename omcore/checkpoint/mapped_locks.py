@@ -6,6 +6,7 @@ CRIU looks for locks by descriptors, so it would lose these.  Only /proc/locks s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from omcore.checkpoint.job_facts import Held
@@ -14,11 +15,14 @@ from omcore.linux.proc import read_bytes, visible_pids
 
 _KINDS = ("FLOCK", "OFDLCK", "LEASE")
 _LOOKS = 4  # an ordinary lock that is released while we look seems to have no descriptor either
+_OF_JAVA = re.compile(r"/hsperfdata_[^/]*/\d+$")
+"""Java's counters.  Their lock only keeps another JVM from clearing the file away, and the program needs neither."""
 _MOST_BYTES = 1 << 24
 
 
 def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
     """Those of the files that these processes map, by "DEVICE:INODE", on which they have such a lock."""
+    mapped = {file: held for file, held in mapped.items() if not _OF_JAVA.search(held.thing)}
     for _ in range(_LOOKS):
         if not (mapped := {file: mapped[file] for file in _without_descriptor(mapped, pids)}):
             break

@@ -107,6 +107,10 @@ s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('
     "a locked file that is mapped and open": """
 import fcntl
 f = os.open('locked', os.O_CREAT | os.O_RDWR); fcntl.flock(f, fcntl.LOCK_EX); libc.mmap(None, 4096, 1, 1, f, 0)""",
+    "the lock on Java's counters": """
+import fcntl
+os.mkdir('hsperfdata_ana'); f = os.open('hsperfdata_ana/7', os.O_CREAT | os.O_RDWR); fcntl.flock(f, fcntl.LOCK_EX)
+assert libc.mmap(None, 4096, 3, 1, f, 0) != -1; os.close(f)""",
     "kernel events": "s = socket.socket(16, 2, 15); s.bind((0, 1))",
     "a watch below a deep directory": """
 os.makedirs('a/b/c'); i = libc.inotify_init(); assert libc.inotify_add_watch(i, b'a/b/c', 2) >= 0""",

@@ -256,6 +256,7 @@ ROWS = (
         code="fanotify",
     ),
     unknown("lock DELEG", "a delegation on a file"),
+    unseen("Java's lock on its file in `/tmp/hsperfdata_*`", "Another JVM may delete the file; `jstat` needs it."),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
     unseen(
         "a file lock, while the job is on its way",
