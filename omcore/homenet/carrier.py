@@ -4,7 +4,7 @@ The order of the cut loses no frame, so no connection waits for a retransmission
 
 1. Home keeps new callers back, and the job accepts those that are there.
 2. Home stops sending.  This comes before the dump: the kernel would acknowledge later data that no image holds.
-3. CRIU saves the job.  Its frames still flow home, and `shim/carried/late_sends.py` allows for them.
+3. CRIU saves the job.  Its frames still flow home, and `shim/carried/tcp_windows.py` allows for them.
 4. The carrier sends the rest, and leaves.  The next pod's carrier joins, or this one again.
 
 A connection that the job has closed is in no image, though it may have bytes to deliver.  The open tap keeps the old

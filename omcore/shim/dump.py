@@ -16,12 +16,12 @@ from omcore.shim.carried import (
     both_ends,
     inner_terminals,
     interrupted_calls,
-    late_sends,
     loopback,
     rings,
     round_trips,
     stops,
     tcp,
+    tcp_windows,
 )
 from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory import criu_calls, stand_ins, system_v
@@ -194,7 +194,8 @@ class Dumping(JobCopy):
         kept = tcp.connections(found) if self.silenced is not None else []
         self.deaf.check(kept)
         if self.hardening.tap >= 0:
-            late_sends.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
+            tcp_windows.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
+        tcp_windows.keep_open(work.images, (one.inode for one in kept if one.state != tcp.ESTABLISHED))
         terminal_files.correct(work.images, (task.pid for task in found), relay.pty.key if relay.pty else "")
         podimages.free_terminal(work.images)
         self.carried.fix_images(work.images, found)

@@ -64,6 +64,7 @@ FOUND = (
     "/ create 15 work/a rw 9000 8; / flock 15 write; / map_file 6 1 shared rw 15 0; / close 15; move node2 plain; "
     "/ open 14 work/a rw; / flock 14 write",
     "/ named_pipe tmp/b; / open_input 15 tmp/b; / remove tmp/b; move node2 plain; / read 15 3",
+    "/ tcp_pair 10 17; / shutdown 10 1; move node3 plain; / write 17 8 1; / look; / close 17; / look",
     "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
     "move node3 plain; / listen 15 tmp/b packet; rollback node3 killed; / put tmp/b 3 10 now",
     "/ fork b bare; /b listen 12 work/a datagram; / connect 12 work/a; part /b node2; / write 12 1 3",

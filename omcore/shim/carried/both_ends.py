@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from omcore.shim.processes import Task
 
-_ESTABLISHED = 1
 _RECEIVED = struct.Struct("128xQ")  # tcpi_bytes_received of struct tcp_info
 
 
@@ -60,7 +59,7 @@ def busy_ports(connections: list[tcp.Connection]) -> list[list[int]]:
     return [
         [one.ends[1][1], one.ends[0][1]]
         for one, sock in _borrowed(tcp.inner(connections))
-        if one.ends and (one.state != _ESTABLISHED or unacknowledged(sock.fileno()))
+        if one.ends and (one.state != tcp.ESTABLISHED or unacknowledged(sock.fileno()))
     ]
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     Address = tuple[str, int]
 
 _SOL_SOCKET, _SO_REUSEADDR, _SO_PEERNAME = 1, 2, 28
-CLOSED = 7
+ESTABLISHED, CLOSED = 1, 7
 _IPPROTO_TCP, _TCP_INFO, _TCP_REPAIR = 6, 11, 19
 _CONNECTED = (1, 2, 4, 5, 8, 9, 11)  # TCP_ESTABLISHED and the states of a connection that one side has closed
 ANY_STATE = tuple(range(1, 12))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.shim import images
-from omcore.shim.carried.late_sends import count_as_sent
+from omcore.shim.carried.tcp_windows import count_as_sent
 
 QUEUED = 262_144
 
