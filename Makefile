@@ -4,6 +4,8 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-print-directory
 PYTHON ?= python3
+# The account for generated tests. Make's own default is the assembler.
+AS :=
 BIN := .venv/bin
 STAMP := .venv/.installed
 # Three at a time, also on two cores: many tests wait.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -177,3 +178,13 @@ def test_no_path_of_a_developers_machine_is_written_down() -> None:
     for path in [*SOURCES, *ROOT.glob("tests/**/*.py"), *ROOT.glob("tools/*"), ROOT / "Makefile", ROOT / "README.md"]:
         text = path.read_text(errors="replace") if path.is_file() else ""
         assert not [place for place in here if place in text], path
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="no make")
+@pytest.mark.parametrize("target", ["test-generated", "test-suites"])
+def test_make_names_an_account_only_if_asked(target):
+    def command(*words):
+        return subprocess.check_output(["make", "-n", target, *words], cwd=ROOT, text=True).splitlines()[-1]
+
+    assert "--user" not in command()
+    assert "--user games" in command("AS=games")
