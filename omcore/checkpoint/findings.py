@@ -103,6 +103,11 @@ class _Examination:
             # A server may have accepted the connection, or forked for it, after we had listed its descriptors.
             still = {sock.peer for sock in read_sockets(root)[0] if sock.external}
             found.sockets = [replace(sock, external=sock.external and sock.peer in still) for sock in found.sockets]
+        if any(sock.renewable and not sock.inside for sock in found.sockets):  # the same for TCP on loopback
+            paired = {(sock.local, sock.peer) for sock in read_sockets(root)[0] if sock.inside}
+            found.sockets = [
+                replace(one, inside=one.inside or (one.local, one.peer) in paired) for one in found.sockets
+            ]
         if any(sock.kind == "udp" for sock in found.sockets):
             for pid, fd, who in self._descriptors.sockets.values():
                 for group in losses.multicast_groups(pid, fd):
