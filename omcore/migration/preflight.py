@@ -39,6 +39,8 @@ HELD_BACK_S = 60.0
 """So often a job that balancing must leave alone is looked at again: a socket may have been closed."""
 LOOK_LATEST_S = 5.0
 """Whether a job that came can move is looked up when no other is on its way, but not later than this."""
+LOOKS_KEPT = 4
+"""A move looks at a job several times, and ships the files of an earlier look; some may be closed by then."""
 
 
 class Looked(msgspec.Struct):
@@ -66,7 +68,7 @@ class Preflight:
         self._reachability = reachability
         self._context = jobs.context
         self._looked: dict[JobId, Looked] = {}
-        self._paths: dict[JobId, set[str]] = {}  # of files that may leave this node, and no others
+        self._paths: dict[JobId, list[set[str]]] = {}  # of files that may leave this node, and no others
         self._beside: dict[JobId, tuple[str, ...]] = {}  # scratch files that programs beside a job use
         self._looking: set[JobId] = set()
         self._quiet = 0.0  # when no job was on its way, last
@@ -134,7 +136,8 @@ class Preflight:
                 tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
                 looked = await self.look(pid, await self._system_v(held), tcp_fate, owner, glance)
             if job in self._jobs.held:
-                self._paths[job] = {file.path for file in looked.needs.files}
+                paths = {file.path for file in looked.needs.files}
+                self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
                 if tcp in ("", self._jobs.records.ties(job).tcp):
                     self._looked[job] = looked
             return looked
@@ -242,8 +245,8 @@ class Preflight:
         return replace(terms, others=self._beside.get(job, ())) if terms else None
 
     def paths_of(self, job: JobId) -> set[str]:
-        """Paths of the files that a job running here has open or mapped, as last looked at."""
-        return self._paths.get(job, set())
+        """Paths of the files that a job running here has open or mapped, in any of the last few looks."""
+        return set().union(*self._paths.get(job, ()))
 
     # -- what comes
 
