@@ -1,5 +1,6 @@
 """What cases leave out, because a job is known to differ from a plain run there.  There is no other such place."""
 
+import os
 import select
 
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
@@ -32,12 +33,19 @@ def documented(name, expected, got, steps):
         return "a unix datagram socket whose peer is closed"
     if ("restart",) in steps and any(step[1:2] == ("tcp_pair",) for step in steps) and _hung_up(name, expected, got):
         return "TCP connections, with `--tcp close`"
+    if name in ("content", "load") and got == "EFAULT" and os.getuid() and _grows_private_mapping(steps):
+        return "the unmapped part of a closed, deleted file that is mapped only privately"
     edges = {step[3] for step in steps if step[1:2] == ("watch",) and step[5] == "edge"}
     edges &= {step[2] for step in steps if step[1:2] == ("timerfd",)}
     if name == "events" and isinstance(got, list) and isinstance(expected, list):
         once = [event for event in got if event in expected or str(event[0]) not in edges]
         return "an epoll event that was reported, and whose file is still ready" if once == expected else ""
     return ""
+
+
+def _grows_private_mapping(steps):
+    private = any(step[1:2] == ("map_file",) and step[4] == "private" for step in steps)
+    return private and any(step[1:2] == ("remap",) and step[4] != "1" for step in steps)
 
 
 def _hung_up(name, expected, got):
