@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import sys
 
 import pytest
 
@@ -21,9 +22,10 @@ JOB = """
 printf '#!/bin/sh\\nexec %s\\n' "$SFTP" >server; chmod +x server; mkdir local network; : >local/log
 sshfs -o "ssh_command=$PWD/server,subtype=nfs" "server:$PWD/local" network
 eval "exec $PARENT"
-sh -c "exec 3<&- $CHILD; echo >&5; exec sleep 1000 5>&-" 5>&1 </dev/null >/dev/null 2>&1 &
+eval 'exec "$PYTHON" -Sc "$READY" 5>&1 </dev/null >/dev/null 2>&1 3<&-' "$CHILD" &
 wait
 """
+READY = "import os, signal; os.write(5, b'up'); signal.pause()"
 
 
 @pytest.mark.parametrize(
@@ -38,13 +40,13 @@ wait
     ],
 )
 def test_a_part_does_not_leave_a_writer(tmp_path, parent, child, stays):
-    words = {"SFTP": sftp_server(), "PARENT": parent, "CHILD": child}
+    words = {"SFTP": sftp_server(), "PARENT": parent, "CHILD": child, "PYTHON": sys.executable, "READY": READY}
     command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-ec", JOB]
     with subprocess.Popen(command, cwd=tmp_path, env=os.environ | words, stdout=subprocess.PIPE) as job:
         try:
-            assert job.stdout.readline() == b"\n"
+            assert job.stdout.read(2) == b"up"
             (shell,) = procfs.children(job.pid)
-            part = procfs.children(shell)[-1]
+            (part,) = [pid for pid in procfs.children(shell) if b"signal.pause" in procfs.read(pid, "cmdline")]
             checks = list(may_leave(look_at(part, part=True), examine(part), os.uname().machine))
         finally:
             job.kill()
