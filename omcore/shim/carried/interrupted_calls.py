@@ -31,7 +31,6 @@ _AX, _CX, _ASKED, _IP = 11, 12, 16, 17  # of user_x86_regs_entry
 _ARGUMENTS = 15, 14, 13, 8  # di, si, dx, r10
 _EINTR, _FOREVER = 2**64 - 4, 2**32 - 1
 _RESTARTS_IF_ASKED = 2**64 - 512  # ERESTARTSYS: a handler ends the call, unless it was set with SA_RESTART
-CALL_BYTES = 2  # of the instruction that calls the kernel
 
 # Numbers of calls of x86-64.
 _READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 45, 47, 65
@@ -348,7 +347,7 @@ def _note(core: bytes, thread: int, waits: Waits) -> bool:
         if waits.timed(thread, asked, arguments):
             return True
         call = waits.again(thread, asked, arguments)
-    elif (result, pc + CALL_BYTES) == (asked, rcx):
+    elif (result, pc + short_calls.CALL_BYTES) == (asked, rcx):
         if not (restart_code(asked, arguments) and int(procfs.status(thread)["SigCgt"], 16)):
             return False
     elif not short_calls.is_short(thread, asked, arguments, result, pc, rcx):

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from omcore.shim.processes import Task
 
-_ESTABLISHED, _FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 1, 5, 8, 10
+_FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 5, 8, 10
 _NO_READING, _NO_WRITING = 1, 2  # what an end has shut down; one more than the argument of shutdown()
 _MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
 NEVER_MET = 255
@@ -88,7 +88,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
     rows, shut = {}, {}
     for (near, far), (one, sock) in ends.items():
         state = syscalls.get_option(sock.fileno(), _socket.IPPROTO_TCP, _socket.TCP_INFO) & 0xFF
-        if state not in (_ESTABLISHED, _FIN_WAIT2, _CLOSE_WAIT):
+        if state not in (tcp.ESTABLISHED, _FIN_WAIT2, _CLOSE_WAIT):
             raise InFlux(_CHANGING)
         deaf = state != _CLOSE_WAIT and _events(sock, select.POLLRDHUP)
         shut[near, far] = _NO_READING * bool(deaf) | _NO_WRITING * (state == _FIN_WAIT2)

@@ -32,7 +32,7 @@ _BEFORE_NUMBERS = (
     bytes.fromhex("48ba"),  # rdx =
     bytes.fromhex("48b9"),  # rcx = where the program goes on, as after every call
 )
-_JUMP, _CALL_BYTES = bytes.fromhex("ffe1"), 2
+_JUMP, CALL_BYTES = bytes.fromhex("ffe1"), 2
 _HEAD, _MARK, _ROOM = struct.Struct("8sQ"), b"omview\0\1", 64 << 10  # the mapping begins with how much of it is used
 _READ_EXECUTE = 5
 RESTARTS = 2**64 - 514  # ERESTARTNOHAND: the kernel makes the call again, unless a handler runs before that
@@ -70,7 +70,7 @@ def finish(thread: int, number: int, arguments: list[int], registers: bytes) -> 
         rest = {"second": message_at}
     else:
         rest = {"second": left[0][0], "third": left[0][1]}
-    ptrace.set_registers(thread, machine.put(registers, pc=at + _CALL_BYTES, asked=number, result=RESTARTS, **rest))
+    ptrace.set_registers(thread, machine.put(registers, pc=at + CALL_BYTES, asked=number, result=RESTARTS, **rest))
 
 
 def _left(thread: int, number: int, arguments: list[int], done: int) -> Vectors:

@@ -170,7 +170,7 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
         if (call := waits.again(thread, number, arguments)) is not None:
             changed = dict(zip(_ARGUMENTS, call[1], strict=True))
             ptrace.set_registers(thread, machine.put(now, asked=call[0], result=short_calls.RESTARTS, **changed))
-    elif pc + interrupted_calls.CALL_BYTES == rcx and waits.was_in(thread, (result, arguments)):
+    elif pc + short_calls.CALL_BYTES == rcx and waits.was_in(thread, (result, arguments)):
         if code := interrupted_calls.restart_code(result, arguments):
             ptrace.set_registers(thread, machine.put(now, asked=result, result=code, pc=rcx))
     elif not frozen and short_calls.is_short(thread, number, arguments, result, pc, rcx):
