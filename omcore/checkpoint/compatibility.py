@@ -30,7 +30,6 @@ _IN_USER_NAMESPACE = (
     f"import os, sys; sys.path.insert(0, {str(Path(__file__).parents[2])!r}); from omcore.linux import namespaces; "
     "namespaces.enter_user_namespace(0, 0); os.execvp(sys.argv[1], sys.argv[1:])"
 )
-"""Our own Python makes it, because AppArmor's profile for that does not cover the program `unshare`."""
 _IMAGE = "cpuinfo.img"
 _MOST_CACHED = 128
 _SECONDS = 20
@@ -183,13 +182,24 @@ def _run(criu: Criu, what: str, place: str) -> subprocess.CompletedProcess[str] 
     """`criu cpuinfo`; for an ordinary user in a user namespace, where it finds the capability that it wants."""
     argv = [*criu.command, "cpuinfo", what, "--no-default-config", "-D", place]
     if os.geteuid():
-        argv = [sys.executable, "-I", "-c", _IN_USER_NAMESPACE, *argv, "--unprivileged"]
+        argv = [*_in_user_namespace(), *argv, "--unprivileged"]
     elif what == "check":
         argv.append("--cpu-cap=fpu,ins")
     try:
         return subprocess.run(argv, capture_output=True, text=True, timeout=_SECONDS, check=False, cwd=place)
     except (OSError, subprocess.TimeoutExpired):
         return None
+
+
+def _in_user_namespace() -> tuple[str, ...]:
+    """The words before a command that run it in a new user namespace.
+
+    Our own Python is preferred, because its AppArmor profile does not cover the program `unshare`.  An engine for
+    all users may be installed where the user for whom it asks cannot read it.
+    """
+    if os.access(sys.executable, os.X_OK) and os.access(__file__, os.R_OK):
+        return (sys.executable, "-I", "-c", _IN_USER_NAMESPACE)
+    return ("unshare", "--user", "--map-root-user")
 
 
 def _cpu() -> tuple[str, tuple[str, ...]]:
