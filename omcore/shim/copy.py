@@ -128,7 +128,7 @@ class Copy(Dumping, Restoring):
         if self.hardening.home:
             raise Refused("it works on its home's files", "Move all of the job.")
         self._fetch_kdat()
-        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.own_time, self.usual)
+        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.usual)
         self._answer(call, ok=True)
 
     def _deputies(self, call: dict[str, Any]) -> None:
@@ -248,7 +248,7 @@ class Copy(Dumping, Restoring):
             if isinstance(error, listings.Elsewhere):
                 self._answer(work.call, ok=False, text=str(error), hint="Try again in a moment.", log="")
             else:
-                self._answer(work.call, ok=False, text=f"after criu: {error}", hint="", log="")
+                self._copy_failed(work, f"after criu: {error}", "")
         finally:
             if work.call.get("rehearsal"):
                 rehearsal.remove(work.images)

@@ -45,7 +45,7 @@ def rows(value: Any, length: int) -> list[list[int]]:
         for row in value
     )
     if not good:
-        raise ValueError(f"{RELAY} has a row that is none")
+        raise ValueError(f"{RELAY} has a damaged row")
     return value  # type: ignore[no-any-return]
 
 

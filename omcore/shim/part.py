@@ -27,13 +27,13 @@ from omcore.shim.carried import (
     inner_terminals,
     interrupted_calls,
     settings,
-    stop_reports,
     stops,
     waking,
 )
 from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState, criu_words
+from omcore.shim.carried.stops import ChildNews
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch.files import DEPUTY, Wanted
 from omcore.shim.scratch.places import Scratch
@@ -64,7 +64,7 @@ class Refused(Exception):
         self.log = log
 
 
-def send_off(root: int, line: int, host: Host, hardening: Hardening, own_time: int, usual: settings.Settings) -> None:
+def send_off(root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings) -> None:
     """Let a fork of this process do what an engine asks on `line` for the process `root`; returns in PID 1 only."""
     if os.fork():
         os.close(line)
@@ -72,7 +72,7 @@ def send_off(root: int, line: int, host: Host, hardening: Hardening, own_time: i
     try:
         _keep_only(line, host.root)
         syscalls.set_name(_NAME.encode())
-        Departure(root, line, host, hardening, own_time, usual).serve()
+        Departure(root, line, host, hardening, usual).serve()
     finally:
         os._exit(0)
 
@@ -115,11 +115,11 @@ def _lay_down(path: bytes, program: bytes) -> None:
     os.replace(new, path)
 
 
-def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, heard: list[int]) -> None:
+def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
     """Remove what held threads would notice of their children, or of themselves, having been stopped."""
     for tid, pid in hold.threads.items():
         try:
-            stops.forget_held(tid, pid, asleep, waits, heard)
+            stops.forget_held(tid, pid, asleep, waits, news)
         except (SeizeError, OSError):
             continue  # it has ended
 
@@ -127,12 +127,10 @@ def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.
 class Departure:
     """One part on its way out."""
 
-    def __init__(
-        self, root: int, line: int, host: Host, hardening: Hardening, own_time: int, usual: settings.Settings
-    ) -> None:
+    def __init__(self, root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings) -> None:
         self.root = root
         self.usual = usual
-        self.clock = clocks.Clock(own_time, root)
+        self.clock = clocks.Clock(clocks.offset(), root)  # a fork has the clocks of PID 1's children, not its own
         self.host = host
         self.hardening = hardening
         self.held = ThreadHold()
@@ -207,7 +205,7 @@ class Departure:
         found = self._found()
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock), self.usual)
         self.carried.prepare_images(images, found)
-        heard = stop_reports.heard_of(processes.tasks())  # also by the parent that stays
+        news = ChildNews(processes.tasks())  # also of the parent that stays
         script = f"/run/omview-part-{os.getpid()}"
         with open(os.open(script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:
             file.write(_SCRIPT)
@@ -237,7 +235,7 @@ class Departure:
                     # While the parent is held, or that would hear of it later
                     stops.continue_held(pid, reported=pid in self.carried.reports.continued)
             self.stopping = False
-            _forget_stops(above, [], interrupted_calls.Waits(), heard)
+            _forget_stops(above, [], interrupted_calls.Waits(), news)
         finally:
             above.release()
             os.unlink(script)
@@ -310,7 +308,7 @@ class Departure:
         self.carried.roll_back()
         self.carried.memory.exits.arm()
         ignored_traps.ignore_again(self.carried.trapless, self.held.threads)
-        _forget_stops(self.held, self.carried.asleep, self.carried.waits, self.carried.reports.heard)
+        _forget_stops(self.held, self.carried.asleep, self.carried.waits, self.carried.reports.news)
         waking.send_again(self.carried.reports.pending)
         for pid in self.carried.owed:
             if pid in self.held.threads:

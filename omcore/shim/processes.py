@@ -150,6 +150,16 @@ def pending(pid: int, number: int) -> bool:
         return False
 
 
+def held_back(pid: int, numbers: tuple[int, ...]) -> list[int]:
+    """Those of these signals that are pending for a process whose main thread blocks them."""
+    try:
+        fields = procfs.status(pid)
+    except (FileNotFoundError, ProcessLookupError):
+        return []
+    waiting = int(fields["ShdPnd"], 16) & int(fields["SigBlk"], 16)
+    return [number for number in numbers if waiting >> number - 1 & 1]
+
+
 def sleeps(thread: int) -> int:
     """How often a thread has given up its processor by itself; raises OSError if it has ended."""
     return int(procfs.status(thread)["voluntary_ctxt_switches"])

@@ -146,7 +146,7 @@ class Restoring(JobCopy):
                 self._answer(work.call, ok=False, text=text, hint="Try again when they are idle.", log="")
             elif beside:
                 text = f"its daemon {beside[0].name} came back outside of the job's tree"
-                self._answer(work.call, ok=False, text=text, hint="End that process, or keep the job here.", log="")
+                self._copy_failed(work, text, "End that process, or keep the job here.")
             else:
                 self._criu_failed(work, "restore.log", "criu could not restore the job")
             return
@@ -183,6 +183,11 @@ class Restoring(JobCopy):
         if not work.call["fetch"]:  # what came of its memory since cannot come again
             mark(self.lock, HELD)
         self._answer(work.call, ok=True, criu_s=micro(took), told=self.told)
+
+    def _copy_failed(self, work: CriuRun, text: str, hint: str) -> None:
+        """Answer that CRIU has made a copy which cannot be used.  After a rehearsal that rolls the move back."""
+        rehearsed = work.call.get("rehearsal", False)
+        self._answer(work.call, ok=False, text=text, hint=hint, log="", differs=rehearsed, momentary=False)
 
     def _proven(self, work: CriuRun, comparison: Comparison, found: list[processes.Task]) -> bool:
         """Compare the copy with the original.  If they differ, empty the pod, answer the call and return False."""

@@ -8,6 +8,7 @@ import random
 import signal
 import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 
 import omcore
@@ -18,6 +19,7 @@ from tests.generated.campaign import Campaign
 from tests.generated.draw import EVENTS, TOPICS, draw
 from tests.generated.hosts import Hosts
 from tests.generated.steps import parse, show
+from tests.pipes import wide_pipes
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -79,7 +81,7 @@ def main():
     os.chdir("/")
     minutes = asked.minutes or (float("inf") if asked.seeds or asked.replay else 1)
     print(f"omview of {Path(omcore.__file__).parents[1]}, as {pwd.getpwuid(os.getuid()).pw_name}", flush=True)
-    with Hosts() as hosts:
+    with nullcontext() if os.getuid() else wide_pipes(), Hosts() as hosts:
         campaign, end = Campaign(hosts, asked.patience, asked.shrink), time.monotonic() + 60 * minutes
         try:
             for label, steps in itertools.takewhile(lambda _: time.monotonic() < end, cases):

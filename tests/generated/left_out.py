@@ -85,7 +85,8 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
         target = child_of(process_of(step), step[2])
         return target in left and any(one[1:2] == ("fork",) and one[0] == target for one in steps)
     if step[1] == "named_pipe":  # part and job each get a pipe of their own
-        return _in_tmp(step)
+        users = (process_of(one) for one in filter(is_operation, steps) if step[2] in one[2:])
+        return _in_tmp(step) or len({tuple(within(user, part) for part in leaving) for user in users}) > 1
     # Both can lock one file in /tmp, and a file that the job has open does not follow a part's rename.
     return "holds" in traits(step) and _in_tmp(step) and not within(process_of(step), leaving[0])
 

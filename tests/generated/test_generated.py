@@ -73,6 +73,12 @@ FOUND = (
     "/ create 17 work/c rw 9 5; / fork b inheriting; /b open 16 work/c append; part /b node3",
     "/ map_anonymous 9 1 private 5; / fork a inheriting; / protect 9 1 rx; move node2 plain; /a store 9 0 1",
     "/ map_anonymous 9 1 private 5; / fork a inheriting; / protect 9 1 none; move node2 plain; /a load 9",
+    "move node3 plain; / fork b bare; /b begin_wait w poll timed; part /b node2; /b end_wait w",
+    "move node2 plain; / fork b bare; /b timerfd 14 boot 0 3 relative; part /b node3; /b read 14 8",
+    "move node3 plain; / fork b bare; /b timerfd 14 boot 2 0 relative; part /b node2; /b look",
+    "/ fork a inheriting; / block CHLD; / stop a TSTP; / resume a; / kill a TERM; rollback node2 sent",
+    "/ fork a bare; / block CHLD; / stop a STOP; / resume a; move node2 plain",
+    "/ fork a bare; / fork b bare; / block CHLD; / stop a STOP; / resume a; part /b node2",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""

@@ -18,6 +18,7 @@ from omcore.linux.proc import stat
 from omcore.paths import SHARED_MEMORY
 from omcore.pod.pod import Pod
 from omcore.protocol import requests
+from omcore.shim import images as podimages
 from omcore.transfer.stream import BulkSender
 from omcore.types import JobId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
@@ -286,7 +287,15 @@ def lose_memory_map(images: Path) -> None:
     next(images.glob("mm-*.img")).unlink()
 
 
-@pytest.mark.parametrize(("spoil", "reason"), [(change_umask, "umask"), (lose_memory_map, "CRIU")])
+def damage_timers(images: Path) -> None:
+    fd = os.open(images, os.O_RDONLY)
+    podimages.write_relay(fd, podimages.read_relay(fd) | {"timers": [[1]]})
+    os.close(fd)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"), [(change_umask, "umask"), (lose_memory_map, "CRIU"), (damage_timers, "relay.img")]
+)
 async def test_a_holder_of_locks_is_not_killed_if_its_copy_would_differ_or_fail(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch, spoil, reason: str
 ) -> None:

@@ -35,7 +35,7 @@ class StopReports:
     def __init__(self) -> None:
         self.continued: list[int] = []  # children whose parent has not collected that they go on
         self.pending: list[list[int]] = []  # PID and a stop signal that it blocks
-        self.heard: list[int] = []  # ended children whose parent has had its SIGCHLD
+        self.news = stops.ChildNews()
         self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
         self._told: dict[int, bool] = {}
 
@@ -45,8 +45,10 @@ class StopReports:
         children = [task for task in found if task.ppid in pids and not task.ended]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
         self.continued = _continued([task.pid for task in found if task.ppid > 1 and task.state not in "TZX"])
-        self.heard = heard_of(found)
-        self.pending = [[task.pid, number] for task in found for number in _blocked_stops(task.pid)]
+        self.news = stops.ChildNews(found)
+        self.pending = [
+            [task.pid, number] for task in found for number in processes.held_back(task.pid, _FROM_TERMINAL)
+        ]
 
     def save(self) -> dict[str, list[list[int]]]:
         """The entry for relay.img; a dump leaves the report of a stopped child as it is."""
@@ -55,16 +57,18 @@ class StopReports:
             [task.pid, task.field(_EXIT_CODE) if shown else SIGSTOP, int(self._told[task.pid])]
             for task in procfs.stats(self._told)
         ]
-        continued, heard = ([[pid] for pid in pids] for pids in (self.continued, self.heard))
-        return {"stopped": stopped, "continued": continued, "pending": self.pending, "heard": heard}
+        listed = {"continued": self.continued, "heard": self.news.heard, "unread": self.news.unread}
+        rows = {name: [[pid] for pid in pids] for name, pids in listed.items()}
+        return {"stopped": stopped, "pending": self.pending, **rows}
 
     def load(self, saved: Any) -> None:
         """Take over what `save` returned; raises ValueError."""
         if not isinstance(saved, dict):
             raise ValueError("the stop reports are damaged")
         self._stopped = podimages.rows(saved.get("stopped", []), 3)
-        self.continued = [pid for (pid,) in podimages.rows(saved.get("continued", []), 1)]
-        self.heard = [pid for (pid,) in podimages.rows(saved.get("heard", []), 1)]
+        self.continued, self.news.heard, self.news.unread = (
+            [pid for (pid,) in podimages.rows(saved.get(name, []), 1)] for name in ("continued", "heard", "unread")
+        )
         self.pending = podimages.rows(saved.get("pending", []), 2)
         if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
             raise ValueError("the stop reports are damaged")
@@ -87,23 +91,9 @@ class StopReports:
                 with ThreadHold() as hold:
                     hold.take_stopped([parent])
                     if stops.origin(parent, SIGCHLD)[0] in (os.CLD_STOPPED, os.CLD_CONTINUED):
-                        stops.drop_child_signal(parent, self.heard)
+                        stops.drop_child_signal(parent, self.news)
         except SeizeError as error:
             raise ValueError(f"a stopped child cannot be restored: {error}") from error
-
-
-def heard_of(found: list[procfs.Stat]) -> list[int]:
-    """The ended processes among these whose parent has had its SIGCHLD."""
-    return [task.pid for task in found if task.ended and not processes.pending(task.ppid, SIGCHLD)]
-
-
-def _blocked_stops(pid: int) -> list[int]:
-    try:
-        fields = procfs.status(pid)
-    except (FileNotFoundError, ProcessLookupError):
-        return []
-    waiting = int(fields["ShdPnd"], 16) & int(fields["SigBlk"], 16)
-    return [number for number in _FROM_TERMINAL if waiting >> number - 1 & 1]
 
 
 def _continued(pids: list[int]) -> list[int]:

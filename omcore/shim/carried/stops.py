@@ -21,7 +21,7 @@ from omcore.shim.processes import SIGCHLD, SIGCONT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Sequence
 
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
@@ -30,6 +30,16 @@ _ARGUMENTS = "first", "second", "third", "fourth"
 _CORE_SIGNALS = ((3, 10), (5, 9))  # in CRIU's core_entry: those of the process, of the thread
 _CONT = struct.pack("<i", SIGCONT)  # how its description begins
 _CODE_AND_PID = struct.Struct("8xi4xi")
+
+
+class ChildNews:
+    """What the parents among some processes had been told of their children before we stopped them."""
+
+    def __init__(self, found: Sequence[procfs.Stat] = ()) -> None:
+        self.heard = [task.pid for task in found if task.ended and not processes.pending(task.ppid, SIGCHLD)]
+        """Ended children whose parent has had its SIGCHLD."""
+        self.unread = [task.pid for task in found if processes.held_back(task.pid, (SIGCHLD,))]
+        """Processes with a blocked, pending SIGCHLD, into which that of our stop is merged."""
 
 
 def drop_continue(images: int) -> None:
@@ -95,12 +105,12 @@ def stand_still() -> None:
 
 
 def forget(
-    found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, heard: Container[int]
+    found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, news: ChildNews
 ) -> list[int]:
     """Wait until these processes have stopped, remove the traces of that, and return those that stand.
 
     `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted; `frozen`: a cgroup holds
-    the job instead of a signal; `heard`: see `drop_child_signal`.
+    the job instead of a signal.
     """
     until = time.monotonic() + _STANDS_S
     standing = [task.pid for task in found if frozen or task.state == "T" or stands(task.pid, until)]
@@ -113,7 +123,7 @@ def forget(
                     arrive(thread, until)
                     wait_on(thread, waits, frozen)
                     if told and thread == pid:
-                        _unsay(thread, asleep, heard)
+                        _unsay(thread, asleep, news)
                 finally:
                     ptrace.let_go(thread)
             except (ptrace.SeizeError, OSError):
@@ -121,13 +131,11 @@ def forget(
     return standing
 
 
-def forget_held(
-    thread: int, pid: int, asleep: list[int], waits: interrupted_calls.Waits, heard: Container[int]
-) -> None:
+def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
     """Remove the traces of our SIGSTOP and SIGCONT from a held thread; raises SeizeError if it has ended."""
     wait_on(thread, waits)
     if thread == pid:
-        _unsay(pid, asleep, heard)
+        _unsay(pid, asleep, news)
         if origin(pid, SIGCONT) == (0, os.getpid()):
             drop_signal(pid, SIGCONT)
 
@@ -180,11 +188,11 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
             print(f"a call of thread {thread} stays short: {error}", file=sys.stderr, flush=True)
 
 
-def _unsay(pid: int, asleep: list[int], heard: Container[int]) -> None:
+def _unsay(pid: int, asleep: list[int], news: ChildNews) -> None:
     """Drop the SIGCHLD that reports a stopped child, unless the user stopped that child."""
     code, child = origin(pid, SIGCHLD)
     if code == _STOPPED and child not in asleep:
-        drop_child_signal(pid, heard)
+        drop_child_signal(pid, news)
 
 
 def origin(pid: int, number: int) -> tuple[int, int]:
@@ -193,14 +201,13 @@ def origin(pid: int, number: int) -> tuple[int, int]:
     return next(found, (0, 0))
 
 
-def drop_child_signal(pid: int, heard: Container[int]) -> None:
-    """Drop the pending SIGCHLD of a held process, but not the news that a child has ended.
-
-    `heard`: ended children whose SIGCHLD was delivered before the stop.
-    """
+def drop_child_signal(pid: int, news: ChildNews) -> None:
+    """Drop the pending SIGCHLD of a held process, but not one that it had before, nor the news of a child's end."""
+    if pid in news.unread:
+        return
     drop_signal(pid, SIGCHLD)
     # Only one SIGCHLD can be pending, so that of a child's end may have been merged into the one just dropped.
-    if any(procfs.state(child) == "Z" for child in procfs.children(pid) if child not in heard):
+    if any(procfs.state(child) == "Z" for child in procfs.children(pid) if child not in news.heard):
         os.kill(pid, SIGCHLD)
 
 

@@ -44,7 +44,7 @@ def go_on(
     last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
     """
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
-    standing = set(stops.forget(stopped, asleep, waits, frozen, reports.heard))
+    standing = set(stops.forget(stopped, asleep, waits, frozen, reports.news))
     pids = [task.pid for task in processes.leaves_first(processes.tasks())]
     if frozen or (len(pids) == 1 and not _needs_hold(pids[0])):  # the usual job keeps its short freeze
         standing.clear()
@@ -55,7 +55,7 @@ def go_on(
             if pid not in asleep:
                 stops.continue_held(pid, reported=pid in reports.continued)
             if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
-                stops.drop_child_signal(pid, reports.heard)
+                stops.drop_child_signal(pid, reports.news)
         except (ptrace.SeizeError, OSError):
             continue  # it was killed
     for pid in pids:
