@@ -24,7 +24,7 @@ import msgspec
 
 from omcore import lab
 from omcore.client import SocketClient, connect
-from omcore.errors import LabError, OmError
+from omcore.errors import LabError, NotMovable, OmError
 from omcore.lab.cluster import engine_socket, host_environment
 from omcore.migration.retry import momentary
 from omcore.types import JobView, MovePlan, Verdict, verdict
@@ -313,6 +313,8 @@ class Attempt:
         except OmError as error:
             await asyncio.sleep(WORK_S)
             await self._job(client)  # it may just have ended
+            if isinstance(error, NotMovable) and not self.found.refused:
+                self._note(await self._plan(client, job))  # a program that was still starting may hold more by now
             if not self.found.refused:
                 self.found.failed, self.found.hint = error.text, error.hint
             return False
