@@ -41,7 +41,7 @@ test: venv apt criu ## What every change must pass: make check, the fast tests, 
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh chromium
+	@bash tools/apt.sh chromium slapd nscd nslcd=libnss-ldapd
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.

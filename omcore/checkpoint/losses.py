@@ -14,13 +14,13 @@ import termios
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.linux.proc import read_bytes
 from omcore.shim.processes import MOUNTS_NOTE, borrow
 
 _MCAST_MSFILTER = 48
 _GROUP_FILTER = struct.Struct("I4x128s8x")  # interface, group; the kernel fills in the mode and the number of sources
-_SELF_MOUNTING = (b"nfs", b"nfs4", b"cifs", b"afs", b"debugfs")  # the kernel mounts below these on first access
+_SELF_MOUNTING = ("nfs", "nfs4", "cifs", "afs", "debugfs")  # the kernel mounts below these on first access
 
 
 def unread_events(pid: int, fd: int) -> bool:
@@ -48,12 +48,16 @@ def signals_changes(pid: int, fd: int) -> bool:
 
 
 def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
-    """The mount points that a job has added to its pod; none if the pod has not noted which it began with."""
+    """The mount points that a job has added to its pod; none if the pod has not noted which it began with.
+
+    What the node has mounted since arrives in the pod too, and does not count.
+    """
     given = (read_bytes(f"/proc/{pid}/root{MOUNTS_NOTE}", 1 << 20) or b"").split()
-    rows = [line.split(b" ") for line in mountinfo.split(b"\n") if line] if given else []
-    kinds = {row[0]: row[row.index(b"-") + 1] for row in rows}
-    known = set(given)
-    return [os.fsdecode(row[4]) for row in rows if row[0] not in known and kinds.get(row[1]) not in _SELF_MOUNTING]
+    mounts = procfs.parse_mounts(mountinfo) if given else []
+    kinds, known = {mount.id: mount.kind for mount in mounts}, {int(word) for word in given if word.isdigit()}
+    added = [mount for mount in mounts if mount.id not in known and kinds.get(mount.parent) not in _SELF_MOUNTING]
+    of_node = {(mount.device, mount.root, mount.point) for mount in procfs.mounts()} if added else set()
+    return [mount.point for mount in added if (mount.device, mount.root, mount.point) not in of_node]
 
 
 def multicast_groups(pid: int, fd: int) -> list[str]:

@@ -13,7 +13,7 @@ import stat
 import sys
 
 _NEWNS, _NEWUSER = 0x00020000, 0x10000000
-_RDONLY, _NOSUID, _NODEV, _NOEXEC, _BIND, _REC, _PRIVATE = 1, 2, 4, 8, 0x1000, 0x4000, 0x40000
+_RDONLY, _NOSUID, _NODEV, _NOEXEC, _BIND, _REC, _SLAVE = 1, 2, 4, 8, 0x1000, 0x4000, 0x80000
 _OWN = ("/sys", "/dev", "/run", "/proc")  # a pod has its own of these; /proc is needed until the end
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -39,7 +39,7 @@ def hide(paths: list[str]) -> None:
             with open(f"/proc/self/{name}", "w", encoding="ascii") as file:
                 file.write(text)
     _check(_libc.unshare(_NEWNS), "unshare")
-    _mount("none", "/", "", _REC | _PRIVATE, "")
+    _mount("none", "/", "", _REC | _SLAVE, "")  # what the automounter mounts later must arrive here
     found = {}
     for path in paths:
         try:

@@ -44,7 +44,7 @@ def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
 def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, int]:
     """All hosts, wired and let go: their numbers by the pid of their init (in our own numbering)."""
     ns.unshare(ns.CLONE_NEWNS | ns.CLONE_NEWNET | ns.CLONE_NEWUTS | ns.CLONE_NEWIPC)
-    ns.mount("none", "/", "none", ns.MS_REC | ns.MS_PRIVATE)
+    ns.mount("none", "/", "none", ns.MS_REC | ns.MS_SLAVE)
     ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
     stage = _prepare_states(plan)
     doors = {number: _spawn(plan, status, number, channel) for number in plan.numbers}

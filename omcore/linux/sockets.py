@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import select
 import socket
 import stat
 import struct
@@ -114,7 +115,7 @@ class SocketReader:
         pid = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
         # Another network namespace, or not accepted yet: who made the other end? Nobody, if that one has ended.
         made_inside = pid in self._pids or (pid > 0 and not os.path.exists(f"/proc/{pid}"))
-        inside = peer in self._inodes if peer else made_inside
+        inside = peer in self._inodes if peer else made_inside or (not own_net and _hung_up(sock))
         name = "" if inside else other or (f"process {pid}" if pid > 0 else "another program")
         return Sock(owner, "unix", "connected", local, name, not inside, own_net=own_net)
 
@@ -148,6 +149,13 @@ class SocketReader:
                 rows = []
             self._tables[name] = {int(row[column]): row for row in rows if len(row) > column}
         return self._tables[name]
+
+
+def _hung_up(sock: socket.socket) -> bool:
+    """Whether a connection has ended in both directions, as sssd ends an idle one while its library keeps it open."""
+    waiting = select.poll()
+    waiting.register(sock, select.POLLHUP)
+    return any(events & select.POLLHUP for _, events in waiting.poll(0))
 
 
 def _paired(found: list[Sock]) -> list[Sock]:

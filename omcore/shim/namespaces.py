@@ -23,8 +23,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import Any
 
-_KEEP_IN_RUN = ("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager", "/run/nscd")
-"""Name resolution lives here; everything else of /run is hidden."""
+_RESOLVERS = ("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager")
+_ACCOUNTS = ("/run/nslcd", "/run/samba/winbindd", "/run/systemd/userdb")
+"""Names of hosts and users are looked up in these, and all else of /run is hidden.
+
+That includes nscd: the C library would map its cache, a file that CRIU may not open.
+"""
 _NESTED = ("user", "mnt", "net", "pid", "uts", "ipc", "cgroup")
 
 
@@ -130,7 +134,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     os.chdir("/")
     os.umask(0o077)
     files = Files(config["files"])
-    _mounts(config["masks"], uid, () if at_home else _KEEP_IN_RUN)
+    _mounts(config["masks"], uid, _ACCOUNTS if at_home else _ACCOUNTS + _RESOLVERS)
     scratch.give(config["apart"], config["kept"])
     files.mount()
     if home:
@@ -162,20 +166,23 @@ def _await_maps(said: int, heard: int) -> None:
     os.close(heard)
 
 
-def _mounts(masks: list[str], uid: int, resolvers: Iterable[str]) -> None:
-    """Private mounts: own /proc, an empty /run but for name resolution, empty read-only masks."""
-    syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_PRIVATE)
-    kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in resolvers if os.path.isdir(path)]
+def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
+    """Mount the pod's own /proc, a /run that is empty but for these services, and empty read-only masks."""
+    # An automounter mounts in the node's namespace.  A slave gets those mounts, and passes none of its own back.
+    syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
+    kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in services if os.path.isdir(path)]
     hidden = [os.open(path, os.O_PATH | os.O_CLOEXEC) for path in masks if os.path.isdir(path)]
     for fd in hidden:
         flags = syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
         syscalls.mount("omview-mask", f"/proc/self/fd/{fd}", "tmpfs", flags, "size=4k,mode=555")
         os.close(fd)
     syscalls.mount("omview-run", "/run", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755")
+    usual = os.umask(0o022)  # a job of root may become another user
     for path, fd in kept:
-        os.makedirs(path, 0o755)
+        os.makedirs(path)
         syscalls.mount(f"/proc/self/fd/{fd}", path, flags=syscalls.MS_BIND | syscalls.MS_REC)
         os.close(fd)
+    os.umask(usual)
     os.makedirs(f"/run/user/{uid}", 0o755)
     os.chmod(f"/run/user/{uid}", 0o700)
     os.mkdir("/run/lock")

@@ -99,12 +99,23 @@ def readable_copy() -> tuple[Path, str]:
     return place, criu
 
 
-def run_as_user(module: str, scenario: str, uid: str = UID) -> None:
-    """Run a scenario of a module beside this one as an ordinary user, with the system's Python."""
+def run_as_user(module: str, scenario: str, uid: str = UID, machine: str = "") -> None:
+    """Run a scenario of a module beside this one as an ordinary user, with the system's Python.
+
+    `machine` is a script that root runs first, in mount and PID namespaces that end with the scenario.
+    """
     place, criu = readable_copy()
+    apart = ["unshare", "--mount-proc", "--pid", "--fork", "--kill-child", "sh", "-ec", f'({machine}); "$@"', "-"]
+    become = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", "--bounding-set=-all", "--inh-caps=-all"]
     done = subprocess.run(
-        ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", "--bounding-set=-all", "--inh-caps=-all"]
-        + [SYSTEM_PYTHON, "-m", f"tests.io.{module}", scenario],
+        [
+            *(apart if machine else []),
+            *(become if int(uid) else []),
+            SYSTEM_PYTHON,
+            "-m",
+            f"tests.io.{module}",
+            scenario,
+        ],
         cwd=place,
         env={"PATH": "/usr/bin:/bin", "HOME": "/", "OMVIEW_CRIU": criu},
         capture_output=True,

@@ -63,7 +63,7 @@ ROWS = (
         "unix_external",
         "a unix socket to a program outside the job",
         "{owner} is connected to {thing} on this node",
-        "Desktop, DBus and ssh-agent connections cannot move; it can when it runs without.",
+        "Desktop, DBus and ssh-agent connections cannot move: run it without.  sssd hangs up after an idle minute.",
         kind("unix-outside"),
     ),
     refused(
