@@ -8,11 +8,12 @@ import re
 from omcore.checkpoint.descriptors import HELPED, SECRET, device_name, object_kind
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, Held, MappedFile
-from omcore.checkpoint.shared_memory import Key, memory_key
+from omcore.checkpoint.shared_memory import Key, Shared, memory_key
 from omcore.linux import io_uring, procfs
 from omcore.linux.procfs import DELETED, Mapping
 
 _NO_DEVICES = re.compile(r"/dev/(null|zero|full|random|urandom|tty|console|ptmx|pts/.*|shm/.*)$", re.DOTALL)
+_IN_MEMORY = ("/dev/shm/", "/memfd:", "/SYSV", "/dev/zero")
 _OF_THE_PROGRAM = ("[heap]", "[stack]")
 
 
@@ -23,7 +24,7 @@ class Mappings:
         self._found = found
         self._files: dict[str, tuple[int, str, bool]] = {}  # by device and inode: a PID, the path, whether it is code
         self.lockable: dict[str, Held] = {}  # files, also deleted ones, as /proc/locks names them
-        self.shared: dict[Key, str] = {}  # what a process outside may have too
+        self.shared: dict[Key, Shared] = {}
         self.rings: dict[tuple[int, int], str] = {}  # of io_uring, by PID and inode
 
     def add(self, pid: int, who: str, flags: bool) -> None:
@@ -73,8 +74,12 @@ class Mappings:
     def _file(self, pid: int, who: str, one: Mapping) -> str:
         found, path, deleted, key = self._found, one.path, one.deleted, f"{one.device} {one.inode}"
         self.lockable.setdefault(f"{one.device}:{one.inode}", Held(who, path.removesuffix(DELETED)))
-        if one.shared and (deleted or "w" in one.permissions or path.startswith(("/dev/shm/", "/memfd:"))):
-            self.shared.setdefault(memory_key(pid, key, path), path)
+        changes = "w" in one.permissions or path.startswith(_IN_MEMORY)
+        if one.shared and (deleted or changes):
+            # After an update of the C library, all programs have its deleted gconv-modules.cache mapped.
+            shared = Shared(path, read_only=not changes and "mw" not in one.flags.split())
+            if not shared.read_only or memory_key(pid, key, path) not in self.shared:
+                self.shared[memory_key(pid, key, path)] = shared
         if path.startswith("/SYSV"):
             found.attached.add(key)
             if os.readlink(f"/proc/{pid}/ns/ipc") == os.readlink("/proc/self/ns/ipc"):

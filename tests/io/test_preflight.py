@@ -321,6 +321,19 @@ def test_memory_shared_with_somebody_outside_is_found(start: Start) -> None:
     assert str(outer) in text(found, "shared_memory")
 
 
+@pytest.mark.parametrize(
+    ("outside", "inside", "shares"), [("rb", "rb", False), ("r+b", "rb", True), ("rb", "r+b", True)]
+)
+def test_a_deleted_file_is_shared_only_if_one_can_write_it(start: Start, tmp_path, outside, inside, shares) -> None:
+    path = tmp_path / "cache"
+    path.write_bytes(bytes(4096))
+    code = f"f = open({str(path)!r}, %r); m = mmap.mmap(f.fileno(), 0, prot=%d);" + WAIT
+    start(code % (outside, 3 if "+" in outside else 1))
+    job = start(code % (inside, 1))
+    path.unlink()
+    assert ("shared_memory" in codes(examine(job))) == shares
+
+
 def test_a_child_born_while_one_looks_is_no_stranger(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     outer = start("m = mmap.mmap(-1, 4096); os.fork();" + WAIT)
     await_tasks(outer, 2)
