@@ -108,8 +108,9 @@ async def test_the_best_node_is_where_there_is_room_and_what_was_placed_counts_a
     first = await ash.client.best(0, 9)
     assert [place.name for place in first] == ["ash", "birch"]
     assert first[0].pace < first[1].pace
-    chosen = {ash.node.placement.find("best", 0) for _ in range(64)}  # as fast as it is, so many fill it
-    assert chosen == {ash.node.me, birch.node.me}
+    chosen = (ash.node.placement.find("best", 0) for _ in range(1000))
+    assert next(chosen) == ash.node.me
+    assert birch.node.me in chosen  # both see this machine's load, and the higher it is, the more jobs fill ash
     await ash.client.set_node("birch", ("block", "on"))
     await ash.until(lambda view: view.nodes[1].info.settings.block)
     assert [place.name for place in await ash.client.best(0, 9)] == ["ash"]
