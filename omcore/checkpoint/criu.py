@@ -250,7 +250,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         r"Can't open mapped \[.* \(deleted\)\]",
-        _words("the job was just making memory that its processes share", "Try again."),
+        _words("the job was just making memory that its processes share", IN_A_MOMENT),
     ),
     (
         r"ghost file .*|ghost limit|increase limit",

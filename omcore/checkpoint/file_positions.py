@@ -31,7 +31,6 @@ class Position(msgspec.Struct, frozen=True):
     offset: int
     size: int
     unlinked: bool
-    device: int = 0
 
     @property
     def reads(self) -> bool:
@@ -70,7 +69,7 @@ def position(pid: int, fd: int, path: str) -> Position | None:
         return None
     info = procfs.fdinfo(pid, fd)
     flags, offset = int(info["flags"], 8), int(info["pos"])
-    return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0, s.st_dev)
+    return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0)
 
 
 def is_carried(end: Position, others: list[Position]) -> bool:

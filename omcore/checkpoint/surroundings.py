@@ -13,15 +13,14 @@ import resource
 import select
 import stat as st
 import termios
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from omcore.checkpoint import network_mounts
+from omcore.checkpoint import shared_files
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
-from omcore.shim.scratch.files import place_of
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -277,16 +276,12 @@ def _pipes(found: Standing, part: bool) -> None:
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
                 found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
         outputs = {end.path for end in found.ends if end.kind == "output"}
-        _shared_files(found, [file for file in files if file.path not in outputs], set(others) - set(found.pids))
-
-
-def _shared_files(found: Standing, files: list[Position], others: set[int]) -> None:
-    """Find the files that two machines cannot share with a writer: each would have a copy, or a cache, of its own."""
-    mounts = procfs.mounts(found.pid) if files else []
-    cached = [file for file in files if network_mounts.kind_of(file.device, mounts)]
-    copied = [file for file in files if (file.unlinked or place_of(file.path)) and file not in cached]
-    found.scratch_shared = tuple(_open_elsewhere(copied, others))
-    found.network_shared = tuple(_open_elsewhere(cached, others))
+        for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), outputs):
+            shared = (Turns(path, f"{_name(pid)} {pid}", False),)
+            if on_network:
+                found.network_shared += shared
+            else:
+                found.scratch_shared += shared
 
 
 def _has_other_end(path: str, reads: bool) -> bool:
@@ -315,15 +310,6 @@ def _in_pod(pid: int) -> list[int]:
     ):
         pid = now.ppid
     return [one for one in tree(pid) if _name(one) != "omview-part"]
-
-
-def _open_elsewhere(files: list[Position], others: Iterable[int]) -> Iterator[Turns]:
-    """Yield the files that one of `others` has open, too, where either side writes."""
-    for pid in others if files else ():
-        with contextlib.suppress(OSError):
-            for fd, path in _descriptors(pid):
-                if any(file.path == path and not (file.reads and _reads(pid, fd)) for file in files):
-                    yield Turns(path, f"{_name(pid)} {pid}", False)
 
 
 def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], part: bool) -> None:

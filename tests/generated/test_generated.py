@@ -79,6 +79,10 @@ FOUND = (
     "/ fork a inheriting; / block CHLD; / stop a TSTP; / resume a; / kill a TERM; rollback node2 sent",
     "/ fork a bare; / block CHLD; / stop a STOP; / resume a; move node2 plain",
     "/ fork a bare; / fork b bare; / block CHLD; / stop a STOP; / resume a; part /b node2",
+    "/ create 16 work/a rw 12288 8; / map_file 10 4 private rw 16 0; / remove work/a; / fork b inheriting; "
+    "/b close 16; part /b node2; / write_at 16 4100 3; /b look",
+    "/ create 16 work/a rw 12288 8; / map_file 10 4 private rw 16 0; / remove work/a; / fork b inheriting; "
+    "/ close 16; /b unmap 10 1; part /b node2; /b write_at 16 4100 3; / look",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
 )
 """Cases that once showed a fault, and that no other test has."""

@@ -30,8 +30,8 @@ async def late_mount():
     async with home() as here:
         job = await here.start([sys.executable, "-c", ANSWERS])
         assert await ask(job, "os.listdir('/mnt/share')") == "[]"
-        Path("/mnt/ask").write_text("")
-        Path("/mnt/done").read_text()
+        await asyncio.to_thread(Path("/mnt/ask").write_text, "")
+        await asyncio.to_thread(Path("/mnt/done").read_text)
         assert await ask(job, "(file := open('/mnt/share/data', 'rb', 0)).read(2)") == "b'on'"
         assert objections(job) == []
         await job.hop()
