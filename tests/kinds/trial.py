@@ -369,7 +369,7 @@ class Unfit(Exception):
 
 def _stamp(program: Program) -> str:
     """A cache key for the plain run, made of the program's row and the versions of its packages."""
-    words = ["dpkg-query", "-W", *program.packages.split()]
+    words = ["dpkg-query", "-W", "libc6", *program.packages.split()]  # what a compiler makes depends on that too
     versions = subprocess.run(words, capture_output=True, check=False).stdout if program.packages else b""
     return hashlib.sha256(msgspec.msgpack.encode(program) + versions).hexdigest()[:12]
 
