@@ -262,7 +262,7 @@ def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
     where = " over gigabit" if network else ""
     return [
         beside(f"{TEN} jobs of {TEN_MIB} MiB at once{where}, until the last", ours, bare, TEN_LIMIT),
-        beside(f"each of them stands still{where}", our_gaps, bare_gaps, TEN_FREEZE),
+        beside(f"each of them is frozen{where}", our_gaps, bare_gaps, TEN_FREEZE),
     ]
 
 
