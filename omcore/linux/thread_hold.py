@@ -3,6 +3,9 @@
 A traced thread stops for its tracer before each signal that it takes.  That stop looks much like the one that was
 asked for, but detaching from it would drop the signal.  So the signal is passed on and the thread is stopped again; it
 executes no instruction in between.
+
+An exec() in any thread kills the others, waits until their tracer has reaped them, and then takes the ID of the first
+one.  So an ID that was held may come to mean a thread that runs, traced or not.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ class ThreadHold:
 
     def __init__(self) -> None:
         self.threads: dict[int, int] = {}  # the process of each
+        self._visited: set[int] = set()  # processes, also those of which no thread is held yet
 
     def __enter__(self) -> ThreadHold:
         return self
@@ -47,17 +51,23 @@ class ThreadHold:
                 _thread.start_new_thread(self._reap_while, (taking,))
             except RuntimeError as error:  # a limit of tasks, or a time namespace on an old kernel
                 print(f"an exec() could block the hold: {error}", file=sys.stderr, flush=True)
-            while self.take_stopped(pids(), within_s):
+            while self.take_stopped(pids(), within_s) or self._forget_replaced():
                 pass
 
     def take_stopped(self, pids: Iterable[int], within_s: float = STOPS_S) -> bool:
-        """Hold all threads of processes that cannot make new ones; True if any was new.  Raises SeizeError."""
-        until, count = time.monotonic() + within_s, 0
+        """Hold all threads of processes that cannot make new ones; True if any came or went.  Raises SeizeError."""
+        until, changed = time.monotonic() + within_s, False
         for pid in pids:
+            self._visited.add(pid)
             for thread in procfs.threads(pid):
-                if thread not in self.threads and self._seize(thread, pid, until):
-                    count += self._arrive(thread, until)
-        return count > 0
+                if thread in self.threads:
+                    continue
+                if self._seize(thread, pid, until):
+                    self._arrive(thread, until)
+                    changed = True
+                else:
+                    changed |= procfs.state(thread) != "Z"
+        return changed
 
     def take_frozen(self, pids: Iterable[int], thaw: Callable[[], None], within_s: float = STOPS_S) -> None:
         """Hold all threads of processes in a frozen cgroup, which cannot stop for us before `thaw`."""
@@ -76,28 +86,40 @@ class ThreadHold:
         for thread in reversed(threads):
             ptrace.let_go(thread)
 
+    def _forget_replaced(self) -> bool:
+        """Forget each first thread whose ID an exec() has given to another; True if there was one."""
+        replaced = [pid for pid in set(self.threads.values()) if pid in self.threads and not _has_arrived(pid)]
+        for pid in replaced:
+            del self.threads[pid]
+        return bool(replaced)
+
     def _seize(self, thread: int, pid: int, until: float) -> bool:
         """Trace a thread and ask it to stop; False if it has ended.  Waits while somebody else traces it."""
         while True:
             try:
                 ptrace.hold(thread)
+                break
             except SeizeError:
                 if procfs.state(thread) in "ZX":
                     return False
+                if _interrupt_stray(thread):
+                    break
                 if time.monotonic() > until or not _may_be_free_soon(thread):
                     raise
                 time.sleep(_PAUSE_S)
-            else:
-                self.threads[thread] = pid
-                return True
+        self.threads[thread] = pid
+        return True
 
     def _arrive(self, thread: int, until: float) -> bool:
-        """Wait until a traced thread has stopped for us; False if it has ended."""
+        """Wait until a traced thread has stopped for us; False if it has ended or was replaced."""
         try:
             while (status := ptrace.stop_of(thread, wait=False)) is None or ptrace.signalled(status):
                 if status is not None:
                     ptrace.interrupt(thread)
                     ptrace.let_on(thread, status)
+                elif self.threads[thread] == thread and procfs.status_or_empty(thread).get("TracerPid") == "0":
+                    del self.threads[thread]
+                    return False
                 if time.monotonic() > until:
                     raise SeizeError(f"thread {thread} does not stop")
                 time.sleep(_PAUSE_S)
@@ -111,15 +133,33 @@ class ThreadHold:
 
     def _reap_while(self, taking: _thread.LockType) -> None:
         """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
-        seen: set[int] = set()
         while not taking.acquire(timeout=0.05):
-            seen.update(list(self.threads.values()))
-            for thread in [thread for pid in seen for thread in procfs.threads(pid) if thread != pid]:
+            for thread in [thread for pid in list(self._visited) for thread in procfs.threads(pid) if thread != pid]:
                 try:
                     if procfs.state(thread) == "Z":
                         os.waitpid(thread, _WALL | os.WNOHANG)
                 except ChildProcessError:
                     continue
+
+
+def _has_arrived(thread: int) -> bool:
+    """Whether a thread is stopped for us, and we have already waited for that stop."""
+    try:
+        news = _WALL | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
+        return procfs.state(thread) == "t" and os.waitid(os.P_PID, thread, news) is None
+    except ChildProcessError:
+        return False
+
+
+def _interrupt_stray(thread: int) -> bool:
+    """Ask a thread to stop that we trace without holding it, after an exec() or a timeout; False for any other."""
+    if _has_arrived(thread):
+        return False  # another hold has it
+    try:
+        ptrace.interrupt(thread)
+    except SeizeError:
+        return False
+    return True
 
 
 def _reap(thread: int) -> None:

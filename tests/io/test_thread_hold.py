@@ -5,10 +5,11 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 
 import pytest
 
-from omcore.linux import procfs
+from omcore.linux import procfs, ptrace
 from omcore.linux.ptrace import SeizeError
 from omcore.linux.thread_hold import ThreadHold
 
@@ -36,6 +37,16 @@ for _ in range(3):
     threading.Thread(target=breed, daemon=True).start()
 print(flush=True)
 input()
+"""
+EXECS = """
+import os, sys, threading
+def replace():
+    input()
+    os.execv("/bin/sh", ["sh", "-c", "echo replaced; read line"])
+threading.Thread(target=replace).start()
+(sleeper := threading.Thread(target=threading.Event().wait)).start()
+print("", sleeper.native_id, sep="\\n", flush=True)
+sleeper.join()
 """
 
 
@@ -76,6 +87,51 @@ def test_a_thread_with_another_tracer_is_given_up():
             first.take(lambda: [child.pid], 30)
             with pytest.raises(SeizeError):
                 second.take(lambda: [child.pid], 0.01)
+            assert procfs.state(child.pid) == "t"
+        child.communicate(b"\n")
+    assert child.returncode == 0
+
+
+def test_a_thread_that_an_exec_has_put_in_the_place_of_a_held_one_is_held_too(monkeypatch):
+    with start(EXECS) as child, ThreadHold() as hold:
+
+        def pids():
+            if hold.threads and not replaced:
+                child.stdin.write(b"\n")
+                child.stdin.flush()
+                replaced.append(child.stdout.readline())
+            return [child.pid]
+
+        replaced = []
+        child.stdout.readline()
+        monkeypatch.setattr(procfs, "threads", lambda pid: [pid])  # as if the others were born after the listing
+        hold.take(pids, 30)
+        assert replaced == [b"replaced\n"]
+        assert procfs.state(child.pid) == "t"
+
+
+def test_an_exec_that_waits_for_a_thread_of_an_earlier_hold_does_not_block():
+    with start(EXECS) as child, ThreadHold() as hold:
+        sleeper = int(child.stdout.readline())
+        ptrace.hold(sleeper)
+        child.stdin.write(b"\n")
+        child.stdin.flush()
+        os.waitid(os.P_PID, sleeper, os.WEXITED | os.WNOWAIT)
+        (last_resort := threading.Timer(30, child.kill)).start()
+        hold.take(lambda: [child.pid], 30)
+        last_resort.cancel()
+        assert procfs.state(child.pid) == "t"
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_thread_that_an_earlier_hold_could_not_release_is_held(stopped):
+    with start("print(flush=True); input()") as child:
+        ptrace.ptrace(ptrace.SEIZE, child.pid)
+        if stopped:
+            ptrace.interrupt(child.pid)
+            os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOWAIT)
+        with ThreadHold() as hold:
+            hold.take(lambda: [child.pid], 30)
             assert procfs.state(child.pid) == "t"
         child.communicate(b"\n")
     assert child.returncode == 0
