@@ -202,13 +202,19 @@ class Job(Plain):
         try:
             self._ask(f"after-{number}", "/")
         except Stuck:
-            said = self.errors + (self.directory / "errors").read_text(errors="replace")
-            if (step, self._status) != (("restart",), 255) or "was rebooted; it has a checkpoint" not in said:
+            if (step, self._status) != (("restart",), 255) or not self._has_reported_the_loss():
                 raise
             # With `--restart ask`, `omview run` ends within a second of the loss, and the job resumes without it.
             self.events[-1] = Event("restart, too late", "done")
             self._left_running = True
             raise Lost from None
+
+    def _has_reported_the_loss(self):
+        said = self.errors + (self.directory / "errors").read_text(errors="replace")
+        return "was rebooted; it has a checkpoint" in said
+
+    def _listed_as_good(self):
+        return all(one.goes_on for one in self.hosts.wait(self.hosts.client.checkpoints()) if one.job == self._id)
 
     def _view(self):
         return self.hosts.wait(self.hosts.client.snapshot())
@@ -308,11 +314,13 @@ class Job(Plain):
         hosts = self.hosts
         hosts.reboot(self._node_of(self._id))
         hosts.until(lambda view: any(job.id == self._id and job.state in OVER for job in view.jobs))
-        listed = [one for one in hosts.wait(hosts.client.checkpoints()) if one.job == self._id]
+        good = self._listed_as_good()
         if self._try("restart", hosts.client.restore(Restore(self._id))):
             return
         self.events[-1] = self.events[-1]._replace(outcome="refused")
-        if (not listed or listed[0].goes_on) and not port_outlived_the_reboot(self.events[-1].reason):
+        if good and self._has_reported_the_loss() and "/errors has grown" in self.events[-1].reason:
+            good = self._listed_as_good()  # `omview run` has written to that file and closed it since the first list
+        if good and not port_outlived_the_reboot(self.events[-1].reason):
             raise Stuck(f"the checkpoint is listed as good, but: {self.events[-1].reason}")
         raise Lost
 
