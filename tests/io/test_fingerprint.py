@@ -103,9 +103,9 @@ def images(tmp_path):
     os.close(fd)
 
 
-def after(change, place, images):
+def after(change, place, images, before=""):
     """What the comparison says of a process that has made this change to itself."""
-    command = [sys.executable, "-S", "-c", HOLDS, change]
+    command = [sys.executable, "-S", "-c", HOLDS.replace("change =", f"{before}\nchange ="), change]
     with subprocess.Popen(command, cwd=place, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as child:
         try:
             original = Original(rootless=True, everything=False)
@@ -135,6 +135,14 @@ def test_a_change_is_named(change, tmp_path, images):
 )
 def test_what_changes_nothing_is_not(change, tmp_path, images):
     assert after(change, tmp_path, images) == ""
+
+
+@pytest.mark.parametrize(("inode", "same"), [(7, True), (8, False)])
+def test_a_deleted_file_on_nfs_has_another_name_on_each_node(inode, same, tmp_path, images):
+    old, new = f".nfs{7:016x}{1:08x}", f".nfs{inode:016x}{2:08x}"
+    mapped = f"os.rename('named', {old!r}); libc.mmap(None, PAGE, 1, mmap.MAP_SHARED, named, 0)"
+    said = after(f"os.rename({old!r}, {new!r})", tmp_path, images, before=mapped)
+    assert said == "" if same else "the file of descriptor" in said
 
 
 def test_images_of_an_older_omview_have_nothing_to_compare(images):

@@ -85,6 +85,16 @@ def _lost_name(one: Difference, _: Surroundings) -> bool:
     return one.after.startswith("/") and (gone or not directory)
 
 
+def _renamed_by_nfs(one: Difference, _: Surroundings) -> bool:
+    return one.fact in _PATHS and "" != _nfs_inode(one.before) == _nfs_inode(one.after)
+
+
+def _nfs_inode(path: str) -> str:
+    """NFS calls a deleted file that is in use ".nfs", its inode in 16 digits, and a counter of the client in 8."""
+    name = os.path.basename(path).removesuffix(procfs.DELETED)
+    return name[4:20] if name.startswith(".nfs") and len(name) == 28 else ""
+
+
 def _bookkeeping(one: Difference, _: Surroundings) -> bool:
     if one.kind != MAPPING or not one.fact.startswith("flag "):
         return False
@@ -187,6 +197,11 @@ TABLE = (
         "The name that `/proc` shows for a deleted file",
         "It comes back as a memory file, or by another name that it still has.",
         _lost_name,
+    ),
+    Expected(
+        "The last digits of the name `.nfs…` that NFS gives to a deleted file",
+        "Each node counts these names by itself. The digits before them, the inode, must be the same.",
+        _renamed_by_nfs,
     ),
     Expected(
         "Flags of a mapping that the kernel or the file system sets, and branch protection on ARM",
