@@ -23,6 +23,7 @@ from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.ahead import has_room
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.second_look import outline
 from omcore.linux import freezer
 from omcore.migration.reachability import Reachability
 from omcore.pod.pod import Scratch
@@ -134,7 +135,10 @@ class Preflight:
             else:
                 ties = self._jobs.records.ties(job)
                 tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
+                before = None if glance else await asyncio.to_thread(outline, pid)
                 looked = await self.look(pid, await self._system_v(held), tcp_fate, owner, glance)
+                if held is not None and before is not None:
+                    held.second_look.note(before, looked.checks)
             if job in self._jobs.held:
                 paths = {file.path for file in looked.needs.files}
                 self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]

@@ -179,6 +179,7 @@ class Saver:
             await pod.dump(images.path, DUMP_S * self._context.patience(), tcp, scratch=Scratch())
             faults.point("checkpoint.frozen")
             taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
+            await held.second_look.check(pod.root_pid)
             files = await owner.do(open_files.save, saving, os.dup(images.fd))
             if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
                 raise CheckpointFailed("A move that was taken back let it go on too early.", "Try again.")

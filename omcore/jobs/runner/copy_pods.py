@@ -17,6 +17,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
+from omcore.jobs.runner.second_look import SecondLook
 from omcore.linux import freezer
 from omcore.pod import limits
 from omcore.pod.pod import DumpReport, Pod, PodEvent, Scratch
@@ -62,6 +63,7 @@ class CopyPods(ABC):
         self.part: Part | None = None  # it has not left the pod of another job yet
         self.checkpoint: asyncio.Task[Any] | None = None  # it stands still for one until this is done
         self.ending = Ending()
+        self.second_look = SecondLook(jobs, job)
         self.farewell = ""  # why it is ended here, where that is not its own doing
 
     @abstractmethod

@@ -183,7 +183,7 @@ class Source:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
-            sent = await self._sender.go(names)
+            sent, _ = await asyncio.gather(self._sender.go(names), self._look_again())
             self._held.shipped_bytes(sent.size_bytes, sent.size_bytes)
             if self._held.part or holds_what_others_wait_for(directory):  # the original ends before the restore
                 await rehearse(self._held, self._jobs, action.epoch, self._apart)
@@ -198,6 +198,10 @@ class Source:
             record = self._held.record
             if self._held.part and record is not None and record.state is CopyState.SEALED:
                 self._held.only_images(record.pod)
+
+    async def _look_again(self) -> None:
+        if (pod := self._held.pod) is not None and not self._held.part:  # a part is looked at as it is replaced
+            await self._held.second_look.check(pod.root_pid)
 
     async def seal(self) -> None:
         """Send the last bytes: this node's vote."""

@@ -1,0 +1,56 @@
+"""Looks at a frozen job once more.  It has run on since preflight, for minutes if it waited or was copied ahead.
+
+CRIU fails over most of what the table refuses, and the comparison finds more.  This look is for the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+
+from omcore.checkpoint.as_user import Look, look_as
+from omcore.checkpoint.obstacles import first_obstacle
+from omcore.errors import CheckpointFailed
+from omcore.jobs.context import JobContext
+from omcore.linux import proc, procfs
+from omcore.types import Check, JobId
+
+_UNNOTICED = ("mapped_lock", "shared_memory", "shared_process", "thread_apart", "secret_memory", "chroot", "unknown")
+"""The other checks cannot be repeated: a dumped job is traced, and its sockets and rings are not as it left them."""
+
+
+def outline(root: int) -> frozenset[object]:
+    """The threads, descriptors and mapped files of a tree; this blocks for a tenth of the time of a look."""
+    pids = proc.tree(root)
+    found: set[object] = set(procfs.descriptors(pids))
+    for pid in pids:
+        found.update(procfs.threads(pid))
+        with contextlib.suppress(OSError):
+            found.update((pid, one.inode, one.shared) for one in procfs.maps(pid))
+    return frozenset(found)
+
+
+class SecondLook:
+    """That of one job.  It is left out where the job's outline is still the one that preflight has passed."""
+
+    def __init__(self, jobs: JobContext, job: JobId) -> None:
+        self._jobs, self._job = jobs, job
+        self._passed: frozenset[object] | None = None
+        self._had_unknown = False  # then it moves only because a person has allowed that
+
+    def note(self, before: frozenset[object], checks: Iterable[Check]) -> None:
+        """Note the result of preflight, with the outline from just before it."""
+        fatal = [check for check in checks if check.fatal]
+        self._passed = None if first_obstacle(fatal, allow_unknown=True) else before
+        self._had_unknown = bool(fatal) and self._passed is not None
+
+    async def check(self, root: int) -> None:
+        """Raise `CheckpointFailed` if the frozen job has come to hold something that it would lose."""
+        if await asyncio.to_thread(outline, root) == self._passed:
+            return
+        jobs = self._jobs
+        question = Look(root, "keep", (0, 0, 0), str(jobs.images), (), None)
+        seen = await asyncio.to_thread(look_as, jobs.permissions.looker, jobs.records.owner(self._job), question)
+        if found := first_obstacle((check for check in seen.checks if check.code in _UNNOTICED), self._had_unknown):
+            raise CheckpointFailed(found.text, found.hint)
