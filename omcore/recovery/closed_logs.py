@@ -1,7 +1,7 @@
-"""Notices the files that a job appends to and closes again, as `echo >> log` does.  Blocking.
+"""Notices the files that a job writes and closes again, as `echo >> log` does.  Blocking.
 
 In the freeze `record` notes those that it may have written.  Afterwards `of_the_job` keeps those whose names it knows.
-At a restart `was_appended_to` tells a log from a file that is rewritten each time.
+At a restart `closed_changes.py` tells which of them are in the way.
 """
 
 from __future__ import annotations
@@ -11,23 +11,23 @@ import os
 import re
 import stat
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 
 from omcore.linux import proc, procfs
-from omcore.recovery.inodes import born_ns, stamp_of
+from omcore.recovery.inodes import stamp_of
 from omcore.recovery.mentions import mentioned
-from omcore.recovery.saved_files import Saved, tail_of
+from omcore.recovery.saved_files import Saved, open_unnoticed, tail_of
 from omcore.recovery.spares import SYSTEM
 
 MOST_WORDS, MOST_ENTRIES, MOST_LOGS = 200, 2000, 200
 LOOK_S = 0.25
 """For looking, and again for reading: on a network file system those numbers alone would allow seconds."""
 _LEAST_LOOKED_AT, _LEAST_READ = 300, 20  # whatever the clock says, or a busy machine would miss a log by chance
-_TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job is frozen
+TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job is frozen
 _WORD = re.compile(r"""[^\0\s"'<>|&;()=]+""")
-_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class Candidates:
@@ -39,17 +39,16 @@ class Candidates:
         self._pids = pids
         self._since_ns = since_ns
         self._local = local
+        self.sizes: dict[str, int | None] = {}
+        """After `record`: of each file that is older than the job; -1 for a name without a file; None for others."""
 
-    def record(self, directories: Iterable[str], skip: Callable[[str], bool]) -> list[Saved]:
-        """Return those in the directories, and those that command lines name; the one that changed last first."""
-        paths = chain(islice(self._named(), MOST_WORDS), islice(self._listed(directories), MOST_ENTRIES))
+    def record(self, directories: Sequence[str], skip: Callable[[str], bool]) -> list[Saved]:
+        """Return those in and below the directories, and those that command lines name; the latest first."""
+        paths = chain(islice(self._named(), MOST_WORDS), islice(in_and_below(self._root, directories), MOST_ENTRIES))
         users, changed, until = self._users(), {}, time.monotonic() + LOOK_S
         for count, path in enumerate(paths, 1):
-            with contextlib.suppress(OSError):
-                info = os.lstat(self._root + path)
-                ours = info.st_uid in users or not self._local  # home's files have made-up owners
-                if stat.S_ISREG(info.st_mode) and info.st_mtime_ns >= self._since_ns and ours and not skip(path):
-                    changed[path] = info.st_mtime_ns
+            if path and not skip(path) and (mtime_ns := self._look(path, users)) is not None:
+                changed[path] = mtime_ns
             if count >= _LEAST_LOOKED_AT and time.monotonic() > until:
                 break
         found, until = [], time.monotonic() + LOOK_S
@@ -66,7 +65,22 @@ class Candidates:
         for pid in self._pids:
             with contextlib.suppress(OSError):  # a zombie
                 found.add(os.readlink(f"/proc/{pid}/exe"))
-        return tuple(sorted(self._root + path for path in found if not path.startswith(SYSTEM)))
+        return tuple(sorted(path for path in found if not path.startswith(SYSTEM)))
+
+    def _look(self, path: str, users: set[int]) -> int | None:
+        """Note a file in `sizes`; return its time if it is a candidate."""
+        try:
+            info = os.lstat(self._root + path)
+        except OSError as error:
+            if isinstance(error, FileNotFoundError):
+                self.sizes[path] = -1
+            return None
+        ours = info.st_uid in users or not self._local  # home's files have made-up owners
+        if not (stat.S_ISREG(info.st_mode) and ours):
+            return None
+        changed = info.st_mtime_ns >= self._since_ns
+        self.sizes[path] = None if changed else info.st_size
+        return info.st_mtime_ns if changed else None
 
     def _users(self) -> set[int]:
         users = {os.geteuid()}
@@ -98,26 +112,48 @@ class Candidates:
         finally:
             os.close(fd)
 
-    def _listed(self, directories: Iterable[str]) -> Iterator[str]:
-        for directory in dict.fromkeys(directories):
-            with contextlib.suppress(OSError), os.scandir(self._root + directory) as listing:
-                yield from (os.path.join(directory, entry.name) for entry in listing)
-
     def _saved(self, path: str) -> Saved:
-        with open(os.open(self._root + path, _READ), "rb", buffering=0) as file:
+        with open_unnoticed(self._root + path) as file:
             info = os.fstat(file.fileno())
-            tail = tail_of(file.fileno(), info.st_size, _TAIL_BYTES)
+            tail = tail_of(file.fileno(), info.st_size, TAIL_BYTES)
         stamp = stamp_of(self._root + path, info, self._local)
-        return Saved(path, "appends", info.st_size, info.st_mode & 0o777, tail=tail, stamp=stamp)
+        return Saved(path, "writes", info.st_size, info.st_mode & 0o777, tail=tail, stamp=stamp)
 
 
-def of_the_job(candidates: Sequence[Saved], pid: int, images: Path, programs: Iterable[str]) -> tuple[Saved, ...]:
+def in_and_below(root: str, directories: Sequence[str]) -> Iterator[str]:
+    """Yield the paths level by level.  Hidden directories and mounts are not entered, nor those of the system."""
+    waiting, left_out = deque(directories), {*directories, *(mount.point for mount in procfs.mounts())}
+    while waiting:
+        with contextlib.suppress(OSError), os.scandir(root + (directory := waiting.popleft())) as listing:
+            for entry in listing:
+                yield (path := os.path.join(directory, entry.name))
+                wanted = directory != "/" and entry.name[0] != "." and path not in left_out
+                if wanted and entry.is_dir(follow_symlinks=False):
+                    waiting.append(path)
+
+
+def of_the_job(
+    candidates: Sequence[Saved], pid: int, images: Path, programs: Iterable[str], searched: Collection[str]
+) -> tuple[Saved, ...]:
     """Return those whose names are in the job's memory or programs; the others are logs of its neighbours."""
-    if not candidates:
-        return ()
-    sources = [*sorted(images.glob("pages-*.img")), *map(Path, programs)]
-    known = mentioned([os.path.basename(file.path) for file in candidates], sources, _given(pid))
-    return tuple(file for file in candidates if os.path.basename(file.path) in known)
+    sources = [*sorted(images.glob("pages-*.img")), *(Path(f"/proc/{pid}/root{path}") for path in programs)]
+    return named_in(sources, candidates, searched, _given(pid))
+
+
+def named_in(
+    sources: Sequence[Path], files: Sequence[Saved], searched: Collection[str], given: Collection[bytes] | None
+) -> tuple[Saved, ...]:
+    """Return the files whose names occur in `sources`, as do those of the directories that lead to them."""
+    ways = {file.path: _way_to(file.path, searched) for file in files}
+    known = mentioned([name for way in ways.values() for name in way], sources, given)
+    files = [file for file in files if known.issuperset(ways[file.path])]
+    known = mentioned([os.path.basename(file.path) for file in files], sources, given)
+    return tuple(file for file in files if os.path.basename(file.path) in known)
+
+
+def _way_to(path: str, searched: Collection[str]) -> tuple[str, ...]:
+    top = next((one for one in Path(path).parents if str(one) in searched), None)
+    return Path(path).parent.relative_to(top).parts if top else ()
 
 
 def _given(pid: int) -> set[bytes]:
@@ -127,19 +163,3 @@ def _given(pid: int) -> set[bytes]:
     except OSError:  # it has ended
         return set()
     return {*arguments, *(word.rpartition(b"=")[2] for word in arguments), *environment}
-
-
-def was_appended_to(file: Saved, path: str) -> bool:
-    """Test if `path` is still this file, with more behind what it ended in at the cut; raises OSError."""
-    try:
-        info = os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    if not stat.S_ISREG(info.st_mode) or info.st_size <= file.size or file.stamp is None:
-        return False
-    if file.stamp.inode not in (0, info.st_ino) or (
-        file.stamp.born_ns and born_ns(path) not in (0, file.stamp.born_ns)
-    ):
-        return False
-    with open(os.open(path, _READ), "rb", buffering=0) as log:
-        return tail_of(log.fileno(), file.size, _TAIL_BYTES) == file.tail

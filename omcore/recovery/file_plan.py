@@ -1,6 +1,6 @@
 """Decides what must be done to a job's files so that they are as at a checkpoint, or why that cannot be.  Blocking.
 
-It touches nothing, and needs no images: a listing and a restart get the same answer from it.
+It touches nothing.  Only `first_written` needs the images, so a listing can do without them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from omcore.errors import Refused
-from omcore.recovery.closed_logs import was_appended_to
+from omcore.recovery.closed_changes import first_written, was_appended_to, was_read_and_rewritten
 from omcore.recovery.directories import is_shared
 from omcore.recovery.inodes import Renamed, untouched
 from omcore.recovery.open_files import writers
@@ -33,7 +33,7 @@ class Step(NamedTuple):
     file: Saved
     source: str = ""  # of "rename"
     modes: tuple[int, int] = (0, 0)  # before and after "chmod"
-    closed: bool = False  # a log that the job did not have open
+    closed: bool = False  # a file that the job did not have open
 
     @property
     def start(self) -> int:
@@ -67,7 +67,7 @@ class Planner:
         self._renamed = Renamed()
         self._moved: dict[str, str] = {}  # where paths are now that a step renames
         self._made: set[str] = set()
-        self.grown: list[Saved] = []  # after `plan`: closed logs that somebody has appended to
+        self.changed = ""  # after `plan`: says which closed files are in the way
 
     def plan(self) -> list[Step]:
         """Return the steps in their order."""
@@ -85,7 +85,7 @@ class Planner:
         busy = {} if restart.running else writers(self.now(file.path) for file in saved.files if file.use != "reads")
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
-        steps += self._closed_logs()
+        steps += self._closed_files()
         for step in steps:
             self._allow(step)
         return steps
@@ -231,22 +231,42 @@ class Planner:
         back = f"To get that back: {self._command('--put-back')}" if file.spare is not None else "Put it back"
         raise Refused(text, f"{back}; or, if it was rotated: {self._command('--as-is')}")
 
-    def _closed_logs(self) -> Iterator[Step]:
-        """Another job may have appended too, so only a person has them cut."""
-        restart = self._restart
-        own = (file for file in self._saved.logs if self._own(file.path) and not self._leads_elsewhere(file.path))
-        grown = [file for file in own if was_appended_to(file, self.now(file.path))]
+    def _closed_files(self) -> Iterator[Step]:
+        """Another program may have written them, so only a person has them put back."""
+        restart, steps = self._restart, list(self._closed_changes())
         # One that another program holds open is that program's, such as the file that `omview run` cuts back itself.
-        busy = {} if restart.running else writers(self.now(file.path) for file in grown)
-        self.grown = [file for file in grown if self.now(file.path) not in busy]
-        if restart.running or not self.grown:
+        busy = {} if restart.running else writers(self.now(step.file.path) for step in steps)
+        steps = [step for step in steps if self.now(step.file.path) not in busy]
+        self.changed = _have_changed(steps) if steps else ""
+        if restart.running or not steps:
             return
+        lacking = [step for step in steps if step.deed == "replace" and not _copied(step.file)]
+        if lacking and not restart.as_is:
+            text = f"{_have_changed(lacking)}, which has no copy, and the job may read the newer content."
+            raise Refused(text, f"If the job only writes there: {self._command('--as-is')}")
         if restart.put_back:
-            yield from (Step("cut", file, closed=True) for file in self.grown)
+            yield from (step for step in steps if step not in lacking)
         elif not restart.as_is:
-            text = f"{have_grown([file.path for file in self.grown])}, and the job may append the same lines again."
-            cut = f"If nothing else wrote there, set the new lines aside: {self._command('--put-back')}"
-            raise Refused(text, f"{cut}; or keep them, and they may come twice: {self._command('--as-is')}")
+            rewritten = any(step.deed == "replace" for step in steps)
+            risk = "make the same change twice" if rewritten else "append the same lines again"
+            back = f"If nothing else wrote there, set what is new aside: {self._command('--put-back')}"
+            raise Refused(f"{self.changed}, and the job may {risk}.", f"{back}; or keep it: {self._command('--as-is')}")
+
+    def _closed_changes(self) -> Iterator[Step]:
+        def reachable(file: Saved) -> bool:
+            known = next((one for one in above(file.path) if one in self._saved.nodes), "/")
+            return self._own(os.path.join(known, "")) and not self._leads_elsewhere(file.path)
+
+        restart = self._restart
+        for file in filter(reachable, self._saved.logs):
+            if was_appended_to(file, self.now(file.path)):
+                yield Step("cut", file, closed=True)
+            elif was_read_and_rewritten(file, self.now(file.path)):
+                yield Step("replace", file, closed=True)
+        if restart.images:
+            for file in filter(reachable, first_written(self._saved, Path(restart.images), restart.at_ns)):
+                if file.path not in self._moved.values():  # an input or a log that is renamed back
+                    yield Step("remove" if file.use == "absent" else "cut", file, closed=True)
 
     def _mode(self, file: Saved, mode: int, asked: bool) -> Iterator[Step]:
         """CRIU insists on the old mode.  With `asked` the file is not the job's own, and a person must agree."""
@@ -319,11 +339,13 @@ class Planner:
         return f"{step}, then: {self._command()}"
 
 
-def have_grown(paths: Sequence[str]) -> str:
-    """Say of closed logs that they have grown, in so few words that the next steps fit behind."""
+def _have_changed(steps: Sequence[Step]) -> str:
+    """Say that of closed files, in so few words that the next steps fit behind."""
+    paths = [step.file.path for step in steps]
+    how = "grown" if all(step.deed == "cut" for step in steps) else "been written"
     names = ", ".join((clean(paths[0], 200), *(clean(os.path.basename(path), 40) for path in paths[1:4])))
     more = f" and {len(paths) - 4} more" if paths[4:] else ""
-    return f"{names}{more} {'have' if paths[1:] else 'has'} grown since the checkpoint"
+    return f"{names}{more} {'have' if paths[1:] else 'has'} {how} since the checkpoint"
 
 
 def _copied(file: Saved) -> bool:

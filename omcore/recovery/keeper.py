@@ -49,9 +49,9 @@ class Keeper:
     def __init__(self, jobs: Jobs, examining: Preflight) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self.prospects = Prospects(jobs, examining)
-        self._once = Once(jobs.context)
         self.store = Store(jobs.context.paths.state)
+        self.prospects = Prospects(jobs, examining, self.store)
+        self._once = Once(jobs.context)
         self.claiming: set[JobId] = set()  # this node is about to become their home
         self._coming: Counter[int] = Counter()  # bytes of each user that are being fetched
 

@@ -30,8 +30,11 @@ _EXTENSION = re.compile(rb"\.[A-Za-z]+\Z")
 _DT_REG = 8
 
 
-def mentioned(names: Sequence[str], sources: Sequence[Path], given: Collection[bytes] = ()) -> set[str]:
-    """Return the names that occur in these files, or may; the first are searched for first.  `given`: see `fitting`."""
+def mentioned(names: Sequence[str], sources: Sequence[Path], given: Collection[bytes] | None = ()) -> set[str]:
+    """Return the names that occur in these files, or may; the first are searched for first.
+
+    `given`: see `fitting`.  With None, a name that the job would have to put together does not count.
+    """
     groups: dict[bytes, list[bytes]] = {}
     for name in map(os.fsencode, names):
         groups.setdefault(_anchor(name), []).append(name)
@@ -88,9 +91,11 @@ class _Pass:
         elif hashed == -1 or not _is_name_byte(chunk, at - 1):  # before a Python string lie bytes of any value
             self._used.add(name)
 
-    def found(self, given: Collection[bytes]) -> set[bytes]:
+    def found(self, given: Collection[bytes] | None) -> set[bytes]:
         if self._spent:
             return self.names
+        if given is None:
+            return self._used | self._listed
         fits = [fitting(pattern, self.names, given) for pattern in self._patterns]
         used = self._used.union(*(chosen for _, chosen in fits))
         if self._alone:

@@ -62,8 +62,10 @@ class Found(msgspec.Struct, frozen=True):
     closed: list[Saved] = []
     number: int = 0  # of the next copy
     room: int = 0  # bytes that further copies may take
-    logs: list[Saved] = []  # these two: see `Candidates`
+    logs: list[Saved] = []  # these four: see `Candidates`
     programs: tuple[str, ...] = ()
+    searched: tuple[str, ...] = ()
+    sizes: dict[str, int | None] = {}
 
 
 class Volumes(msgspec.Struct, frozen=True):
@@ -97,7 +99,8 @@ def finish(found: Found, images: int) -> bytes:
     Returns the summary of the list.
     """
     job, directories = found.job, (*found.volumes, *found.working)
-    common = writers((one.path for one in (*found.saved, *found.logs) if one.use == "appends"), beside=job.pid)
+    appended = (one for one in found.saved if one.use == "appends")
+    common = writers((one.path for one in (*appended, *found.logs)), beside=job.pid)
     files = [replace(one, common=one.path in common) for one in found.saved]
     spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
     inputs, written, closed = (
@@ -105,8 +108,9 @@ def finish(found: Found, images: int) -> bytes:
         for kind in (found.inputs, files, found.closed)
     )
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
-    logs = of_the_job([one for one in found.logs if one.path not in common], job.pid, path_of(images), found.programs)
+    logs = _own_logs(found, common, path_of(images))
     saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed, logs)
+    saved = replace(saved, searched=found.searched, sizes=found.sizes, programs=found.programs)
     (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
     for directory in (*directories, *{os.path.dirname(one.path) for one in logs}):
@@ -120,6 +124,16 @@ def finish(found: Found, images: int) -> bytes:
         finally:
             os.close(fd)
     return summary(saved)
+
+
+def _own_logs(found: Found, common: Container[str], images: Path) -> tuple[Saved, ...]:
+    """Keep the closed files that are probably the job's.  The copies of the others must not reach a keeper."""
+    alone = [one for one in found.logs if one.path not in common]
+    logs = of_the_job(alone, found.job.pid, images, found.programs, found.searched)
+    for other in set(found.logs).difference(logs):
+        if other.spare is not None:
+            content_of(images, other.spare).unlink()
+    return tuple(with_digest(one, images) for one in logs)
 
 
 class OpenFiles:
@@ -163,8 +177,9 @@ class OpenFiles:
         found, job = self.found, self.found.job
         beside = (os.path.dirname(one.path) for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM))
         candidates = Candidates(self._root, pids, job.since_ns, job.own_root)
-        logs = candidates.record((*found.working, *beside), lambda path: path in opened or self._outside(path))
-        return replace(found, logs=logs, programs=candidates.programs() if logs else ())
+        searched = tuple(path for path in dict.fromkeys((*found.working, *beside)) if not self._outside(path))
+        logs = candidates.record(searched, lambda path: path in opened or self._outside(path))
+        return replace(found, logs=logs, programs=candidates.programs(), searched=searched, sizes=candidates.sizes)
 
     def _with_directories(self, held: set[str]) -> Found:
         found, job = self.found, self.found.job
@@ -178,7 +193,9 @@ class OpenFiles:
             spares.take(kind[:FROZEN_FILES]) + kind[FROZEN_FILES:]
             for kind in (found.inputs, found.saved, directories.closed)
         )
-        found = replace(found, saved=saved, inputs=inputs, nodes=directories.nodes, closed=closed)
+        copied = {one.path: one for one in spares.take(found.logs)}
+        logs = [copied[one.path] for one in found.logs]
+        found = replace(found, saved=saved, inputs=inputs, nodes=directories.nodes, closed=closed, logs=logs)
         return replace(found, number=spares.number, room=self._room - budget + spares.room)
 
     def _outside(self, path: str) -> bool:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
+import shutil
 
 from omcore.checkpoint.needs import Needs
 from omcore.errors import OmError, Refused
@@ -10,14 +12,14 @@ from omcore.jobs.registry import Jobs
 from omcore.migration.preflight import Preflight
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Look, Manifest, Serial
-from omcore.recovery import open_files, rollback
+from omcore.recovery import archive, open_files, rollback
 from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import in_words
-from omcore.recovery.file_plan import Restart, have_grown
-from omcore.recovery.owners import about_of
+from omcore.recovery.file_plan import Restart
+from omcore.recovery.owners import about_of, new_images
 from omcore.recovery.saved_files import Saved, SavedFiles, Stamp
 from omcore.recovery.spares import SYSTEM
-from omcore.recovery.store import Entry
+from omcore.recovery.store import Entry, Store, open_archives
 from omcore.text import clean
 from omcore.transfer import compression
 from omcore.types import JobId, NodeId, replace
@@ -26,13 +28,16 @@ PASSING = ("port_taken", "no_memory", "no_room")
 """Checks that say nothing about the day on which the job is lost."""
 IF_LOST = "if it is lost, its restart may need --put-back or --as-is: "
 """Begins an answer that is no refusal.  The lister of an older omview takes it for one, and shows it."""
+UNPACKED_BYTES = 256 << 20
+"""A lost job's images are unpacked for a listing up to this size; larger ones would not be in time."""
 _ELSEWHERE = "Choose another node with --on."
 
 
 class Prospects:
     """Answers for this node."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+    def __init__(self, jobs: Jobs, examining: Preflight, store: Store) -> None:
+        self._store = store
         self._jobs = jobs
         self._context = jobs.context
         self._examining = examining
@@ -52,11 +57,13 @@ class Prospects:
         """Return why a restart would be refused at this moment, and what helps; or "", or see `IF_LOST`."""
         try:
             await self.check_node(entry.manifest, home, owner, look)
-            grown = await self._check_files(entry, owner, look, _list_of(entry.manifest))
+            changed = await self._check_files(entry, owner, look, _list_of(entry.manifest))
+            if not (look.running or look.as_is or look.put_back) and entry.manifest.image_bytes <= UNPACKED_BYTES:
+                await self._check_with_images(entry, owner, look)
         except OmError as no:
             return f"{no.text} {no.hint}".rstrip(". ")
         failed = "" if look.trying else self.failed.get((entry.manifest.job, entry.manifest.serial), "")
-        return failed or (IF_LOST + have_grown(grown) if grown and look.running else "")
+        return failed or (IF_LOST + changed if changed and look.running else "")
 
     async def check_node(
         self, manifest: Manifest, home: NodeId, owner: Owner, look: Look, unasked: bool = False
@@ -96,9 +103,21 @@ class Prospects:
         restart = Restart(images, self._jobs.masks(), manifest.disk == self._context.me, look.as_is, older=older)
         return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
 
-    async def _check_files(self, entry: Entry, owner: Owner, look: Look, saved: SavedFiles) -> tuple[str, ...]:
+    async def _check_files(self, entry: Entry, owner: Owner, look: Look, saved: SavedFiles) -> str:
         with in_words(self._context):
             return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
+
+    async def _check_with_images(self, entry: Entry, owner: Owner, look: Look) -> None:
+        """Only the job's memory tells whether a file that was first written after the cut is its own."""
+        manifest = entry.manifest
+        with in_words(self._context):
+            images = await new_images(self._jobs, owner)
+            try:
+                archives = open_archives(self._store.place(manifest.job, manifest.serial), manifest)
+                if not await owner.do(archive.read, archive.Unpacking(str(images), manifest), *archives):
+                    await owner.do(rollback.check, self.files_of(entry, look, str(images)))
+            finally:
+                await asyncio.to_thread(shutil.rmtree, images, True)
 
 
 def _list_of(manifest: Manifest) -> SavedFiles:

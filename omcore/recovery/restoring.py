@@ -213,7 +213,8 @@ class Restorer:
 def _report(outcome: rollback.Outcome, aside: str) -> str:
     deeds = {step.deed for step, _ in outcome.done}
     back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
-    cut = [step.file.path for step, _ in outcome.done if step.closed]
+    back += [step.file.path for step, _ in outcome.done if step.closed and step.deed == "replace"]
+    cut = [step.file.path for step, _ in outcome.done if step.closed and step.deed != "replace"]
     sentences = (
         f"What it had written since lies {aside}." if deeds & {"cut", "replace", "remove"} else "",
         f"Put back: {some(back)}." if back else "",

@@ -42,11 +42,11 @@ class Foresight(msgspec.Struct, frozen=True):
     saved: SavedFiles
 
 
-def foresee(question: Foresight) -> tuple[str, ...]:
-    """Raise as `check` would, without the images; return the closed logs that have grown."""
+def foresee(question: Foresight) -> str:
+    """Raise as `check` would, without the images; return what there is to say of closed files."""
     planner = Planner(question.restart, question.saved)
     planner.plan()
-    return tuple(file.path for file in planner.grown)
+    return planner.changed
 
 
 def check(restart: Restart) -> None:

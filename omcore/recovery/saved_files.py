@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from io import FileIO
 from pathlib import Path
 from typing import Literal
 
@@ -66,11 +67,15 @@ class SavedFiles(msgspec.Struct, frozen=True):
     inputs: tuple[Saved, ...] | None = None  # that it only reads; None: an older omview did not record them
     nodes: dict[str, Node] = {}  # what it holds, and the directories above all that is listed here
     closed: tuple[Saved, ...] = ()  # in directories that it has made
-    logs: tuple[Saved, ...] = ()  # closed ones that it may append to: see `closed_logs.py`
+    logs: tuple[Saved, ...] = ()  # closed ones that it has probably written: see `closed_logs.py`
+    searched: tuple[str, ...] = ()  # these three: see `Candidates`; they are of use only with the images
+    sizes: dict[str, int | None] = {}
+    programs: tuple[str, ...] = ()
 
 
 def summary(saved: SavedFiles) -> bytes:
     """Pack as much of the list as a message has room for."""
+    saved = replace(saved, searched=(), sizes={}, programs=())
     most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
     while len(packed := pack(saved)) > SUMMARY_BYTES:
         if not (most := most * 3 // 4):
@@ -87,6 +92,15 @@ def summary(saved: SavedFiles) -> bytes:
 def content_of(images: Path, number: int) -> Path:
     """Return where the copy of a file lies."""
     return images / f"saved-file-{number}.img"
+
+
+def open_unnoticed(path: str) -> FileIO:
+    """Open a file for reading, and leave its access time alone if it is ours; raises OSError."""
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+    try:
+        return FileIO(os.open(path, flags | os.O_NOATIME))
+    except PermissionError:
+        return FileIO(os.open(path, flags))
 
 
 def tail_of(fd: int, size: int, length: int = TAIL_BYTES) -> bytes:

@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 
 from omcore.recovery.inodes import untouched
-from omcore.recovery.saved_files import Saved, content_of, copy, digest_of, tail_of
+from omcore.recovery.saved_files import Saved, content_of, copy, digest_of, open_unnoticed, tail_of
 from omcore.types import replace
 
 SYSTEM = ("/usr/", "/lib/", "/lib32/", "/lib64/", "/bin/", "/sbin/", "/nix/", "/gnu/", "/snap/")
@@ -42,8 +42,7 @@ class Spares:
         copied = file.size <= self.room and not (file.use == "reads" and is_installed(file, self._since_ns))
         if not copied and (file.use != "reads" or file.size > self._reading):
             return file
-        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
-        with contextlib.suppress(OSError), open(os.open(self._root + file.path, flags), "rb") as source:
+        with contextlib.suppress(OSError), open_unnoticed(self._root + file.path) as source:
             fd = source.fileno()
             if copied:
                 with open(content_of(self._images, self.number), "wb") as to:

@@ -62,7 +62,10 @@ def test_a_log_that_has_grown_needs_a_word(work, log):
     assert "JOB --put-back; " in raised.value.hint
     assert raised.value.hint.endswith("JOB --as-is")
     assert Planner(replace(HERE, as_is=True), files).plan() == []
-    assert rollback.foresee(rollback.Foresight(replace(HERE, running=True), files)) == (str(log),)
+    assert (
+        rollback.foresee(rollback.Foresight(replace(HERE, running=True), files))
+        == f"{log} has grown since the checkpoint"
+    )
 
 
 def test_the_cut_is_set_aside_and_can_be_taken_back_and_repeated(work, log, tmp_path):
@@ -82,7 +85,7 @@ def test_the_cut_is_set_aside_and_can_be_taken_back_and_repeated(work, log, tmp_
 
 @pytest.mark.parametrize(
     "change",
-    ["echo 22 >log", ": >log", "rm log", "(cat log; echo 2) >new; mv new log", "mv log a; echo 2 >>a; ln -s a log"],
+    ["echo 22 >log", ": >log", "rm log", "seq 2 >new; mv new log", "mv log a; echo 2 >>a; ln -s a log"],
 )
 def test_a_file_that_was_written_anew_is_not_in_the_way(work, log, change):
     files = saved(work)
@@ -228,3 +231,61 @@ async def test_a_script_goes_on_by_itself_only_if_its_log_has_not_grown(ash, wor
     await until(lambda: "run3.log has grown" in job.protected.trouble, 20)
     assert "run3.log" in (await job.restore(as_is=True)).text
     assert (work / "run3.log").read_text() == "one\ntwo\n"
+
+
+CLOSED = """
+def put(path, text, mode="w"):
+    with open(path, mode) as file:
+        file.write(text)
+def count():
+    with open("steps.count") as file:
+        put("steps.count", str(int(file.read()) + 1))
+os.makedirs("deep/results")
+put("steps.count", "0")
+put("deep/results/steps.log", "")
+put("progress.note", "0")
+names = "first.lines", "older.table"
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.criu
+@pytest.mark.parametrize(
+    ("step", "name", "right"),
+    [
+        ("count()", "steps.count", "1"),
+        ("put('deep/results/steps.log', 'a', 'a')", "deep/results/steps.log", "a"),
+        (r"put(names[0], 'a\n', 'a')", "first.lines", "a\n"),
+        (r"put(names[1], 'a\n', 'a')", "older.table", "old\na\n"),
+    ],
+)
+async def test_a_step_on_a_closed_file_counts_once(ash, work, step, name, right):
+    if step == "count()" and os.statvfs(work).f_flag & os.ST_NOATIME:
+        pytest.skip("this file system keeps no access times")
+    (work / "older.table").write_text("old\n")
+    os.utime(work / "older.table", (1, 1))
+    job = await Job.start(ash, work, CLOSED, restart="ask")
+    await job.checkpoint()
+    await job.do(f"os.path.exists('again') or {step}")
+    await power_failure(job)
+    await refused(job, f"{name} has")
+    (work / "again").touch()
+    await job.restore(put_back=True)
+    await job.do(step)
+    assert (work / name).read_text() == right
+
+
+@pytest.mark.slow
+@pytest.mark.criu
+async def test_results_and_the_files_of_neighbours_do_not_hold_a_restart_up(ash, work):
+    job = await Job.start(ash, work, CLOSED, restart="ask")
+    (work / "deep/neighbour").mkdir()
+    append(work / "deep/neighbour/steps.log", "a\n")
+    await job.checkpoint()
+    await job.do(r"put('progress.note', '1'), put('frame%d.text' % 7, 'a\n'), put(names[0], '\0\n')")
+    append(work / "deep/neighbour/steps.log", "b\n")
+    append(work / "neighbour.lines", "a\n")
+    await power_failure(job)
+    assert (await listed(job)).goes_on == ("ash",)
+    await job.restore()
+    assert (work / "deep/neighbour/steps.log").read_text() == "a\nb\n"
