@@ -48,7 +48,7 @@ def before_the_dump(monkeypatch, job, step):
 )
 async def test_a_checkpoint_is_not_taken(ash, work, monkeypatch, step, reason):
     job = await Job.start(ash, work, LATE)
-    with open(work / "shared", "w+") as file:
+    with (work / "shared").open("w+") as file:
         file.truncate(4096)
         with mmap.mmap(file.fileno(), 4096):
             before_the_dump(monkeypatch, job, step)
@@ -74,7 +74,7 @@ async def test_a_move_is_rolled_back_only_for_a_loss(ash, birch, work, monkeypat
     if step == "lock()":
         with pytest.raises(OmError, match="lock"):
             await ash.client.migrate(job.id, "birch")
-        with open(work / "locked") as file, pytest.raises(BlockingIOError):
+        with (work / "locked").open() as file, pytest.raises(BlockingIOError):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     else:
         assert (await ash.client.migrate(job.id, "birch")).ok
