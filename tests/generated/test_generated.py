@@ -84,6 +84,11 @@ FOUND = (
     "/ create 16 work/a rw 12288 8; / map_file 10 4 private rw 16 0; / remove work/a; / fork b inheriting; "
     "/ close 16; /b unmap 10 1; part /b node2; /b write_at 16 4100 3; / look",
     "/:t nice; / nice; / nice; move node3 plain; /:t nice; / nice",
+    "/ create 10 tmp/b rw 12288 7; / map_file 0 1 private rx 10 0; move node3 plain; / write_at 10 100 3",
+    "/ create 10 work/b rw 12288 7; / map_file 0 1 private rx 10 0; rollback node3 sent; / write_at 10 100 3",
+    "/ fork b bare; /b nameless 11 work 20487 6; /b map_file 8 1 shared rx 11 1; move node2 plain; part /b node3",
+    "/ create 11 tmp/a rw 20487 6; / map_file 9 4 shared rx 11 0; move node3 lazy",
+    "/ map_anonymous 7 4 private 1; / lock_page 8; / fork b inheriting; /b lock_page 8; move node2 plain",
 )
 """Cases that once showed a fault, and that no other test has."""
 

@@ -1,6 +1,6 @@
 """Carries what CRIU drops of a mapping: its protection key, its seal, its name, locking on fault, and mlockall().
 
-CRIU itself carries the advice of madvise(), plain locks, guard regions, and rights unless they are `disputed`.
+CRIU itself carries the advice of madvise(), guard regions, and plain locks and rights unless they are `disputed`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from omcore.linux.procfs import Mapping
     from omcore.shim.carried.agent import Agent
 
-_SEALED, _ON_FAULT = 1, 2
+_SEALED, _ON_FAULT, _LOCKED = 1, 2, 4
 _MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000
 _FUTURE, _FUTURE_ON_FAULT, _DONT_NEED = 2, 6, 4  # of mlockall(), and of madvise()
 _NAMED, _LONGEST_NAME = "[anon:", 80
@@ -52,11 +52,16 @@ def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
     """Where private mappings begin that processes have with different rights, as after fork() and mprotect().
 
-    CRIU lets a child inherit such a mapping, and corrects its rights only if it is not writable.
+    CRIU lets a child inherit such a mapping, and corrects its rights only if it is not writable.  A lock is not
+    inherited, so locked ones count too.
     """
     first: dict[tuple[int, int], int] = {}
     private = (one for mappings in mapped.values() for one in mappings if not one.shared) if len(mapped) > 1 else ()
-    return {one.start for one in private if first.setdefault((one.start, one.end), one.protection) != one.protection}
+    return {
+        one.start
+        for one in private
+        if first.setdefault((one.start, one.end), one.protection) != one.protection or "lo" in one.flags
+    }
 
 
 def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
@@ -65,6 +70,7 @@ def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_disput
     rows, names = [], []
     for one in mappings:
         marks = _SEALED * ("sl" in one.flags and not one.path.startswith("[v")) | _ON_FAULT * ("lf" in one.flags)
+        marks |= _LOCKED * (one.start in in_dispute and "lo" in one.flags and "lf" not in one.flags)
         key = 0 if keys.implicit(one, allocated) else one.key
         if marks or key:
             rows.append([one.start, one.size, one.protection, key, marks])
@@ -113,6 +119,8 @@ def give(pid: int, saved: dict[str, Any]) -> None:
             for start, size, _, _, marks in rows:
                 if marks & _ON_FAULT:
                     agent.call("mlock2", start, size, _MLOCK_ONFAULT)
+                if marks & _LOCKED:
+                    _fails(errno.ENOMEM, agent, "mlock2", start, size, 0)  # PROT_NONE gets the lock all the same
                 if marks & _SEALED:
                     _fails(errno.ENOSYS, agent, "mseal", start, size, 0)
             if future:

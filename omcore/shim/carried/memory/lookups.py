@@ -7,7 +7,7 @@ wrong for nameless files.  So the call is trapped (`criu_calls.py`) and CRIU get
     an empty memfd     otherwise.  `contents.py` puts the size and the bytes into the images afterwards
 
 CRIU holds all processes by then, so nothing changes under our hands, and nothing is done to the job.  It also gets an
-edited /proc/PID/smaps where it would fail over the true one; see `system_v.py` and `unreadable.py`.
+edited /proc/PID/smaps where it would fail over the true one; see `system_v.py`, `unreadable.py` and `first_code.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import sys
 
 from omcore.linux import procfs
 from omcore.shim import processes
-from omcore.shim.carried.memory import nameless, unreadable
+from omcore.shim.carried.memory import first_code, nameless, unreadable
 from omcore.shim.carried.memory.system_v import MARK
 
 TYPE_CHECKING = False
@@ -36,6 +36,7 @@ class Lookups:
         self._tree: list[int] = []
         self._disguised_files: dict[tuple[int, int], str] = {}
         self.disguised: dict[int, set[int]] = {}  # the starts of unreadable mappings, by process
+        self.hidden_code: dict[int, set[int]] = {}  # the same for those that CRIU saw as not executable
         self._files: dict[nameless.Key, nameless.NamelessFile] = {}
         self._by_address: dict[tuple[int, int], nameless.Key] = {}
         self.answered: set[nameless.Key] = set()
@@ -97,14 +98,18 @@ class Lookups:
             return
         pid, data = int(process), procfs.read(process, "smaps")
         starts = unreadable.find(data, self._every_key)
-        if not starts and not any(file.system_v for file in self._files.values()):
+        code = first_code.find(pid, procfs.maps(pid))
+        for one in code:
+            shown = b"%08x-%08x %s " % (one.start, one.end, one.permissions.encode())
+            data = data.replace(shown, shown.replace(b"x", b"-"), 1)
+        if not starts and not code and not any(file.system_v for file in self._files.values()):
             return
         lines = [line if line[:1].isupper() else self._shown(pid, line, starts) for line in data.split(b"\n") if line]
         with open(os.memfd_create("smaps"), "w+b") as file:
             file.write(b"\n".join([*lines, b""]))
             file.seek(0)
             call.answer_with(file.fileno())
-        self.disguised[pid] = starts
+        self.disguised[pid], self.hidden_code[pid] = starts, {one.start for one in code}
 
     def _shown(self, pid: int, line: bytes, unreadable_starts: set[int]) -> bytes:
         """The first line of a mapping in smaps, as CRIU shall see it."""

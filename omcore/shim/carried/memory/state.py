@@ -5,7 +5,16 @@ from __future__ import annotations
 from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import processes
-from omcore.shim.carried.memory import attributes, nameless, names, record_locks, stand_ins, system_v, unreadable
+from omcore.shim.carried.memory import (
+    attributes,
+    first_code,
+    nameless,
+    names,
+    record_locks,
+    stand_ins,
+    system_v,
+    unreadable,
+)
 from omcore.shim.carried.memory.criu_calls import filtered
 from omcore.shim.carried.memory.exits import Exits
 from omcore.shim.carried.memory.lookups import Lookups
@@ -33,7 +42,7 @@ class Memory:
         """
         pids = [task.pid for task in found]
         needed = self._rootless and (thorough or nameless.any_in(pids))
-        if needed or (unreadable.any_in(pids, thorough) and not filtered(found)):
+        if needed or ((unreadable.any_in(pids, thorough) or first_code.any_in(pids)) and not filtered(found)):
             self._lookups = Lookups(root, self._rootless, thorough)
         return self._lookups.serve if self._lookups else None
 
@@ -47,6 +56,8 @@ class Memory:
         `frozen`: a cgroup holds the tree, so that it cannot make calls.
         """
         lookups = self._lookups
+        if late := first_code.save(images, lookups.hidden_code if lookups else {}, mappings, frozen):
+            raise stand_ins.Unanswered(f"CRIU could not be kept from writing into its mapping of {late}")
         record_locks.add_missing(images, list(mappings))
         if self._rootless:
             stand_ins.fill(images, mappings, lookups, frozen)
