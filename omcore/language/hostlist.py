@@ -9,7 +9,8 @@ from omcore.errors import UsageError
 
 MOST = 4096  # names in one list
 MOST_CHARS = 400
-_RANGE = re.compile(r"(\d{1,6})(?:-(\d{1,6}))?")
+MOST_DIGITS = 6
+_RANGE = re.compile(rf"(\d{{1,{MOST_DIGITS}}})(?:-(\d{{1,{MOST_DIGITS}}}))?")
 _COUNTED = re.compile(r"([A-Za-z0-9_.-]*?)(\d{1,6})")
 _PLAIN = re.compile(r"[A-Za-z0-9_.()-]*")
 
@@ -54,14 +55,19 @@ def _parts(text: str) -> list[str]:
 
 
 def _numbers(piece: str, part: str) -> list[str]:
-    found: list[str] = []
+    return [str(number).zfill(width) for numbers, width in spans(piece, part) for number in numbers]
+
+
+def spans(piece: str, part: str) -> list[tuple[range, int]]:
+    """Return the numbers between the brackets of `part`, each span with its least width.  Raises `UsageError`."""
+    found = []
     for one in piece.split(","):
         match = _RANGE.fullmatch(one.strip())
         first, last = (match[1], match[2] or match[1]) if match else ("", "")
         if not match or int(first) > int(last) or int(last) - int(first) >= MOST:
             raise UsageError(f"[{piece[:40]}] in {part[:60]!r} is no range.", "For example: [1-4], [01-16], [1,3,7]")
         width = len(first) if first.startswith("0") else 0
-        found += [str(number).zfill(width) for number in range(int(first), int(last) + 1)]
+        found.append((range(int(first), int(last) + 1), width))
     return found
 
 

@@ -8,18 +8,18 @@ fields and flags exist; there is one for each kind of thing in `omcore/language/
 from __future__ import annotations
 
 import difflib
-import fnmatch
 import math
 import operator
 import re
 from collections.abc import Callable, Mapping
-from itertools import product
+from functools import lru_cache
 from typing import Generic, TypeVar
 
 import msgspec
 
 from omcore.errors import UsageError
-from omcore.language.hostlist import MOST, expand
+from omcore.language.hostlist import MOST
+from omcore.language.name_pattern import NamePattern
 
 T = TypeVar("T")
 Test = Callable[[T], bool]
@@ -35,7 +35,7 @@ _SIGNS: dict[str, Callable[[float, float], bool]] = {
 }
 _FIELD = re.compile(r"([a-z]+)(>=|<=|!=|==|>|<|=)(.*)", re.IGNORECASE | re.DOTALL)
 _NUMBER = re.compile(r"(\d{1,15}(?:\.\d{1,9})?)([a-z%]*)")
-_RANGE = re.compile(r"(\[[\d,\s-]+\])")
+_REMEMBERED = 1024  # thousands of rows have the same few names
 _UNITS: dict[str, dict[str, float]] = {
     "": {"": 1},
     "%": {"": 1, "%": 1},
@@ -167,12 +167,10 @@ def _named(word: str, name: str, get: Callable[[T], str | tuple[str, ...]], sign
 
 def _pattern(word: str, value: str) -> Callable[[str], bool]:
     """True if a text matches a pattern such as `gpu[1-12],birch,at*`."""
-    globs: list[str] = []
-    for part in re.split(r",(?![^\[]*\])", value):
-        pieces = [expand(piece) if at % 2 else (piece,) for at, piece in enumerate(_RANGE.split(part))]
-        if math.prod(len(piece) for piece in pieces) > MOST:
-            raise UsageError(f"{word}: that means more than {MOST} names")
-        globs += ("".join(names) for names in product(*pieces))
-    exact = frozenset(glob for glob in globs if not re.search(r"[*?\[]", glob))
-    wild = re.compile("|".join(fnmatch.translate(glob) for glob in globs if glob not in exact) or r"(?!)")
-    return lambda text: text in exact or wild.match(text) is not None
+    parts = re.split(r",(?![^\[]*\])", value)
+    exact = frozenset(part for part in parts if not re.search(r"[*?\[]", part))
+    wild = [NamePattern(part) for part in parts if part not in exact]
+    if any(pattern.count > MOST for pattern in wild):
+        raise UsageError(f"{word}: that means more than {MOST} names")
+    fits = lru_cache(_REMEMBERED)(lambda text: any(pattern.matches(text) for pattern in wild))
+    return lambda text: text in exact or fits(text)
