@@ -211,6 +211,7 @@ ALLOWED = {
     "keep_log_bytes": f"a whole number of bytes from 4096 to {1024 * MIB}",
 }
 ALLOWED["gossip"] = "a table with some of the keys " + ", ".join(GossipSettings.__struct_fields__)
+MOST_BYTES = MIB  # of config.toml
 ENVIRONMENT = {"OMVIEW_NAME": "name", "OMVIEW_LOG_LEVEL": "log_level"}
 
 
@@ -220,13 +221,18 @@ def load_config(path: Path, environ: Mapping[str, str] | None = None) -> Config:
     Raises ConfigError, one line that names file, key, value and what is allowed.
     """
     try:
-        raw = tomllib.loads(decode(path.read_bytes()))
+        with open(path, "rb") as file:
+            if len(data := file.read(MOST_BYTES + 1)) > MOST_BYTES:
+                raise ConfigError(f"{path} is larger than {MOST_BYTES >> 20} MiB", "is it the right file?")
+        raw = tomllib.loads(decode(data))
     except FileNotFoundError:
         raw = {}
     except NotText as error:
         raise ConfigError(f"{path}, {error}", "is it the right file?") from error
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{path} is not valid TOML: {error}", "mend that line, or move the file away") from error
+    except (RecursionError, ValueError) as error:
+        raise ConfigError(f"{path} has a value that is too long or too deeply nested", "remove that line") from error
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}", "is it a file of yours?") from error
     config = parse_config(raw, str(path))

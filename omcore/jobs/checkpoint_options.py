@@ -8,9 +8,9 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import Ties
 from omcore.text import clean
 from omcore.types import CheckpointPolicy
+from omcore.types.checkpoints import MOST_KEPT
 
 LEAST_S, MOST_S = 1.0, 30 * 86400.0
-MOST_KEPT = 20
 
 
 def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) -> None:

@@ -17,7 +17,6 @@ from omcore import faults
 from omcore.config import move_ports
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState, How
-from omcore.jobs.checkpoint_options import MOST_KEPT
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
@@ -38,6 +37,7 @@ from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
 from omcore.trust.passes import Role
 from omcore.trust.tokens import join_address
 from omcore.types import JobId, NodeId, replace
+from omcore.types.checkpoints import MOST_KEPT
 
 DAMAGED, LATE = "the checkpoint is damaged", "the node did not answer in time"
 LOOK_S = 20.0  # a keeper may have to read the files of the job

@@ -9,6 +9,7 @@ import msgspec
 from omcore.types.ids import JobId
 
 Restart = Literal["auto", "ask"]
+MOST_KEPT = 20
 
 
 class CheckpointPolicy(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ from omcore.launch import connect_or_start
 from omcore.protocol import requests
 from omcore.text import clean, lines_of
 from omcore.types import FILES, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
+from omcore.types.checkpoints import MOST_KEPT
 from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.run_each import MOST_AT_ONCE, read_commands, run_each
@@ -102,7 +103,9 @@ from omview.terminal.delivery import DIFFERS, Deliveries
     help="With --checkpoint: it goes on by itself where the old copy is proven gone (auto, the default), or only by "
     "omview restore.",
 )
-@click.option("--keep", type=click.IntRange(1), metavar="N", help="With --checkpoint: keep so many; 2 if not given.")
+@click.option(
+    "--keep", type=click.IntRange(1, MOST_KEPT), metavar="N", help="With --checkpoint: keep so many; 2 if not given."
+)
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def run(
     name: str,

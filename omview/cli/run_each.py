@@ -7,12 +7,15 @@ again.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 import msgspec
@@ -31,6 +34,7 @@ from omview.terminal.repeats import Repeats
 MOST_AT_ONCE = 200
 PER_CONNECTION = 32  # an engine takes 64 requests on one
 MOST_LINES = 1_000_000
+MOST_BYTES = 512 << 20
 BAR = 24
 LINE_MOST = 1 << 20  # a line without an end is passed on in pieces of so much
 CLEAR = "\r\x1b[K"
@@ -92,13 +96,16 @@ def read_commands(path: str) -> list[str]:
     """Return the commands of a file (`-`: standard input) without blank lines and comments."""
     where = "Standard input" if path == "-" else path
     try:
-        text = decode(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
+        with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+            text = decode(_read(file, where))
+    except MemoryError:
+        raise UsageError(f"{where} does not fit into memory. Nothing was run.", "Split it.") from None
     except NotText as error:
         raise UsageError(f"{where}, {error}. Nothing was run.", "Save it as UTF-8.") from error
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
     try:
-        lines = list(commands_of(text.replace("\r\n", "\n")))
+        lines = list(islice(commands_of(text.replace("\r\n", "\n")), MOST_LINES + 1))
     except Unfinished as error:
         hint = "Complete that command, or quote what the shell should not interpret."
         raise UsageError(f"{where}, {clean(str(error), 200)}. Nothing was run.", hint) from error
@@ -107,6 +114,18 @@ def read_commands(path: str) -> list[str]:
     if len(lines) > MOST_LINES:
         raise UsageError(f"{path} has more than {MOST_LINES} commands.", "Split it.")
     return lines
+
+
+def _read(file: BinaryIO, where: str) -> bytes:
+    """In pieces: one large read would reserve the whole limit, also for a short list."""
+    data = bytearray()
+    while piece := file.read(LINE_MOST):
+        data += piece
+        if len(data) > MOST_BYTES:
+            raise UsageError(f"{where} is larger than {MOST_BYTES >> 20} MiB. Nothing was run.", "Split it.")
+        if len(piece) < LINE_MOST:  # a terminal gives its end only once
+            break
+    return bytes(data)
 
 
 class Each:
