@@ -217,6 +217,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"Connected TCP socket|tcp-established|In-flight connection",
         _words("the job has an open TCP connection", IN_A_MOMENT),
     ),
+    (  # CRIU has taken the error by that, which preflight names as a loss
+        r"skqueue: recvmsg fail: error: Connection reset",
+        _words("a unix connection of the job was reset", IN_A_MOMENT),
+    ),
     (  # CRIU cannot read a queue whose first segment is acknowledged in part
         r"recv failed \(\d+, want \d+\)",
         _words("a TCP connection of the job is in the middle of a segment", IN_A_MOMENT),
