@@ -56,6 +56,9 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         yield _no(
             "network_shared", f"{both}, and over the network one could miss or overwrite the other's data", _OWN_FILE
         )
+    if standing.network_log:
+        text = f"{who} may append to {clean(standing.network_log, 120)}, and over the network that loses others' lines"
+        yield _no("network_log", text, "Move the programs that it runs instead, or all of the job.")
     yield from _terminal(standing, who)
     yield from _descriptors(standing, who)
 

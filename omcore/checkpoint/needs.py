@@ -24,6 +24,7 @@ from omcore.checkpoint.job_facts import Findings, OpenFile
 from omcore.checkpoint.priorities import Asked
 from omcore.linux import io_uring
 from omcore.linux.memory import ARCSTATS, available_bytes
+from omcore.linux.network_mounts import refresh
 from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
@@ -205,6 +206,13 @@ def unchecked(needs: Needs) -> Iterator[Check]:
 
 def differs(file: NeededFile, root: str = "") -> Check | None:
     """Compare a needed file with the one at its path here; None if the job can use that."""
+    if _differs(file, root) is None:
+        return None
+    refresh([root + file.path])
+    return _differs(file, root)
+
+
+def _differs(file: NeededFile, root: str) -> Check | None:
     s = _stat(root, file.path)
     name = clean(file.path, 200)
     if s is None:
@@ -228,6 +236,7 @@ def same_time(file: NeededFile, root: str = "") -> bool:
 
 def same_file(file: NeededFile, root: str = "") -> bool:
     """Whether the file open for writing is the very same one here: a shared file system, not a namesake."""
+    refresh([root + file.path])
     s = _stat(root, file.path)
     return s is not None and s.st_ino == file.inode and s.st_mtime_ns >= file.mtime_ns
 
@@ -295,6 +304,7 @@ def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:
 
 
 def _directories(needs: Needs, root: str) -> Iterator[Check]:
+    refresh(root + path for path in needs.directories)
     for path in needs.directories:
         s = _stat(root, path)
         if s is None or not st.S_ISDIR(s.st_mode):

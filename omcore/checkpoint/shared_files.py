@@ -11,8 +11,7 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from omcore.checkpoint import network_mounts
-from omcore.linux import procfs
+from omcore.linux import network_mounts, procfs
 from omcore.shim.scratch.files import place_of
 
 _NO_FILES = ("/dev/zero", "/SYSV", "/anon_hugepage")  # `shared_memory.py` finds who shares these

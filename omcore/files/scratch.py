@@ -16,6 +16,7 @@ import msgspec
 from omcore.checkpoint.needs import Needs
 from omcore.errors import Refused
 from omcore.linux.proc import tree, visible_pids
+from omcore.shim.caches import image as network_paths
 from omcore.shim.scratch import places as scratch
 from omcore.shim.scratch.files import PLACES, Wanted, place_of, survey, tmpdirs_of, used_by
 from omcore.shim.scratch.image import FILE
@@ -93,6 +94,7 @@ def measure(question: Question) -> Measured:
 def settle(directory: str) -> tuple[str, ...]:
     """Put what a job brought home at its end into its places; returns what the user must hear.  Raises `Refused`."""
     with _images(directory, "they can be neither placed nor kept at home: ") as images:
+        network_paths.load(images)
         return tuple(scratch.bring(images))
 
 
@@ -117,7 +119,8 @@ def spool(anywhere: bool) -> str:
 def unspool(directory: str) -> None:
     """Remove a directory from `spool`."""
     with contextlib.suppress(OSError):
-        Path(directory, FILE).unlink(missing_ok=True)
+        for name in (FILE, network_paths.FILE):
+            Path(directory, name).unlink(missing_ok=True)
         os.rmdir(directory)
 
 

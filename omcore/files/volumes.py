@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from omcore.checkpoint import network_mounts
-from omcore.linux import procfs
+from omcore.linux import network_mounts, procfs
 
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 

@@ -24,6 +24,7 @@ from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
+from omcore.linux.network_mounts import refresh
 from omcore.linux.user_name import user_name
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import Launch, Launched
@@ -212,7 +213,7 @@ class JobStarter:
             self._jobs.events.dropped(held.id)
             raise
         # What a user may not see he is not told: of a node of all users the shim says it, who is him.
-        if not self._jobs.permissions.system and not await asyncio.to_thread(os.path.isdir, launch.spec.cwd):
+        if not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
             self._jobs.events.dropped(held.id)
             raise UsageError(f"{self._context.info.name} has no directory {clean(launch.spec.cwd, 200)}.")
         about = checked_about(unpack(launch.about, About)) if launch.about else About()
@@ -224,6 +225,11 @@ class JobStarter:
             raise PodError(f"The job cannot be written down on {self._context.info.name}: {error.strerror}.") from error
         pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
         return Launched(pid, descriptors=True)
+
+
+def _is_directory(path: str) -> bool:
+    refresh([path])
+    return os.path.isdir(path)
 
 
 def _apart(launch: Launch) -> tuple[str, ...]:

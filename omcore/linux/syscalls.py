@@ -116,6 +116,23 @@ def syncfs(fd: int) -> None:
     _check(_libc.syncfs(fd), "syncfs")
 
 
+def revalidate(path: str) -> None:
+    """statx(AT_STATX_FORCE_SYNC): have the server of a network file system asked.  Errors are ignored."""
+    at_cwd, force_sync, basic_stats = -100, 0x2000, 0x7FF
+    if hasattr(_libc, "statx"):
+        _libc.statx(at_cwd, os.fsencode(path), force_sync, basic_stats, ctypes.create_string_buffer(256))
+
+
+def inotify() -> int:
+    """A new inotify instance that does not block."""
+    return _check(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
+
+
+def inotify_watch(fd: int, path: str, events: int) -> int:
+    """Add a watch, and return its number."""
+    return _check(_libc.inotify_add_watch(fd, os.fsencode(path), events), path)
+
+
 def socketpair() -> tuple[int, int]:
     """A pair of connected stream sockets, close-on-exec."""
     pair = (ctypes.c_int * 2)()

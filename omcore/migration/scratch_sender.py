@@ -18,6 +18,7 @@ from omcore.handoff.records import Epoch
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.protocol.messages import BringFiles, ParkDoor
+from omcore.shim.caches import image as network_paths
 from omcore.shim.scratch.image import FILE
 from omcore.shim.scratch.places import UNPLACED
 from omcore.text import clean
@@ -139,7 +140,7 @@ class ScratchSender:
             )
             try:
                 await stream.start()
-                await stream.go([FILE])
+                await stream.go([FILE, *[network_paths.FILE] * (images / network_paths.FILE).exists()])
                 await stream.seal()
                 await stream.delivered()
             finally:

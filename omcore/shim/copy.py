@@ -18,8 +18,11 @@ import termios
 import time
 
 from omcore.linux import ptrace
+from omcore.linux.network_mounts import NetworkMounts, refresh
 from omcore.shim import exec, network, part, processes, tap
 from omcore.shim.ahead import memory
+from omcore.shim.caches import image as network_paths
+from omcore.shim.caches import used
 from omcore.shim.carried import listings
 from omcore.shim.carried.memory import criu_calls
 from omcore.shim.dump import Dumping
@@ -73,6 +76,9 @@ class Copy(Dumping, Restoring):
 
     def _start(self, call: dict[str, Any]) -> None:
         run = call["run"]
+        if self.scratch.apart:  # it was typed on another node
+            self.named = used.by_command(run["cwd"], run["command"], NetworkMounts())
+            refresh(self.named)
         relay = Relay(run["tty"])
         if relay.pty:
             relay.pty.resize(run["rows"], run["cols"])
@@ -128,7 +134,8 @@ class Copy(Dumping, Restoring):
         if self.hardening.home:
             raise Refused("it works on its home's files", "Move all of the job.")
         self._fetch_kdat()
-        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.usual)
+        self._watch_directories()
+        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.usual, self.watch.copy())
         self._answer(call, ok=True)
 
     def _deputies(self, call: dict[str, Any]) -> None:
@@ -138,6 +145,7 @@ class Copy(Dumping, Restoring):
         """Put the scratch files of a part that has ended where this job sees them."""
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
+            self.watch.note(network_paths.load(images)[0], time.time())
             self._answer(call, ok=True, told=scratch.bring(images))
         except (ValueError, KeyError, TypeError) as error:
             raise Refused(f"its files came damaged: {error}") from error

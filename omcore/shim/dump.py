@@ -11,6 +11,8 @@ from omcore.linux import procfs, ptrace, syscalls
 from omcore.shim import exec, part, processes
 from omcore.shim import images as podimages
 from omcore.shim.ahead.skipping import Skipping
+from omcore.shim.caches import image as network_paths
+from omcore.shim.caches.watch import FINISH_S
 from omcore.shim.carried import (
     alarms,
     both_ends,
@@ -63,6 +65,9 @@ class Dumping(JobCopy):
         if self.scratch.apart and not call["scratch"]:
             text = f"its files in {' and '.join(self.scratch.apart)} would stay behind: an engine is too old for them"
             raise Refused(text, "Update omview at its home and at the destination.")
+        if _is_move(call):
+            self._watch_directories()
+            self.watch.work(FINISH_S)
         found = part.tasks_without_senders()
         if left := processes.strays(found, self.root):
             names = ", ".join(f"{task.pid} ({task.name})" for task in left[:3])
@@ -203,6 +208,9 @@ class Dumping(JobCopy):
             wanted = Wanted(**work.call["scratch"])
             wanted.look((task.pid for task in found), locks=lambda: self.host.read("/proc/locks"))
             self.scratch.save(work.images, wanted)
+        living, moves = [task.pid for task in found if not task.ended], _is_move(work.call)
+        if self.watch.mounts or not moves:
+            network_paths.save(work.images, living, self.watch.changed() if moves else [], same_files=moves)
         ahead = work.skipping.runs(work.images) if work.skipping else b""
         own = {
             # An older pod would leave these out.
@@ -230,7 +238,8 @@ class Dumping(JobCopy):
         """Save the scratch files of a job that ended away from home, so that they can be sent home."""
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
-            self._answer(call, ok=True, bytes=self.scratch.save(images, Wanted(), ended=True))
+            listed = network_paths.save(images, [], [*self.named, *self.watch.changed(self.made_at)])
+            self._answer(call, ok=True, bytes=listed + self.scratch.save(images, Wanted(), ended=True))
         finally:
             os.close(images)
 
@@ -250,6 +259,11 @@ class Dumping(JobCopy):
         frozen = self.pages.pid > 0  # by the cgroup that holds it while its pages are served
         self.pages.stop()
         self._go_on(call, frozen)
+
+
+def _is_move(call: dict[str, Any]) -> bool:
+    """The dump of a checkpoint does not say when the job began."""
+    return bool(call["scratch"] and call["scratch"]["since"])
 
 
 def _check_leases(pids: list[int]) -> None:

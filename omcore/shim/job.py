@@ -6,12 +6,15 @@ import os
 import sys
 import time
 
+from omcore.linux.network_mounts import NetworkMounts
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.ahead.fill import Store
 from omcore.shim.ahead.rounds import Rounds
 from omcore.shim.ahead.skipping import Skipping
+from omcore.shim.caches import used
+from omcore.shim.caches.watch import Watch
 from omcore.shim.carried import (
     both_ends,
     clocks,
@@ -96,6 +99,9 @@ class JobCopy:
         self.borrowed = loopback.Borrowed()
         self.deaf = both_ends.Deaf()
         self.scratch = Scratch(hardening.apart)
+        self.watch = Watch()
+        self.named: list[str] = []  # paths on network file systems that it is known to have used here
+        self.made_at = time.time()
 
     def _answer(self, call: dict[str, Any], ok: bool, **more: Any) -> None:
         raise NotImplementedError
@@ -151,6 +157,11 @@ class JobCopy:
         """The job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
         other = self.pages.pid or -1
         return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
+
+    def _watch_directories(self) -> None:
+        """Begin to learn what changes around the job on network file systems."""
+        mounts = NetworkMounts()
+        self.watch.add(used.by_processes(processes.pids(), mounts), mounts)
 
     def _go_on(self, call: dict[str, Any], frozen: bool = False) -> None:
         self._mend()

@@ -55,12 +55,15 @@ class Pod(Copy):
             self._push()
             if self.phase == "running":
                 self.store.close()
+                self.watch.work()
             self._watch()
             alone = self.link is None and self.phase == "empty"
             stands = self.phase == "restored" and not self.hold.threads
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
             if channels_ms is not None:
                 timeout = channels_ms if timeout is None else min(timeout, channels_ms)
+            if self.phase == "running" and self.watch.busy:
+                timeout = 0
             if self.criu:
                 timeout = max(0, int((self.criu.deadline - time.monotonic()) * 1000)) + 1
             if self.all_ends and self.link is None:
@@ -109,6 +112,8 @@ class Pod(Copy):
             self.pages_ready()
         elif fd == self.rounds.fd and self.phase == "running":
             self.rounds.serve(self.own_time, self.root)
+        elif fd == self.watch.fd:
+            self.watch.hear()
         elif fd == self.criu_calls.fd:
             self.criu_calls.serve()
         elif self.link and fd == self.link.fd:
@@ -129,6 +134,8 @@ class Pod(Copy):
             wanted[self.pages.status] = select.POLLIN
         if self.rounds.fd >= 0 and self.phase == "running":  # lifting the protection would lengthen the freeze
             wanted[self.rounds.fd] = select.POLLIN
+        if self.watch.fd >= 0:
+            wanted[self.watch.fd] = select.POLLIN
         if self.criu_calls.fd >= 0:
             wanted[self.criu_calls.fd] = select.POLLIN
         if self.link:

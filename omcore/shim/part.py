@@ -21,6 +21,8 @@ from omcore.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
 from omcore.shim import exec, outsider, processes
 from omcore.shim import images as podimages
+from omcore.shim.caches import image as network_paths
+from omcore.shim.caches.watch import Watch
 from omcore.shim.carried import (
     clocks,
     ignored_traps,
@@ -64,15 +66,16 @@ class Refused(Exception):
         self.log = log
 
 
-def send_off(root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings) -> None:
+def send_off(root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch) -> None:
     """Let a fork of this process do what an engine asks on `line` for the process `root`; returns in PID 1 only."""
     if os.fork():
         os.close(line)
+        watch.close()
         return
     try:
-        _keep_only(line, host.root)
+        _keep_only(line, host.root, watch.fd)
         syscalls.set_name(_NAME.encode())
-        Departure(root, line, host, hardening, usual).serve()
+        Departure(root, line, host, hardening, usual, watch).serve()
     finally:
         os._exit(0)
 
@@ -127,8 +130,11 @@ def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.
 class Departure:
     """One part on its way out."""
 
-    def __init__(self, root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings) -> None:
+    def __init__(
+        self, root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch
+    ) -> None:
         self.root = root
+        self.watch = watch
         self.usual = usual
         self.clock = clocks.Clock(clocks.offset(), root)  # a fork has the clocks of PID 1's children, not its own
         self.host = host
@@ -279,6 +285,7 @@ class Departure:
             wanted = Wanted(wanted.elsewhere, 0, call["scratch"]["others"])
         wanted.look(self.pids, locks=lambda: self.host.read("/proc/locks"))
         Scratch([]).save(images, wanted)
+        network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
         relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
         return self.carried.save(images, found, self.clock, {"last": call["first"], "relay": relay})
 

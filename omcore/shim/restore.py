@@ -7,8 +7,11 @@ import sys
 
 from omcore import faults
 from omcore.linux import ptrace
+from omcore.linux.network_mounts import NetworkMounts
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
+from omcore.shim.caches import image as network_paths
+from omcore.shim.caches.watch import SKEW_S
 from omcore.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
 from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
 from omcore.shim.carried.state import CarriedState
@@ -39,6 +42,8 @@ class Restoring(JobCopy):
                 real, images = images, rehearsal.lay_out(images)
                 os.close(real)
             saved = podimages.read_relay(images)
+            changed, self.named = network_paths.load(images, same_files=not call.get("last_copy"))
+            self.watch.note(changed, self.made_at - (2 * SKEW_S if saved.get("outsider") else 0))  # a parent knows them
             self._fetch_kdat()
             self.stand_ins.end()  # of a restore that did not begin
             self.stand_ins.begin(images, saved["pids"])
@@ -246,6 +251,8 @@ class Restoring(JobCopy):
     def _resume(self, call: dict[str, Any]) -> None:
         self.carried.before_resume(self._clock())
         self._go_on(call)
+        if self.named and self.scratch.apart:
+            self.watch.add(self.named, NetworkMounts())
 
     def stand(self) -> None:
         """Hold a restored copy by ptrace when the order to resume is slow to come.

@@ -37,6 +37,7 @@ from omcore.shim.carried.descriptors import (
     epoll_sets,
     leases,
     named_pipes,
+    nfs_links,
     proc_files,
     terminal_files,
     waiting_callers,
@@ -88,6 +89,7 @@ class CarriedState:
         self._socket_names: socket_names.Names = {}
         self._namesakes: dict[str, int] = {}
         self._readers: list[named_pipes.Reader] = []
+        self._links: list[bytes] = []
         self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose call is mended when the job is resumed
 
@@ -122,6 +124,7 @@ class CarriedState:
     def fix_images(self, images: int, found: list[processes.Task]) -> None:
         """Correct the images that CRIU has written."""
         self.memory.correct_names(images, [task.pid for task in found])
+        self._links = nfs_links.make_unique(images)
         self._restarted = interrupted_calls.note(images, self.waits)
         stops.drop_continue(images)
         alarms.keep(images, [task.pid for task in found if not task.ended], self.frozen)
@@ -179,6 +182,7 @@ class CarriedState:
 
     def roll_back(self) -> None:
         """Undo what the dump, or the restore of a copy, has changed for the original."""
+        nfs_links.remove(self._links)
         reuse.give(self._reuse)
         socket_names.put_back(self._socket_names)
 
@@ -191,9 +195,11 @@ class CarriedState:
         early_signals.block(images, self._masks)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
         self._namesakes = socket_names.keep(self._socket_names)
+        self._links = nfs_links.prepare(images)
 
     def drop_copy(self) -> None:
         """Call when a restored copy has been killed."""
+        nfs_links.remove(self._links)
         socket_names.put_back(self._socket_names)
 
     def load(self, saved: dict[str, Any], clock: Clock) -> None:

@@ -86,7 +86,10 @@ def _lost_name(one: Difference, _: Surroundings) -> bool:
 
 
 def _renamed_by_nfs(one: Difference, _: Surroundings) -> bool:
-    return one.fact in _PATHS and "" != _nfs_inode(one.before) == _nfs_inode(one.after)
+    if one.fact not in _PATHS or not (before := _nfs_inode(one.before)):
+        return False
+    put_back = f"{os.stat(one.before).st_ino:016x}" if os.path.exists(one.before) else before  # by a restart
+    return _nfs_inode(one.after) in (before, put_back)
 
 
 def _nfs_inode(path: str) -> str:
@@ -200,7 +203,7 @@ TABLE = (
     ),
     Expected(
         "The last digits of the name `.nfs…` that NFS gives to a deleted file",
-        "Each node counts these names by itself. The digits before them, the inode, must be the same.",
+        "Each node counts these names by itself. The digits before them, the inode, must be that file's.",
         _renamed_by_nfs,
     ),
     Expected(

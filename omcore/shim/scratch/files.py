@@ -188,10 +188,15 @@ def named_by(pids: Iterable[int]) -> set[str]:
             continue  # it has ended
         for word in whole[:_MOST_WORDS]:
             if place_of(cwd) in PLACES or "/tmp/" in word or "/shm/" in word:
-                parts = (word, word.partition("=")[2], *word.translate(_BETWEEN_PATHS).split()[:_MOST_WORDS])
-                words.update(os.path.normpath(os.path.join(cwd, part)) for part in parts if part)
+                words.update(os.path.normpath(os.path.join(cwd, part)) for part in paths_in(word))
                 words.discard(cwd)
     return {path for path in words if place_of(path) in PLACES and not _of_the_login(path) and len(path) < _LONG_PATH}
+
+
+def paths_in(word: str) -> list[str]:
+    """The pieces of a word of a command line that may be paths."""
+    parts = (word, word.partition("=")[2], *word.translate(_BETWEEN_PATHS).split()[:_MOST_WORDS])
+    return [part for part in parts if part]
 
 
 def _of_the_login(path: str) -> bool:
