@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from omcore.errors import Refused
+from omcore.linux.network_mounts import NetworkMounts, refresh
 from omcore.recovery.closed_changes import first_written, was_appended_to, was_read_and_rewritten
 from omcore.recovery.directories import is_shared
 from omcore.recovery.inodes import Renamed, untouched
@@ -75,6 +76,8 @@ class Planner:
         for mount in saved.mounts if restart.same_node else ():
             if not (os.path.isdir(mount + "/.") and os.path.ismount(mount)):  # the dot wakes an automounter
                 raise Refused(f"{clean(mount, 200)} is not mounted.", "Mount it.")
+        mounts, known = NetworkMounts(), (file.path for file in (*self._listed(), *saved.closed, *saved.logs))
+        refresh(path for path in (*known, *saved.nodes, *saved.sizes) if mounts.kind_at(path))
         for path in (*(file.path for file in saved.files), *saved.directories):
             self._guard(path)
         steps = list(self._nodes())
@@ -314,6 +317,7 @@ class Planner:
     def _allow(self, step: Step) -> None:
         file, name = step.file, clean(step.file.path, 200)
         self._guard(file.path)
+        self._check_owners(file)
         if step.deed in ("cut", "replace"):
             now = self.now(file.path)
             opened = file.stamp is not None and os.stat(now).st_uid == os.geteuid() and file.mode & stat.S_IWUSR
@@ -330,6 +334,17 @@ class Planner:
         foreign = not self._own(file.path) and place_of(file.path) and file.content is not None
         if foreign and step.deed != "create" and not self.fits(step):
             raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
+
+    def _check_owners(self, file: Saved) -> None:
+        """After a reboot has emptied /tmp, anybody may have taken the names of the job's files and directories."""
+        nodes = self._saved.nodes
+        stamps = {path: nodes[path].stamp if path in nodes else None for path in reversed(above(file.path))}
+        for path, stamp in (stamps | {file.path: file.stamp}).items():
+            owner = stamp.uid if stamp else -1
+            judged = (owner >= 0 or place_of(path) not in ("", path)) and os.path.lexists(self.now(path))
+            if judged and os.lstat(self.now(path)).st_uid not in (owner, os.geteuid(), 0):
+                text = f"{clean(path, 200)} belongs to another user than at the checkpoint."
+                raise Refused(text, self._then("Have it moved away"))
 
     def _command(self, option: str = "") -> str:
         given = {"--as-is": self._restart.as_is, "--put-back": self._restart.put_back}

@@ -50,6 +50,11 @@ def test_one_users_checkpoints_leave_room_for_anothers() -> None:
     in_own_world(HERE, "a_small_disk", limited=True)
 
 
+@pytest.mark.long
+def test_no_file_is_put_back_into_what_another_user_has_made() -> None:
+    in_own_world(HERE, "taken_names", DISK, limited=True)
+
+
 @contextmanager
 def acting_as(uid: int) -> Iterator[None]:
     """The test has no more rights than the service."""
@@ -115,6 +120,28 @@ async def power_failures() -> None:
         await counts_on(Job(birch, job.id), work)
         await omview(birch, ANA, "kill", "sim")
         await until(lambda: not found(cedar.places.state, "checkpoints/*/*/"))
+
+
+async def taken_names() -> None:
+    async with system_cluster(ash={}) as (ash,):
+        work = private_directory()
+        script = "umask 77; exec 3<>$0/secret; echo secret >&3; echo ready; sleep 600"
+        job = await start(ash, ANA, "sim", "--restart", "ask", "--", "sh", "-c", script, str(work))
+        await until(lambda: job.lines)
+        await omview(ash, ANA, "checkpoint", "sim")
+        await ash.reboot()
+        await job.lost()
+        with acting_as(ANA):
+            (work / "secret").unlink()
+            work.rmdir()
+        with acting_as(BOB):
+            work.mkdir()
+            work.chmod(0o777)
+        await omview(ash, ANA, "restore", "--yes", "sim", fails="belongs to another user")
+        with acting_as(BOB):
+            work.rmdir()  # so it is empty
+        await omview(ash, ANA, "restore", "--yes", "sim")
+        await omview(ash, ANA, "kill", "sim")
 
 
 async def who_gets_them() -> None:
