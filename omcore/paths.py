@@ -118,14 +118,17 @@ def control_socket() -> Path:
     return find_paths().socket
 
 
-def host_tag(machine_id: Path = MACHINE_ID) -> str:
-    """A short name for this machine that another machine with the same home directory will not have."""
+def host_id(machine_id: Path = MACHINE_ID) -> str:
+    """This machine's ID, or else its name."""
     try:
-        identity = machine_id.read_text().strip()
+        return machine_id.read_text().strip() or socket.gethostname()
     except OSError:
-        identity = ""
-    identity = identity or socket.gethostname()
-    return blake2b(identity.encode(), digest_size=5, person=b"omview-host").hexdigest()
+        return socket.gethostname()
+
+
+def host_tag(machine_id: Path = MACHINE_ID) -> str:
+    """A short name for this machine in a home that many share; it does not give the ID away."""
+    return blake2b(host_id(machine_id).encode(), digest_size=5, person=b"omview-host").hexdigest()
 
 
 def make_private(path: Path) -> Path:

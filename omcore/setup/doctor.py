@@ -27,6 +27,7 @@ from omcore.paths import Paths, find_paths, is_taken, is_tmpfs, places_in_use, p
 from omcore.setup.doctor_network import network_lines, wants_passt
 from omcore.setup.doctor_ports import port_lines
 from omcore.setup.doctor_security import memory_lines
+from omcore.setup.doctor_site import site_lines
 from omcore.setup.doctor_trial import why_no_move
 from omcore.setup.node_map import map_lines
 from omcore.text import clean
@@ -59,6 +60,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
             ptrace_lines(),
             program_lines(),
             place_lines(places, in_use),
+            site_lines(in_use),
             port_lines(in_use),
             map_lines(in_use),
             network_lines(in_use),

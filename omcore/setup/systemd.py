@@ -20,9 +20,20 @@ import msgspec
 from omcore import paths
 from omcore.errors import NotTrusted, OmError, UsageError
 from omcore.linux import systemd
+from omcore.linux.network_mounts import refresh
 from omcore.pod.limits import SUBGROUP
 from omcore.setup.doctor_pods import CAPABILITIES
-from omcore.setup.systemd_unit import MARK, NAME, SUBGROUPS_FROM, command_line, system_unit, user_unit, with_subgroup
+from omcore.setup.systemd_unit import (
+    MARK,
+    NAME,
+    SUBGROUPS_FROM,
+    command_line,
+    hosts_of,
+    system_unit,
+    user_unit,
+    with_hosts,
+    with_subgroup,
+)
 
 SYSTEMD = systemd.BOOTED
 SYSTEM_UNITS = Path("/etc/systemd/system")
@@ -51,6 +62,7 @@ class Service:
     def text(self) -> str:
         """The text of the unit file, as this version writes it."""
         unit = system_unit(sys.executable, CAPABILITIES.values()) if self.system else user_unit(sys.executable)
+        unit = unit if self.system else with_hosts(unit, (_hosts(self.unit) or set()) | {paths.host_id()})
         return with_subgroup(unit, SUBGROUP) if _systemd_runs() and systemd.version() >= SUBGROUPS_FROM else unit
 
     # -- deeds
@@ -63,14 +75,7 @@ class Service:
             for path in (Path(sys.executable), SOURCES):
                 refuse_writable(path)
             offer_criu()
-        try:
-            self.unit.parent.mkdir(parents=True, exist_ok=True)
-            temporary = self.unit.with_suffix(".new")
-            temporary.write_text(self.text())
-            temporary.chmod(0o644)
-            temporary.replace(self.unit)
-        except OSError as error:
-            raise OmError(f"{self.unit} cannot be written: {error.strerror}.", "Is the disk full?") from error
+        self._write(self.text())
         self._systemctl("daemon-reload")
         self._systemctl("enable", NAME)
         self._systemctl("restart", NAME)
@@ -82,19 +87,23 @@ class Service:
 
     def remove(self) -> list[str]:
         """Stop the service and delete the unit; keys, settings and jobs stay.  Raises `OmError`."""
-        if not self.unit.exists():
+        if not _is_for_us(self.unit):
             return ["No service of omview is installed here."]
         self._refuse_foreign()
+        others = (_hosts(self.unit) or set()) - {paths.host_id()}  # they have the same home
         if _systemd_runs():
-            self._systemctl("disable", "--now", NAME)
-        self.unit.unlink()
+            self._systemctl(*(["stop"] if others else ["disable", "--now"]), NAME)
+        if others:
+            self._write(with_hosts(self.unit.read_text(errors="replace"), others))
+        else:
+            self.unit.unlink()
         if _systemd_runs():
             self._systemctl("daemon-reload")
         return ["The service is gone. Its keys and settings stay, and jobs go on until an engine finds them again."]
 
     def status(self) -> Status:
         """Report whether the unit is installed, up to date, and running."""
-        if not self.unit.exists():
+        if not _is_for_us(self.unit):
             return Status("No service of omview is installed here.", "omview service install")
         state = self._state() if _systemd_runs() else "no systemd runs here"
         current = self.unit.read_text(errors="replace") == self.text()
@@ -111,6 +120,16 @@ class Service:
         return wanted_s if self.system else systemd.leaving_s(wanted_s)
 
     # -- systemd
+
+    def _write(self, text: str) -> None:
+        try:
+            self.unit.parent.mkdir(parents=True, exist_ok=True)
+            temporary = self.unit.with_suffix(f".{paths.host_tag()}")
+            temporary.write_text(text)
+            temporary.chmod(0o644)
+            temporary.replace(self.unit)
+        except OSError as error:
+            raise OmError(f"{self.unit} cannot be written: {error.strerror}.", "Is the disk full?") from error
 
     def _need_systemd(self) -> None:
         if _systemd_runs():
@@ -150,6 +169,17 @@ def need_time(length_s: float) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             address = "\0" + place[1:] if place.startswith("@") else place
             sock.sendto(f"EXTEND_TIMEOUT_USEC={int((length_s + systemd.SPARE_S) * 1e6)}".encode(), address)
+
+
+def _hosts(unit: Path) -> set[str] | None:
+    """See `hosts_of`; None if there is no unit."""
+    refresh([str(unit)])
+    return hosts_of(unit.read_text(errors="replace")) if unit.exists() else None
+
+
+def _is_for_us(unit: Path) -> bool:
+    hosts = _hosts(unit)
+    return hosts is not None and (not hosts or paths.host_id() in hosts)
 
 
 def _systemd_runs() -> bool:
@@ -199,4 +229,4 @@ def offer_criu() -> None:
 
 def misses_boot() -> bool:
     """Test if this machine could start an engine at each boot, and has no service that does."""
-    return _systemd_runs() and not any((units / NAME).exists() for units in (SYSTEM_UNITS, _user_units()))
+    return _systemd_runs() and not any(_is_for_us(units / NAME) for units in (SYSTEM_UNITS, _user_units()))

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 MARK = "# Written by `omview service install`; `omview service remove` takes it away."
 NAME = "omview.service"
 SUBGROUPS_FROM = 254  # the version of systemd
+_HOST = "ConditionHost=|"
 
 _SYSTEM = """{mark}
 [Unit]
@@ -111,6 +112,17 @@ def user_unit(python: str) -> str:
 def with_subgroup(unit: str, name: str) -> str:
     """Have the engine start in a subgroup: a control group with processes of its own hands no limits on to guests."""
     return unit.replace("Delegate=yes\n", f"Delegate=yes\nDelegateSubgroup={name}\n")
+
+
+def hosts_of(unit: str) -> set[str]:
+    """Return the machine IDs on which a unit starts; none: it starts on every host that has this home."""
+    return {line.removeprefix(_HOST) for line in unit.splitlines() if line.startswith(_HOST)}
+
+
+def with_hosts(unit: str, hosts: Iterable[str]) -> str:
+    """Have a unit start on these hosts only."""
+    unit = "".join(line for line in unit.splitlines(keepends=True) if not line.startswith(_HOST))
+    return unit.replace("[Unit]\n", "[Unit]\n" + "".join(f"{_HOST}{host}\n" for host in sorted(hosts)), 1)
 
 
 def command_line(python: str, system: bool) -> str:

@@ -261,3 +261,17 @@ def test_a_program_that_somebody_else_may_change_is_no_service_of_roots(tmp_path
     link.symlink_to(program)
     with pytest.raises(NotTrusted, match="can be changed by user 1234"):
         refuse_writable(link)
+
+
+def test_hosts_with_one_home_have_the_service_each_for_itself(systemd, monkeypatch):
+    def on(host, command):
+        monkeypatch.setattr("omcore.paths.host_id", lambda *_: host)
+        return run_cli(["service", command, "--user"])
+
+    unit = systemd.parent / "config/systemd/user/omview.service"
+    assert [on("ash", "install"), on("birch", "status"), on("birch", "remove"), on("ash", "status")] == [0, 1, 0, 0]
+    assert [on("birch", "install"), on("ash", "remove"), on("ash", "status"), on("birch", "status")] == [0, 0, 1, 0]
+    assert [line for line in unit.read_text().splitlines() if "Host" in line] == ["ConditionHost=|birch"]
+    assert "disable" not in systemd.read_text()
+    assert on("birch", "remove") == 0
+    assert not unit.exists()

@@ -1,0 +1,116 @@
+"""Which paths the next node is told to look up again.  `make test-machines` shows the effect on real NFS."""
+
+import os
+import subprocess
+import time
+
+import pytest
+
+from omcore.checkpoint import shell_logs
+from omcore.linux import procfs, syscalls
+from omcore.linux.network_mounts import NetworkMounts
+from omcore.paths import find_paths
+from omcore.setup.doctor_site import site_lines
+from omcore.shim.caches import image, used
+from omcore.shim.caches.watch import SKEW_S, Watch
+from omcore.types import replace
+
+
+@pytest.fixture
+def share(tmp_path, monkeypatch):
+    """A local directory that the list of mounts calls NFS."""
+    (place := tmp_path.resolve() / "share").mkdir()
+    (place / "a/b").mkdir(parents=True)
+    lines = f"1 0 8:1 / / rw - ext4 disk rw\n2 1 0:9 / {place} rw - nfs4 server:/x rw,acdirmax=900,local_lock=all"
+    monkeypatch.setattr(procfs, "mounts", lambda *_: procfs.parse_mounts(lines.encode()))
+    return place
+
+
+@pytest.fixture
+def watch(share):
+    made = Watch()
+    made.add([str(share)], NetworkMounts())
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def images(tmp_path):
+    yield (fd := os.open(tmp_path, os.O_DIRECTORY))
+    os.close(fd)
+
+
+def test_only_what_changes_is_named_and_nothing_is_listed_again(share, watch, monkeypatch):
+    for name in ("kept", "grown", "gone"):
+        (share / "a/b" / name).touch()
+    assert str(share / "a/b/kept") in watch.changed()
+    since = time.time() + SKEW_S
+    subprocess.run(["sh", "-c", "echo >>grown; rm gone; : >new"], cwd=share / "a/b", check=True)
+    with monkeypatch.context() as patched:
+        patched.delattr(os, "scandir")
+        found = watch.changed(since)
+    assert set(found) == {str(share / "a/b" / name) for name in ("", "grown", "gone", "new")}
+
+
+@pytest.mark.parametrize("change", ["mkdir -p c/b", "mv a c", "mv a d; mv d c", "rm -r a; mkdir -p c/b"])
+def test_new_and_renamed_directories_are_followed(share, watch, change):
+    watch.changed()
+    subprocess.run(["sh", "-c", change], cwd=share, check=True)
+    watch.changed()
+    (share / "c/b/new").touch()
+    assert str(share / "c/b/new") in watch.changed()
+
+
+def test_without_inotify_the_directories_are_listed_again(share, watch, monkeypatch):
+    def refused():
+        raise OSError(24, "Too many open files")
+
+    monkeypatch.setattr(syscalls, "inotify", refused)
+    watch.changed()
+    (share / "a/b/new").touch()
+    assert str(share / "a/b/new") in watch.changed()
+
+
+def test_a_copy_takes_no_events_away(share, watch):
+    other = watch.copy()
+    (share / "a/new").touch()
+    assert str(share / "a/new") in set(other.changed()) & set(watch.changed())
+    other.close()
+
+
+def test_a_command_names_paths_that_are_not_there_yet(share):
+    found = used.by_command(
+        str(share.parent), ["sh", "-c", "cc /etc/x >share/log", "--out=share/a/x.o"], NetworkMounts()
+    )
+    assert found == [str(share / "log"), str(share / "a/x.o")]
+
+
+def test_the_next_node_asks_from_the_top_and_insists_on_the_open_file(share, images, monkeypatch):
+    with open(share / "log", "w"):
+        image.save(images, [os.getpid()], [str(share / "a/b/new"), "/etc/local"])
+    monkeypatch.setattr(syscalls, "revalidate", (asked := []).append)
+    image.load(images)
+    assert asked == list(map(str, [*reversed((share / "a/b/new").parents), share / "a/b/new", share / "log"]))
+    (share / "log").rename(share / "log.1")
+    (share / "log").touch()
+    with pytest.raises(OSError, match="another file has taken the name"):
+        image.load(images)
+    image.load(images, same_files=False)
+
+
+@pytest.mark.parametrize(
+    ("line", "log"),
+    [("echo >>log", "log"), ('date | tee -a "$OUT"', "$OUT"), ("echo >log 2>>/dev/null", ""), ("echo >> ../x", "")],
+)
+def test_a_script_that_appends_on_the_network_is_found(share, line, log):
+    (share / "script").write_text(f"echo; read x || exit; {line}\n")
+    with subprocess.Popen(["sh", "script"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+        shell.stdout.readline()
+        assert shell_logs.find([shell.pid]) == log
+
+
+def test_the_doctor_names_the_mount_and_what_is_in_the_way(share):
+    named, locks, state = site_lines(replace(find_paths(), state=share / "state"))
+    assert "nfs4 from server:/x" in named.text
+    assert "local_lock=all" in locks.text
+    assert "stalls" in state.text
