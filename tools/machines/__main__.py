@@ -3,20 +3,23 @@
 python -m tools.machines [--keep] [SCENE]...    --keep: machines stay as they are afterwards; the next run goes on there
 python -m tools.machines ssh m1 [COMMAND]       a shell, or a command, on one of them
 python -m tools.machines down                   end them, and forget their disks
+
+A run of all scenes that is interrupted leaves the machines, and the next one continues with the scene that was cut off.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 import time
 from collections.abc import Callable
 
-from tools.machines import qemu, scenes, service_scenes
+from tools.machines import nfs_scenes, qemu, scenes, service_scenes
 from tools.machines.ahead_scene import ahead
 
 Scene = Callable[[qemu.Machine, qemu.Machine], None]
-SCENES: tuple[Scene, ...] = (*scenes.SCENES, ahead, *service_scenes.SCENES)
+SCENES: tuple[Scene, ...] = (*scenes.SCENES, ahead, *service_scenes.SCENES, *nfs_scenes.SCENES)
 
 
 def main(words: list[str]) -> int:
@@ -31,18 +34,21 @@ def main(words: list[str]) -> int:
     if unknown := names - {scene.__name__ for scene in SCENES}:
         known = " ".join(scene.__name__ for scene in SCENES)
         raise SystemExit(f"there is no scene {' '.join(sorted(unknown))}; there are: {known}")
-    failed = 0
-    try:
-        began = time.monotonic()
-        first, second = qemu.up(2)
-        print(f"ok    {time.monotonic() - began:5.0f} s  two machines are up", flush=True)
-        for scene in SCENES:
-            if not names or scene.__name__ in names:
-                failed += not passes(scene, first, second)
-    finally:
-        if not keep:
-            qemu.down()
-    return min(1, failed)
+    began = time.monotonic()
+    first, second = qemu.up(2)
+    print(f"ok    {time.monotonic() - began:5.0f} s  two machines are up", flush=True)
+    note = first.folder / "scenes.json"  # it goes with the disks
+    passed: dict[str, bool] = json.loads(note.read_text()) if note.exists() and not names else {}
+    for scene in SCENES:
+        if (name := scene.__name__) in passed:
+            print(f"{'ok  ' if passed[name] else 'FAIL'}  earlier  {scene.__doc__}", flush=True)
+        elif not names or name in names:
+            passed[name] = passes(scene, first, second)
+            if not names:
+                note.write_text(json.dumps(passed))
+    if not keep:
+        qemu.down()
+    return 0 if all(passed.values()) else 1
 
 
 def passes(scene: Scene, first: qemu.Machine, second: qemu.Machine) -> bool:
@@ -57,4 +63,7 @@ def passes(scene: Scene, first: qemu.Machine, second: qemu.Machine) -> bool:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit("The machines still run. Run this again to continue, or end them: python -m tools.machines down")

@@ -1,0 +1,141 @@
+"""What two whole machines must be able to do for bea, whose home and data are on NFS.  m1 is the server too."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from tools.machines.installed import install
+from tools.machines.qemu import Machine
+from tools.machines.scenes import OMVIEW, Cluster, until
+
+FOLDER = "/opt/omview-bea"
+PROGRAM = f"{FOLDER}/bin/omview"
+JOBS = Path(__file__).with_name("nfs_jobs.py")
+ACCOUNT = "id bea || useradd --no-log-init --uid 250001 --home /nfs/home/bea --shell /bin/bash bea"
+SERVE = """set -e
+mkdir -p /srv/{3,4.2,auto,home/bea/.local/share/omview}
+cp -a /home/ana/.ssh /srv/home/bea; cp -a /var/cache/omview/criu /srv/home/bea/.local/share/omview
+chown -R bea: /srv/{3,4.2,auto,home/bea}; echo late >/srv/auto/file
+printf '/srv/%s 10.99.0.0/24(rw,sync,root_squash,no_subtree_check)\\n' 3 4.2 auto home >/etc/exports
+systemctl start nfs-server; exportfs -r; echo Y >/proc/fs/nfsd/v4_end_grace || true
+"""
+# An emulated move can outlast the usual minute for which a client trusts its cache.
+MOUNT = """set -e
+mkdir -p /nfs/{3,4.2,home}; mountpoint -q /nfs/home || mount m1:/srv/home /nfs/home
+for v in 3 4.2; do mountpoint -q /nfs/$v || mount -o vers=$v,actimeo=900,nosharecache m1:/srv/$v /nfs/$v; done
+echo '/auto /etc/auto.lab' >/etc/auto.master; echo 'data m1:/srv/auto' >/etc/auto.lab; systemctl restart autofs
+loginctl enable-linger bea
+"""
+
+
+class Work(Cluster):
+    """bea's commands in a new directory on one version of NFS; its name is that of her job."""
+
+    def __init__(self, first: Machine, second: Machine, version: str) -> None:
+        self.name = f"job{time.time_ns() // 10**6 % 10**8}"
+        self.place, self.at_server = f"/nfs/{version}/{self.name}", f"/srv/{version}/{self.name}"
+        second.tries(f"test -e {self.place}; test -e {self.place}", "bea")  # its cache now says that there is none
+        first.run(f"mkdir {self.place}", "bea")
+        super().__init__(first, second, f"cd {self.place} && {PROGRAM}", "bea")
+
+    def start(self, program: str, options: str = "") -> str:
+        """Start a program of `nfs_jobs.py`; returns its first words."""
+        self.say(f"run --detach --name {self.name} {options} -- python3 -S {FOLDER}/{JOBS.name} {program}")
+        return self.hear("ready")
+
+    def hear(self, word: str) -> str:
+        """Wait until the job has printed this; returns all that it has."""
+        said = ""
+
+        def over() -> bool:
+            nonlocal said
+            said = self.tries(f"logs {self.name}")[1]
+            return word in said.split() or "Error" in said
+
+        until(f"the job says {word}", over)
+        assert word in said.split(), said
+        return said
+
+    def names(self) -> list[str]:
+        """What the server has in the directory."""
+        return self.first.run(f"ls -A {self.at_server}", "root").split()
+
+
+def nfs(first: Machine, second: Machine) -> None:
+    """with one home on NFS, a user's service starts and stops on the host where she says so, and on no other"""
+    for machine in (first, second):
+        machine.tries(f"{OMVIEW} serve --stop; ~/.local/bin/omview serve --stop; sudo systemctl disable --now omview")
+        machine.run(f"{ACCOUNT}; rm -rf {FOLDER}", "root")
+        install(machine, FOLDER, "root")
+        machine.run(f"cat >{FOLDER}/{JOBS.name}", "root", JOBS.read_text())
+        machine.run(SERVE * (machine is first) + MOUNT, "root")
+    bea = Cluster(first, second, PROGRAM, "bea")
+    starts = "systemctl --user daemon-reload; systemctl --user restart omview; systemctl --user is-active omview"
+    bea.say("service install", second)
+    assert first.tries(starts, "bea")[0]
+    bea.say("service install")
+    bea.say("service remove", second)
+    assert second.tries(starts, "bea")[0]
+    first.run(f"{starts} && systemctl --user is-enabled omview", "bea")
+    bea.say("service install", second)
+    second.run(f"{PROGRAM} join -", "bea", bea.say("invite").split()[-1])
+    until("both hear each other", lambda: bea.say("nodes --json").count('"up"') == 2)
+
+
+def names(first: Machine, second: Machine) -> None:
+    """NFS 3 and 4.2: back home a job sees the names that it changed elsewhere, and checkpoints leave nothing behind"""
+    for version in ("4.2", "3"):
+        bea = Work(first, second, version)
+        bea.start("whole", "--checkpoint 1h")
+        bea.say(f"checkpoint {bea.name}")
+        bea.say(f"migrate {bea.name} m2")
+        bea.hear("changed")
+        bea.say(f"migrate {bea.name} m1")
+        bea.hear("right")
+        assert (found := bea.names()) == ["build", "mapped"], found
+
+
+def results(first: Machine, second: Machine) -> None:
+    """NFS 3 and 4.2: a parent sees the files of its part at once, and make those of a recipe that ran on m2"""
+    for version in ("4.2", "3"):
+        bea = Work(first, second, version)
+        bea.say(f"migrate {bea.name}/{bea.start('parent').split()[-1]} m2")
+        bea.hear("right")
+        rules = f"all: lib/made\n\tcat $<\nlib/made:\n\t{PROGRAM} run --on m2 -- sh -c 'uname -n >$@'\n"
+        said = first.run(f"cd {bea.place}; mkdir lib; cat >Makefile; ls lib/made; make -s </dev/null", "bea", rules)
+        assert said == "m2\n", said
+
+
+def deleted(first: Machine, second: Machine) -> None:
+    """a job resumes from its checkpoint with a file that was deleted on NFS, and has been closed since"""
+    bea = Work(first, second, "4.2")
+    bea.start("restarted", "--checkpoint 1h --on m2")
+    bea.say(f"checkpoint {bea.name}")
+    first.run(f"touch {bea.place}/close", "bea")
+    bea.hear("closed")
+    assert (found := bea.names()) == ["close"], found
+    second.cut()
+    first.run(f"touch {bea.place}/end", "bea")
+    try:
+        until("the job is doubtful", lambda: "may be lost" in bea.say("jobs"))
+        bea.say(f"restore {bea.name} --yes")
+        bea.hear("right")
+    finally:
+        second.start()
+        second.wait()
+        second.run(MOUNT, "root")
+        bea.say("service install", second)
+
+
+def automount(first: Machine, second: Machine) -> None:
+    """a job opens a share that the automounter mounts for it, moves with that file open, and opens another there"""
+    bea = Work(first, second, "4.2")
+    script = "exec 3</auto/data/file; echo ready; until [ $(uname -n) = m2 ]; do sleep 1; done; cmp - /auto/data/* <&3"
+    bea.say(f"run --detach --name {bea.name} -- sh -c '{script} && echo right || echo Error'")
+    bea.hear("ready")
+    bea.say(f"migrate {bea.name} m2")
+    bea.hear("right")
+
+
+SCENES = (nfs, names, results, automount, deleted)
