@@ -24,10 +24,10 @@ from omcore.checkpoint.job_facts import Findings, OpenFile
 from omcore.checkpoint.priorities import Asked
 from omcore.linux import io_uring
 from omcore.linux.memory import ARCSTATS, available_bytes
-from omcore.linux.network_mounts import refresh
 from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
+from omcore.shim.caches.network_mounts import refresh
 from omcore.text import clean
 from omcore.types import Check, Machine, replace
 

@@ -11,7 +11,8 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from omcore.linux import network_mounts, procfs
+from omcore.linux import procfs
+from omcore.shim.caches import network_mounts
 from omcore.shim.scratch.files import place_of
 
 _NO_FILES = ("/dev/zero", "/SYSV", "/anon_hugepage")  # `shared_memory.py` finds who shares these

@@ -12,8 +12,8 @@ import re
 from collections.abc import Iterable, Iterator
 
 from omcore.linux import procfs
-from omcore.linux.network_mounts import NetworkMounts
 from omcore.linux.proc import read_bytes
+from omcore.shim.caches.network_mounts import NetworkMounts
 
 _SHELLS = ("sh", "ash", "dash", "bash", "zsh", "ksh", "ksh93", "mksh", "csh", "tcsh", "fish", "busybox")
 _APPENDS = re.compile(r"""(?:>>|\btee\s+(?:-a|--append)\s)\s*([^\0\s;&|()<>]{1,4096})""")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from omcore.linux import network_mounts, procfs
+from omcore.linux import procfs
+from omcore.shim.caches import network_mounts
 
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 

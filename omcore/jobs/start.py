@@ -24,11 +24,11 @@ from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
-from omcore.linux.network_mounts import refresh
 from omcore.linux.user_name import user_name
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import Launch, Launched
 from omcore.runtime.handlers import Handlers
+from omcore.shim.caches.network_mounts import refresh
 from omcore.text import clean
 from omcore.types import (
     Account,

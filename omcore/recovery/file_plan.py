@@ -15,12 +15,12 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from omcore.errors import Refused
-from omcore.linux.network_mounts import NetworkMounts, refresh
 from omcore.recovery.closed_changes import first_written, was_appended_to, was_read_and_rewritten
 from omcore.recovery.directories import is_shared
 from omcore.recovery.inodes import Renamed, untouched
 from omcore.recovery.open_files import writers
 from omcore.recovery.saved_files import Node, Saved, SavedFiles, Stamp, above, content_of, digest_of, tail_of
+from omcore.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.shim.scratch.files import place_of
 from omcore.text import clean
 

@@ -6,8 +6,8 @@ import os
 from collections.abc import Iterator
 
 from omcore.linux import procfs
-from omcore.linux.network_mounts import NetworkMounts
 from omcore.paths import Paths
+from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.text import clean
 from omcore.types import DoctorLine
 

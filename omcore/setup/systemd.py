@@ -20,7 +20,6 @@ import msgspec
 from omcore import paths
 from omcore.errors import NotTrusted, OmError, UsageError
 from omcore.linux import systemd
-from omcore.linux.network_mounts import refresh
 from omcore.pod.limits import SUBGROUP
 from omcore.setup.doctor_pods import CAPABILITIES
 from omcore.setup.systemd_unit import (
@@ -34,6 +33,7 @@ from omcore.setup.systemd_unit import (
     with_hosts,
     with_subgroup,
 )
+from omcore.shim.caches.network_mounts import refresh
 
 SYSTEMD = systemd.BOOTED
 SYSTEM_UNITS = Path("/etc/systemd/system")

@@ -18,11 +18,11 @@ import termios
 import time
 
 from omcore.linux import ptrace
-from omcore.linux.network_mounts import NetworkMounts, refresh
 from omcore.shim import exec, network, part, processes, tap
 from omcore.shim.ahead import memory
 from omcore.shim.caches import image as network_paths
 from omcore.shim.caches import used
+from omcore.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.shim.carried import listings
 from omcore.shim.carried.memory import criu_calls
 from omcore.shim.dump import Dumping

@@ -6,7 +6,6 @@ import os
 import sys
 import time
 
-from omcore.linux.network_mounts import NetworkMounts
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim import processes
@@ -14,6 +13,7 @@ from omcore.shim.ahead.fill import Store
 from omcore.shim.ahead.rounds import Rounds
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.caches import used
+from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.shim.caches.watch import Watch
 from omcore.shim.carried import (
     both_ends,

@@ -7,10 +7,10 @@ import sys
 
 from omcore import faults
 from omcore.linux import ptrace
-from omcore.linux.network_mounts import NetworkMounts
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
 from omcore.shim.caches import image as network_paths
+from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.shim.caches.watch import SKEW_S
 from omcore.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
 from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files

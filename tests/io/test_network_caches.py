@@ -8,10 +8,10 @@ import pytest
 
 from omcore.checkpoint import shell_logs
 from omcore.linux import procfs, syscalls
-from omcore.linux.network_mounts import NetworkMounts
 from omcore.paths import find_paths
 from omcore.setup.doctor_site import site_lines
 from omcore.shim.caches import image, used
+from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.shim.caches.watch import SKEW_S, Watch
 from omcore.types import replace
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 import os
 
-from omcore.linux.network_mounts import NetworkMounts, refresh
 from omcore.protocol.frames import pack, unpack
 from omcore.shim import images as podimages
 from omcore.shim.caches import used
+from omcore.shim.caches.network_mounts import NetworkMounts, refresh
 
 FILE = "network-paths.img"
 MOST_PATHS = 20_000
@@ -24,7 +24,6 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
     if not (mounts := NetworkMounts()):
         return 0
     held = used.held(pids, mounts)
-    refresh(held)  # this sends the server what the job has written
     numbered = [path for path in held if same_files and mounts.kind_at(path) in _ONE_NUMBERING]
     saved = {
         "held": list(map(os.fsencode, held)),

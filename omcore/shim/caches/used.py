@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.linux import procfs
-from omcore.linux.network_mounts import NetworkMounts
+from omcore.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.shim.scratch.files import paths_in
 
 TYPE_CHECKING = False
@@ -39,8 +39,13 @@ def by_processes(pids: list[int], mounts: NetworkMounts) -> list[str]:
 
 
 def held(pids: list[int], mounts: NetworkMounts) -> dict[str, int]:
-    """The inode of each file that these stopped processes have open or mapped; raises OSError."""
-    found = {one.path: one.inode for pid in pids for one in procfs.maps(pid)}
+    """The inode of each file that these stopped processes have open or mapped; raises OSError.
+
+    To be asked for a file's times makes a client send what was written to it, so the server has that afterwards.
+    """
+    mapped = [one for pid in pids for one in procfs.maps(pid)]
+    refresh(one.path for one in mapped if one.shared and mounts.kind_at(one.path))
+    found = {one.path: one.inode for one in mapped}
     for pid, fd, link in procfs.descriptors(pids):
         if mounts.kind_at(link):
             found[link] = os.stat(f"/proc/{pid}/fd/{fd}").st_ino

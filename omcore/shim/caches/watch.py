@@ -11,7 +11,7 @@ import struct
 import time
 
 from omcore.linux import syscalls
-from omcore.linux.network_mounts import NetworkMounts
+from omcore.shim.caches.network_mounts import NetworkMounts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
