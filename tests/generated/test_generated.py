@@ -89,6 +89,8 @@ FOUND = (
     "/ fork b bare; /b nameless 11 work 20487 6; /b map_file 8 1 shared rx 11 1; move node2 plain; part /b node3",
     "/ create 11 tmp/a rw 20487 6; / map_file 9 4 shared rx 11 0; move node3 lazy",
     "/ map_anonymous 7 4 private 1; / lock_page 8; / fork b inheriting; /b lock_page 8; move node2 plain",
+    "/ listen 14 work/b datagram; / remove work/b; / listen 12 work/b datagram; / close 12; rollback node1 killed",
+    "/ listen 14 work/b stream; / remove work/b; / listen 12 work/b stream; / close 12; move node2 plain",
 )
 """Cases that once showed a fault, and that no other test has."""
 

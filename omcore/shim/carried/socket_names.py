@@ -5,7 +5,8 @@ be reached again, because a socket is bound for good.  So the destination first 
 back renames it again, and a copy that resumes deletes it.
 
 CRIU also deletes the file of a connection whose listener is closed or is another program's, and binds nothing in its
-place.  Such a file gets its name back in either case.
+place.  It does the same to a newer socket that has taken a deleted name.  Such a file gets its name back
+in either case.
 """
 
 from __future__ import annotations
@@ -21,26 +22,26 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_NAME, _DIRECTORY, _DELETED = 11, 14, 15  # of unix_sk_entry in images/sk-unix.proto
+_NAME, _DIRECTORY = 11, 14  # of unix_sk_entry in images/sk-unix.proto
 
 Names = dict[str, int]
 """The inode number of each socket file, by its path."""
 
 
 def look(images: int, pids: list[int]) -> Names:
-    """The files that still lead to the sockets of these dumped processes; raises OSError or ValueError."""
+    """The files that have the names of the sockets of these dumped processes; raises OSError or ValueError."""
     if not any(link.startswith("socket:") for _, _, link in procfs.descriptors(pids)):
         return {}
     names = {}
     for file in podimages.entries(images, "files.img"):
         entry = podimages.unix_socket(file)
         name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
-        if name and not entry.get(_DELETED):
+        if name:
             path = os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name))
             try:
                 names[path] = os.lstat(path).st_ino
             except OSError:
-                continue  # deleted just now
+                continue  # it was deleted
     return names
 
 
@@ -65,8 +66,9 @@ def keep(names: Names) -> dict[str, int]:
     return others
 
 
-def make_again(others: dict[str, int]) -> None:
-    """After a restore: replace those of the other files that CRIU has only deleted; raises OSError."""
+def make_again(names: Names, others: dict[str, int]) -> None:
+    """After a restore: give back the names to which CRIU has bound nothing; raises OSError."""
+    put_back({path: inode for path, inode in names.items() if not os.path.lexists(path)})
     for path, mode in others.items():
         if not os.path.lexists(path):
             os.mknod(path, mode)

@@ -224,7 +224,7 @@ class CarriedState:
         early_signals.unblock(self._masks)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
-        socket_names.make_again(self._namesakes)
+        socket_names.make_again(self._socket_names, self._namesakes)
         self.reports.give()
         deleted_files.give(self._attributes)
         leases.break_again(self._leases)
