@@ -50,6 +50,9 @@ _ITIMERSPEC, _SECOND, _TFD_IOC_SET_TICKS = struct.Struct("4q"), 10**9, 0x4008540
 _AF_UNIX, _SOCK_STREAM = 1, 1
 _KCMP = {"x86_64": 312, "aarch64": 272}
 _IOPRIO = {"x86_64": (251, 252), "aarch64": (30, 31)}  # ioprio_set, ioprio_get
+SIGNALS_OF_LIBC = (32, 33)
+"""The C library refuses to read or set these, but its posix_spawn() leaves them ignored."""
+_SIGACTION = {"x86_64": 13, "aarch64": 134}
 _GETDENTS = {"x86_64": 217, "aarch64": 61}
 _PIDFD_GETFD = 438  # the same number on every architecture
 _PUNCH_HOLE = 3
@@ -254,6 +257,9 @@ def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) 
         _libc.signal(number, ctypes.c_void_p(number in ignored))  # SIG_IGN is 1, SIG_DFL is 0
         if number in blocked:
             _libc.sigaddset(mask, number)
+    for number in SIGNALS_OF_LIBC:
+        action = struct.pack("4Q", number in ignored, 0, 0, 0)
+        _libc.syscall(_SIGACTION.get(os.uname().machine, -1), number, action, None, ctypes.c_size_t(8))
     _check(_libc.sigprocmask(_SIG_SETMASK, mask, None))
 
 

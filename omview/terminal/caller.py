@@ -17,6 +17,7 @@ import msgspec
 from omcore.errors import UsageError
 from omcore.linux import procfs, thread_settings
 from omcore.linux.raw_terminal import foreground
+from omcore.linux.syscalls import SIGNALS_OF_LIBC
 from omcore.types import RunSpec
 
 LIMITS = range(16)
@@ -92,6 +93,8 @@ def _ignored() -> tuple[int, ...]:
     """
     found = {int(number) for number in signal.valid_signals() if signal.getsignal(number) is signal.SIG_IGN}
     found.difference_update(IGNORED_BY_PYTHON)
+    own = int(procfs.status_or_empty("self").get("SigIgn", "0"), 16)
+    found.update(number for number in SIGNALS_OF_LIBC if own >> (number - 1) & 1)
     if is_shell(os.getppid()):
         with contextlib.suppress(OSError):
             mask = int(procfs.status(os.getppid())["SigIgn"], 16)
