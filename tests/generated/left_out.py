@@ -9,7 +9,7 @@ from tests.generated.steps import child_of, is_operation, process_of, traits, wi
 def comparable(steps):
     """The steps without those that the rules below leave out."""
     kept = _without_what_a_restart_cannot_repeat(_without_unseen_state_of_timers(steps))
-    kept = _without_lazy_moves_of_keys(kept)
+    kept = _with_one_connection_over_a_restart(_without_lazy_moves_of_keys(kept))
     for rule in (_faults_of_parts_not_fixed_yet, _what_is_different_for_a_part):
         kept = [step for step, left, leaving in _with_parts(kept) if not (leaving and rule(step, left, leaving, kept))]
     return kept
@@ -74,6 +74,13 @@ def _without_lazy_moves_of_keys(steps):
     if not any(step[1:2] == ("key_allocate",) for step in steps):
         return steps
     return [(*step[:2], "plain") if step[0] == "move" and step[2] == "lazy" else step for step in steps]
+
+
+def _with_one_connection_over_a_restart(steps):
+    """docs/checkpoints.md: if one TCP connection has no other end in the job, a restart resets all of them."""
+    last = max((at for at, step in enumerate(steps) if step == ("restart",)), default=0)
+    further = [at for at, step in enumerate(steps[:last]) if step[1:2] == ("tcp_pair",)][1:]
+    return [step for at, step in enumerate(steps) if at not in further]
 
 
 def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
