@@ -25,7 +25,7 @@ from omcore.shim.carried import (
     tcp,
     tcp_windows,
 )
-from omcore.shim.carried.descriptors import terminal_files
+from omcore.shim.carried.descriptors import proc_reads, terminal_files
 from omcore.shim.carried.memory import criu_calls, stand_ins, system_v
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
@@ -173,7 +173,7 @@ class Dumping(JobCopy):
             self._give_back_rings()
             self._wake(self._tasks())
             self.phase = "running"
-            passing = isinstance(error, (loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut))
+            passing = isinstance(error, (loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut, proc_reads.HalfRead))
             hint = "Try again in a moment." if passing else ""
             self._answer(work.call, ok=False, text=f"its image cannot be finished: {error}", hint=hint, log="")
             return

@@ -62,7 +62,12 @@ ROWS = (
         HELD,
     ),
     carried((), "a lease that is being broken; its time to give way starts again", state("leases")),
-    changed("fd kernel", "open files of `/proc` and `/sys`", "They are opened again, and show the new node.", HELD),
+    changed(
+        "fd kernel",
+        "open files of `/proc` and `/sys`",
+        "They are opened again, and show the new node. A move that meets a reading of `/proc` is tried again.",
+        HELD,
+    ),
     changed(
         (),
         "an epoll event that was reported, and whose file is still ready",

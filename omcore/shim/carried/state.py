@@ -39,6 +39,7 @@ from omcore.shim.carried.descriptors import (
     named_pipes,
     nfs_links,
     proc_files,
+    proc_reads,
     terminal_files,
     waiting_callers,
 )
@@ -90,6 +91,7 @@ class CarriedState:
         self._namesakes: dict[str, int] = {}
         self._readers: list[named_pipes.Reader] = []
         self._links: list[bytes] = []
+        self._positions: proc_reads.Positions = set()
         self._starts: Any = {}
         self._restarted: list[int] = []  # threads whose call is mended when the job is resumed
 
@@ -103,6 +105,7 @@ class CarriedState:
         self._timer_fds = timers.find(pids)
         self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
         self.reports.collect(found)
+        self._positions = proc_reads.at_rest(found)
         self.trapless = ignored_traps.find(pids)
 
     def prepare_images(self, images: int, found: list[processes.Task]) -> None:
@@ -173,6 +176,7 @@ class CarriedState:
             "starts": start_times.look(self.root, pids),
             **self.memory.save(images, self._original.mappings(found), self.frozen),
         }
+        proc_reads.check(found, self._positions)  # last: the steps above also mend what CRIU did to the original
         state |= own
         state |= _finished_connections(found, state)
         if state["unreadable"]:
