@@ -444,8 +444,8 @@ print(n, [fd == v for fd, _ in first], [fd == r for fd, _ in second])
         "a timer that runs out after the move",
         """
 fd = libc.timerfd_create(1, 0)
-libc.timerfd_settime(fd, 0, struct.pack("4q", 0, 0, 2, 0), None)
-began = time.monotonic(); up(); count = struct.unpack("Q", os.read(fd, 8))[0]; took = time.monotonic() - began
+began = time.monotonic(); libc.timerfd_settime(fd, 0, struct.pack("4q", 0, 0, 2, 0), None)
+up(); count = struct.unpack("Q", os.read(fd, 8))[0]; took = time.monotonic() - began
 print(count, took >= 1.9)
 """,
         "1 True\n",
