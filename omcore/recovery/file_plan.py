@@ -89,6 +89,8 @@ class Planner:
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
         steps += self._closed_files()
+        for path in saved.sockets:
+            self._check_socket(path, steps)
         for step in steps:
             self._allow(step)
         return steps
@@ -146,6 +148,16 @@ class Planner:
         if (node.partial or lacking) and not (self._restart.as_is or place_of(path)):
             text = f"{name} is gone, with files that were closed and are not in the checkpoint."
             raise Refused(text, f"Put it back; or, if the job needs none of them: {self._command('--as-is')}")
+
+    def _check_socket(self, path: str, steps: list[Step]) -> None:
+        """CRIU binds over an old socket, but over nothing else, and makes no directory for it."""
+        now, directory = self.now(path), os.path.dirname(path)
+        freed = any(path == (step.file.path if step.deed == "remove" else step.source) for step in steps)
+        if os.path.lexists(now) and not stat.S_ISSOCK(os.lstat(now).st_mode) and not freed:
+            raise Refused(f"{clean(path, 200)} was its socket, and is another file now.", self._then("Move it away"))
+        made = directory in self._made or directory in self._saved.directories
+        if not (made or os.path.isdir(self.now(directory))):
+            raise Refused(f"{clean(directory, 200)}, where it had a socket, is gone.", self._then("Make it"))
 
     # -- files
 

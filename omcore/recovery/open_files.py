@@ -25,6 +25,7 @@ from omcore.recovery.directories import Directories, is_shared
 from omcore.recovery.inodes import stamp_of
 from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Use, content_of, copy, summary, tail_of
 from omcore.recovery.spares import SYSTEM, Spares, is_installed, with_digest
+from omcore.shim.images import read_relay
 from omcore.shim.scratch.files import PLACES, RUN, leased_by, place_of
 from omcore.text import clean, mib
 from omcore.types import replace
@@ -66,6 +67,7 @@ class Found(msgspec.Struct, frozen=True):
     programs: tuple[str, ...] = ()
     searched: tuple[str, ...] = ()
     sizes: dict[str, int | None] = {}
+    sockets: tuple[str, ...] = ()
 
 
 class Volumes(msgspec.Struct, frozen=True):
@@ -90,6 +92,7 @@ def save(job: Saving, images: int) -> Found:
     """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
     files = OpenFiles(job, path_of(images))
     files.save()
+    files.note_sockets(read_relay(images).get("socket_names", ()))
     return files.found
 
 
@@ -110,7 +113,7 @@ def finish(found: Found, images: int) -> bytes:
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
     logs = _own_logs(found, common, path_of(images))
     saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed, logs)
-    saved = replace(saved, searched=found.searched, sizes=found.sizes, programs=found.programs)
+    saved = replace(saved, searched=found.searched, sizes=found.sizes, programs=found.programs, sockets=found.sockets)
     (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
     for directory in (*directories, *{os.path.dirname(one.path) for one in logs}):
@@ -172,6 +175,11 @@ class OpenFiles:
                         self.found.modes[path] = os.stat(self._root + path).st_mode
         self.found = self._with_logs(pids, uses.keys())
         self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
+
+    def note_sockets(self, names: Iterable[str]) -> None:
+        """Note those names of the job's unix sockets that still lead to one."""
+        bound = (path for path in names if not self._outside(path) and Path(self._root + path).is_socket())
+        self.found = replace(self.found, sockets=tuple(bound))
 
     def _with_logs(self, pids: list[int], opened: Container[str]) -> Found:
         found, job = self.found, self.found.job

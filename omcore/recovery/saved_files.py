@@ -71,12 +71,14 @@ class SavedFiles(msgspec.Struct, frozen=True):
     searched: tuple[str, ...] = ()  # these three: see `Candidates`; they are of use only with the images
     sizes: dict[str, int | None] = {}
     programs: tuple[str, ...] = ()
+    sockets: tuple[str, ...] = ()  # paths to which the restore binds
 
 
 def summary(saved: SavedFiles) -> bytes:
     """Pack as much of the list as a message has room for."""
     saved = replace(saved, searched=(), sizes={}, programs=())
     most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
+    most = max(most, len(saved.sockets))
     while len(packed := pack(saved)) > SUMMARY_BYTES:
         if not (most := most * 3 // 4):
             return b""
@@ -85,7 +87,7 @@ def summary(saved: SavedFiles) -> bytes:
         needed = sorted(nodes.items(), key=lambda item: (not item[1].held, item[0].count("/")))[:most]
         inputs, closed = (saved.inputs or ())[:most], saved.closed[:most]
         saved = replace(saved, files=saved.files[:most], inputs=inputs, nodes=dict(needed), closed=closed)
-        saved = replace(saved, logs=saved.logs[:most])
+        saved = replace(saved, logs=saved.logs[:most], sockets=saved.sockets[:most])
     return packed
 
 

@@ -289,3 +289,21 @@ async def test_results_and_the_files_of_neighbours_do_not_hold_a_restart_up(ash,
     assert (await listed(job)).goes_on == ("ash",)
     await job.restore()
     assert (work / "deep/neighbour/steps.log").read_text() == "a\nb\n"
+
+
+@pytest.mark.slow
+@pytest.mark.criu
+async def test_the_listing_knows_what_keeps_a_socket_from_its_name(ash, work):
+    (name := work / "run/socket").parent.mkdir()
+    job = await Job.start(ash, work, f"import socket; s = socket.socket(1, 2); s.bind({str(name)!r})", restart="ask")
+    await job.checkpoint()
+    await power_failure(job)
+    name.unlink()
+    name.touch()
+    await refused(job, "was its socket")
+    name.unlink()
+    name.parent.rmdir()
+    await refused(job, "where it had a socket")
+    name.parent.mkdir()
+    await job.restore()
+    assert await job.do("s.sendto(b'a', s.getsockname()), s.recv(1)") == "(1, b'a')"
