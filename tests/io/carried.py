@@ -99,7 +99,7 @@ ways = {
     "futex": lambda: libc.syscall(202, ctypes.byref(word), 128, 0, span(), None, 0),
     "sigtimedwait": lambda: libc.sigtimedwait(signals, None, span()),
 }
-WHOLE = "futex", "sigtimedwait"  # begin anew: their time is in memory, which is the program's
+WHOLE = ("futex",)  # begins anew
 wrong = []
 def sleep(name):
     until = time.monotonic() + LENGTH

@@ -40,7 +40,7 @@ _READV, _SENDFILE, _CONNECT, _IO_GETEVENTS, _SPLICE, _RECVMMSG, _SENDMMSG = 19, 
 _RECEIVING = (_READ, _READV, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4, _RECVMMSG)
 _OF_SOCKETS = (*_RECEIVING, *short_calls.WRITES, _SENDFILE, _CONNECT, _SPLICE, _SENDMMSG)
 """Calls that return EINTR after a stop only if their socket has a timeout."""
-_PLAIN = (*_OF_SOCKETS, _SEMOP, _SIGTIMEDWAIT, _SEMTIMEDOP, _IO_GETEVENTS, _IO_URING_ENTER)
+_PLAIN = (*_OF_SOCKETS, _SEMOP, _IO_GETEVENTS, _IO_URING_ENTER)
 """Calls that are restarted with unchanged arguments."""
 _UNTIL_SIGNAL = (23, 34, 69, 70, 130, _POLL, _CLOCK_NANOSLEEP, 270, 271, 333)
 """Calls that any handler ends: select, pause, msgsnd, msgrcv, sigsuspend, pselect, ppoll and io_pgetevents too."""
@@ -49,12 +49,13 @@ _RESTARTABLE = (*_OF_SOCKETS, 2, 16, 61, 72, 73, 242, 243, 247, 257, 276, 278, 3
 _FUTEX_COMMAND, _FUTEX_WAITS = 0x7F, (0, 9)  # no handler ends the wait for a lock with priority inheritance
 _MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
 """For each call, the argument that is its timeout in milliseconds."""
-_TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3}
+_TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3, _SIGTIMEDWAIT: 2, _SEMTIMEDOP: 3}
 """For each call, the argument that points to its timeout as a timespec."""
 _SECOND, _MILLISECOND = 10**9, 10**6
 _LONGEST = 2**31 - 1  # milliseconds
 SAVED = 3 + len(_ARGUMENTS)  # numbers of each call: its thread, when it ends, what it is, four arguments
 _PAGE = 4096
+_RED_ZONE = 128  # bytes below the stack pointer that a function may use
 _OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of negative numbers
 
 Call = tuple[int, list[int]]
@@ -313,11 +314,24 @@ def _shortened(thread: int, number: int, arguments: list[int], left: int) -> Cal
     if number in _MILLISECONDS:
         place = _MILLISECONDS[number]
         return number, [wait if at == place else one for at, one in enumerate(arguments)]
+    if number in (_SIGTIMEDWAIT, _SEMTIMEDOP):  # no call that counts in ms does their work
+        address = _put_below_stack(thread, struct.pack("qq", *divmod(left, _SECOND)))
+        return number, [address if address and at == _TIMES[number] else one for at, one in enumerate(arguments)]
     if processes.filters_calls(thread):
         return number, arguments  # it may not be allowed the other one
     if number == _EPOLL_PWAIT2:
         return _EPOLL_PWAIT, [*arguments[:3], wait]
     return _POLL, [0, 0, wait, arguments[3]]
+
+
+def _put_below_stack(thread: int, data: bytes) -> int:
+    """Write where a signal's frame would go, so that the program can have nothing there; 0 if that fails."""
+    try:
+        address = int(procfs.read(thread, "syscall").split()[-2], 16) - _RED_ZONE - len(data)
+        processes.poke(thread, address, data)
+    except (OSError, IndexError, OverflowError):
+        return 0
+    return address
 
 
 # -- in the images
