@@ -148,6 +148,8 @@ def replaceable(standing: Standing, findings: Findings) -> Iterator[Check]:
         yield _no("stopped", f"{who} is stopped", "Let it go on first: fg, or kill -CONT")
     if standing.bits32:
         yield _no("bits32", f"{who} is a program of 32 bits, and the deputy is not", _AS_JOB)
+    if standing.low_code:
+        yield _no("low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB)
     if standing.seccomp:
         yield _no("seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", _AS_JOB)
     for name, value in standing.limits:

@@ -21,6 +21,7 @@ from omcore.checkpoint import shared_files, shell_logs
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
+from omcore.shim.carried.memory import first_code
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -64,6 +65,7 @@ class Standing(msgspec.Struct):
     tty_group: int = 0  # in the foreground there
     kernel: bool = False
     bits32: bool = False
+    low_code: bool = False  # a file is mapped as code below the program: see `first_code.py`
     uids: tuple[int, ...] = ()
     gid: int = 0
     groups: tuple[int, ...] = ()
@@ -169,6 +171,7 @@ def _where(found: Standing, machine: Mapping[str, str]) -> None:
     found.exe = _link(f"/proc/{pid}/exe")
     with open(f"/proc/{pid}/exe", "rb") as file:
         found.bits32 = file.read(5)[4:] == bytes((_ELF_32,))
+    found.low_code = first_code.any_in(list(found.pids))
     spaces = {kind: os.readlink(f"/proc/{pid}/ns/{kind}") for kind in NAMESPACES}
     others = [kind for kind in NAMESPACES if spaces[kind] != os.readlink(f"/proc/self/ns/{kind}")]
     found.foreign = tuple(kind for kind in others if spaces[kind] != machine.get(kind))
