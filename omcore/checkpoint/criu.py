@@ -229,6 +229,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"proper root mount|nested|Can't dump nested|different namespaces|pid namespaces",
         _words("the job made namespaces of its own (a container or sandbox)", "Keep such jobs here."),
     ),
+    (  # a plain move hides these from CRIU (`stop_reports.make_plain`)
+        r"unsupported stop signal",
+        _words("a process of the job is stopped by SIGTTIN or SIGTTOU", "Continue it, or move the job without --lazy."),
+    ),
     (
         r"Unseizable|already traced|is being traced|Unable to (?:seize|attach)",
         _words("the job is being traced (a debugger or strace)", "Detach the debugger and try again."),
