@@ -68,9 +68,14 @@ class Refused(Exception):
 
 def send_off(root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch) -> None:
     """Let a fork of this process do what an engine asks on `line` for the process `root`; returns in PID 1 only."""
-    if os.fork():
-        os.close(line)
-        watch.close()
+    child = -1
+    try:
+        child = os.fork()
+    finally:
+        if child:
+            os.close(line)
+            watch.close()
+    if child:
         return
     try:
         _keep_only(line, host.root, watch.fd)
