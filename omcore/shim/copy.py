@@ -23,7 +23,7 @@ from omcore.shim.ahead import memory
 from omcore.shim.caches import image as network_paths
 from omcore.shim.caches import used
 from omcore.shim.caches.network_mounts import NetworkMounts, refresh
-from omcore.shim.carried import listings
+from omcore.shim.carried import listings, socket_names
 from omcore.shim.carried.memory import criu_calls
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
@@ -255,6 +255,8 @@ class Copy(Dumping, Restoring):
             self._clear()
             if isinstance(error, listings.Elsewhere):
                 self._answer(work.call, ok=False, text=str(error), hint="Try again in a moment.", log="")
+            elif isinstance(error, socket_names.NameTaken):
+                self._copy_failed(work, str(error), "End that program, or choose another node.")
             else:
                 self._copy_failed(work, f"after criu: {error}", "")
         finally:

@@ -100,10 +100,14 @@ def fields(data: int | bytes) -> Fields:
     found: Fields = []
     if isinstance(data, int):
         raise ValueError("images: a number where a message should be")
-    at = 0
-    while at < len(data):
-        tag, at = varint(data, at)
-        value, at = varint(data, at)
+    at, end = 0, len(data)
+    while at < end:
+        tag, value = data[at], data[at + 1]
+        if tag | value < 0x80:  # the usual case; a thread's registers alone are hundreds of fields, read in the freeze
+            at += 2
+        else:
+            tag, at = varint(data, at)
+            value, at = varint(data, at)
         if tag & 7 == 2:
             found.append((tag >> 3, data[at : at + value]))
             at += value

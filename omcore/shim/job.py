@@ -31,6 +31,7 @@ from omcore.shim.carried.state import CarriedState
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
+from omcore.shim.proof.fingerprint import Fingerprint
 from omcore.shim.scratch.places import Scratch
 from omcore.shim.stdio import Relay
 
@@ -63,6 +64,7 @@ class CriuRun:
         self.expired = False
         self.skipping: Skipping | None = None  # of a dump after memory was copied ahead
         self.saved: dict[str, Any] = {}
+        self.original: Fingerprint | None = None  # of a restore, if it could be read while criu worked
         self.born: set[int] = set()  # processes that it made, seen before it was heard that it made them
 
 

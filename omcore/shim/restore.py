@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 
 from omcore import faults
 from omcore.linux import ptrace
@@ -17,7 +18,7 @@ from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_fil
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
-from omcore.shim.proof import rehearsal
+from omcore.shim.proof import fingerprint, rehearsal
 from omcore.shim.proof.check import Comparison
 from omcore.shim.stdio import Relay
 
@@ -43,7 +44,8 @@ class Restoring(JobCopy):
                 os.close(real)
             saved = podimages.read_relay(images)
             changed, self.named = network_paths.load(images, same_files=not call.get("last_copy"))
-            self.watch.note(changed, self.made_at - (2 * SKEW_S if saved.get("outsider") else 0))  # a parent knows them
+            # Those of a part are dated before its pod: its parent knows them, and need not be told at its end.
+            self.watch.note(changed, self.made_at - 2 * SKEW_S if saved.get("outsider") else time.time())
             self._fetch_kdat()
             self.stand_ins.end()  # of a restore that did not begin
             self.stand_ins.begin(images, saved["pids"])
@@ -61,7 +63,7 @@ class Restoring(JobCopy):
                 round_trips.teach(saved.get("peers", []))
             busy = podimages.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
-            self.carried.before_restore(images, saved)
+            self.carried.before_restore(images, saved, call.get("last_copy", False))
         except (ValueError, KeyError, TypeError) as error:
             os.close(images)
             raise Refused(f"the relay state is damaged: {error}") from error
@@ -81,6 +83,10 @@ class Restoring(JobCopy):
         self.relay = relay
         self.phase = "restoring"
         faults.point("dest.restore.start")
+        try:
+            self.criu.original = fingerprint.read(images)
+        except (OSError, ValueError):
+            return  # `_restored` meets it again, and can then empty the pod
 
     def _start_restore(self, call: dict[str, Any], saved: dict[str, Any], images: int, relay: Relay | None) -> int:
         """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run."""
@@ -158,7 +164,8 @@ class Restoring(JobCopy):
         rehearsed = work.call.get("rehearsal", False)
         streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
         streams += [channel.job_end for channel in relay.channels.all()]
-        comparison = Comparison(work.images, streams, saved["root"] if saved.get("outsider") else 0, rehearsed)
+        original = work.original or fingerprint.read(work.images)
+        comparison = Comparison(original, streams, saved["root"] if saved.get("outsider") else 0, rehearsed)
         if saved.get("ahead"):
             mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")

@@ -113,7 +113,7 @@ def after(change, place, images, before=""):
             original.write(images, [])
             os.kill(child.pid, signal.SIGCONT)
             child.stdin.write(b"!")
-            return Comparison(images, [], 0).result(stopped(child))
+            return Comparison(fingerprint.read(images), [], 0).result(stopped(child))
         finally:
             child.kill()
 
@@ -146,11 +146,11 @@ def test_a_deleted_file_on_nfs_has_another_name_on_each_node(inode, same, tmp_pa
 
 
 def test_images_of_an_older_omview_have_nothing_to_compare(images):
-    assert Comparison(images, [], 0).result(procfs.stats([os.getpid()])) == ""
+    assert Comparison(fingerprint.read(images), [], 0).result(procfs.stats([os.getpid()])) == ""
 
 
 @pytest.mark.parametrize("data", [b"", b"x\x9c\xcb\x03\x00\x00o\x00o", b"not zlib"])
 def test_a_damaged_fingerprint_is_refused(data, tmp_path, images):
     (tmp_path / fingerprint.FILE).write_bytes(data)
     with pytest.raises(ValueError, match="damaged"):
-        Comparison(images, [], 0)
+        fingerprint.read(images)

@@ -6,11 +6,13 @@ back renames it again, and a copy that resumes deletes it.
 
 CRIU also deletes the file of a connection whose listener is closed or is another program's, and binds nothing in its
 place.  It does the same to a newer socket that has taken a deleted name.  Such a file gets its name back
-in either case.
+in either case.  If the copy has taken a name at which another program of this node listens, the move is rolled back.
 """
 
 from __future__ import annotations
 
+import _socket  # `socket` would load much more into every pod
+import errno
 import os
 import stat
 import sys
@@ -26,6 +28,10 @@ _NAME, _DIRECTORY = 11, 14  # of unix_sk_entry in images/sk-unix.proto
 
 Names = dict[str, int]
 """The inode number of each socket file, by its path."""
+
+
+class NameTaken(ValueError):
+    """The copy needs a name that another program uses."""
 
 
 def look(images: int, pids: list[int]) -> Names:
@@ -50,6 +56,18 @@ def load(saved: object) -> Names:
     if not isinstance(saved, dict) or not all(type(inode) is int for inode in saved.values()):
         raise ValueError("the names of its sockets are damaged")
     return saved
+
+
+def used_by_others(names: Names) -> Names:
+    """Those of these names that lead to a living socket here, and not to the original's."""
+    files = {path: about.st_ino for path in names if (about := _socket_file(path))}
+    return {path: inode for path, inode in files.items() if inode != names[path] and _is_alive(path)}
+
+
+def check_unbound(paths: list[str]) -> None:
+    """After a restore: raise NameTaken if CRIU has bound one of these, whose files were set aside."""
+    for path in filter(os.path.lexists, paths):
+        raise NameTaken(f"another program there listens at its socket {path}")
 
 
 def keep(names: Names) -> dict[str, int]:
@@ -100,6 +118,17 @@ def _socket_file(path: str) -> os.stat_result | None:
     except (OSError, ValueError):
         return None
     return about if stat.S_ISSOCK(about.st_mode) else None
+
+
+def _is_alive(path: str) -> bool:
+    """Ask by connecting a datagram socket, which no listener notices."""
+    file = os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)  # the path may be too long for an address
+    probe = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+    try:
+        return probe.connect_ex(f"/proc/self/fd/{file}") in (0, errno.EPROTOTYPE, errno.EPERM)
+    finally:
+        probe.close()
+        os.close(file)
 
 
 def _is_file_of(path: str, inode: int) -> bool:

@@ -89,6 +89,7 @@ class CarriedState:
         self._reuse: list[reuse.Row] = []
         self._socket_names: socket_names.Names = {}
         self._namesakes: dict[str, int] = {}
+        self._forbidden_names: list[str] = []
         self._readers: list[named_pipes.Reader] = []
         self._links: list[bytes] = []
         self._positions: proc_reads.Positions = set()
@@ -192,12 +193,17 @@ class CarriedState:
 
     # -- at the destination
 
-    def before_restore(self, images: int, saved: dict[str, Any]) -> None:
-        """Prepare the images, and protect what CRIU would take from an original; `drop_copy` gives that back."""
+    def before_restore(self, images: int, saved: dict[str, Any], last_copy: bool) -> None:
+        """Prepare the images, and protect what CRIU would take from others; `drop_copy` gives that back.
+
+        `last_copy`: to refuse the restore would lose the job.
+        """
         self.memory.exits.disarm_images(images, saved)
         self._masks = podimages.rows(saved.get("masks", []), early_signals.SAVED)
         early_signals.block(images, self._masks)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
+        in_use = socket_names.used_by_others(self._socket_names)
+        self._socket_names, self._forbidden_names = self._socket_names | in_use, [] if last_copy else list(in_use)
         self._namesakes = socket_names.keep(self._socket_names)
         self._links = nfs_links.prepare(images)
 
@@ -228,6 +234,7 @@ class CarriedState:
         early_signals.unblock(self._masks)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
+        socket_names.check_unbound(self._forbidden_names)
         socket_names.make_again(self._socket_names, self._namesakes)
         self.reports.give()
         deleted_files.give(self._attributes)

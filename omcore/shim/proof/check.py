@@ -55,14 +55,16 @@ class Original:
 
 
 class Comparison:
-    """Compares a restored, stopped copy with the fingerprint among its images; raises OSError or ValueError."""
+    """Compares a restored, stopped copy with the original's fingerprint; raises OSError or ValueError."""
 
-    def __init__(self, images: int, streams: Iterable[int], outsider: int, rehearsal: bool = False) -> None:
+    def __init__(
+        self, original: fingerprint.Fingerprint | None, streams: Iterable[int], outsider: int, rehearsal: bool = False
+    ) -> None:
         """`streams`: our descriptors of the pipes and the terminal that the pod has given to the copy.
 
         `outsider`: the root's PID if the original was a part or an adopted process, else 0.
         """
-        self._original = fingerprint.read(images)
+        self._original = original
         self._around = expected.Surroundings(
             {descriptors.identity(os.fstat(fd)) for fd in streams}, outsider, rehearsal
         )

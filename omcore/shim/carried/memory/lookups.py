@@ -98,7 +98,7 @@ class Lookups:
             return
         pid, data = int(process), procfs.read(process, "smaps")
         starts = unreadable.find(data, self._every_key)
-        code = first_code.find(pid, procfs.maps(pid))
+        code = first_code.find(pid, procfs.parse_smaps(data))
         for one in code:
             shown = b"%08x-%08x %s " % (one.start, one.end, one.permissions.encode())
             data = data.replace(shown, shown.replace(b"x", b"-"), 1)

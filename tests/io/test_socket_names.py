@@ -1,0 +1,66 @@
+"""A job's named unix socket, where the destination has another socket of that name."""
+
+import contextlib
+import select
+import socket
+
+import pytest
+
+from omcore.errors import OmError
+from tests.io.podkit import CRIU, PYTHON, home
+
+pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+
+LISTENS = """
+import socket, sys
+server = socket.socket(socket.AF_UNIX)
+server.bind(sys.argv[1])
+server.listen()
+print("up", flush=True)
+print(server.accept()[0].recv(9).decode())
+"""
+
+
+@contextlib.asynccontextmanager
+async def namesake(kind):
+    """A dumped job and its images, with the path of its socket and another socket that is bound there now."""
+    async with home() as here:
+        path, images = here.path / "s", here.images()
+        job = await here.start([PYTHON, "-c", LISTENS, str(path)])
+        await job.sink.until(lambda: job.sink.out() == b"up\n")
+        await job.pod.dump(images, 20)
+        path.unlink()
+        with socket.socket(socket.AF_UNIX, kind) as other:
+            other.bind(str(path))
+            if kind == socket.SOCK_STREAM:
+                other.listen()
+            yield job, images, path, other
+
+
+def call(path, kind):
+    with socket.socket(socket.AF_UNIX, kind) as caller:
+        caller.connect(str(path))
+        caller.send(b"hello")
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+async def test_another_program_keeps_its_name(kind):
+    async with namesake(kind) as (job, images, path, other):
+        with pytest.raises(OmError, match=f"another program there listens at its socket {path}"):
+            await (await job.home.pod(job.sink)).restore(images, 20)
+        assert not select.select([other], [], [], 0)[0]
+        call(path, kind)
+        assert select.select([other], [], [], 0)[0]
+        assert not list(path.parent.glob(".omview-*"))
+
+
+async def test_the_file_of_a_closed_socket_is_replaced():
+    async with namesake(socket.SOCK_STREAM) as (job, images, path, other):
+        other.close()
+        pod = await job.home.pod(job.sink)
+        await pod.restore(images, 20)
+        await job.pod.retire()
+        await job.go_on(pod)
+        call(path, socket.SOCK_STREAM)
+        assert await job.sink.status() == 0
+        assert job.sink.out() == b"up\nhello\n"
