@@ -52,6 +52,8 @@ def _profile() -> str:
     if sys.prefix != sys.base_prefix and not program.startswith(f"{sys.prefix}/"):
         # AppArmor follows links, so the profile would be that of every Python program of the machine.
         own, program = f"{shlex.join(('cp', '--remove-destination', program, sys.executable))}; then ", sys.executable
+    if (releases := Path(sys.prefix).parent).match("omview/releases"):  # `omview add` makes one for each update
+        program = f"{os.path.realpath(releases)}/*/bin/python"
     profile = shlex.quote(f'abi <abi/4.0>, profile omview-{os.getuid()} "{program}" flags=(unconfined) {{ userns, }}')
     path = f"/etc/apparmor.d/omview-{os.getuid()}"
     return f"{own}as root: echo {profile} >{path} && apparmor_parser -r {path}"

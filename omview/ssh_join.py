@@ -69,13 +69,16 @@ async def bring_in(
     """
     from omcore.remote.bring_criu import Supply, equip
     from omcore.remote.install import bring, command
+    from omcore.remote.trial import result_of_trial
 
     words = ("seat", *(["--again"] if again else []))
     session = await Session.open(host, remote_command(program, *words) if program else command(), alone=alone)
+    failure = ""
     try:
         if not program:
             await bring(session, (*words, "--equip"), say)
             await equip(session, supply or Supply(), say)
+            failure = await result_of_trial(session, say)
         key = await _greeted(session, say)
         members = {node.id for node in (await client.snapshot()).nodes}
         given = Seat(*await client.admit_key(key, look))
@@ -87,7 +90,7 @@ async def bring_in(
                 await client.forget_node(key)
             raise
         await _agreed(client, session, program, say)
-        return text
+        return f"{text} {failure}" if failure and not look else text
     finally:
         await session.close()
 

@@ -34,6 +34,7 @@ PIP_S = 600
 LOOK_S = 60
 WHEEL = re.compile(r"[A-Za-z0-9_.+!-]{1,200}\.whl")
 IMPRINT = re.compile(r"[0-9a-f]{32}")
+RESTRICTION = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
 PIP = ("install", "-q", "--no-input", "--disable-pip-version-check", "--only-binary", ":all:", "--retries", "1")
 
 
@@ -157,6 +158,7 @@ def build(release: Path, wheels: list[tuple[str, bytes]], registry: bool) -> Non
 
     venv.EnvBuilder(symlinks=True).create(release)
     python = release / "bin/python"
+    copy_for_apparmor(python)
     if registry:
         name, data = wheels[0]
         (release / name).write_bytes(data)
@@ -170,6 +172,21 @@ def build(release: Path, wheels: list[tuple[str, bytes]], registry: bool) -> Non
             unpack(release, release / "lib" / version / "site-packages", name, data)
         script(release / "bin/omview", python)
     asked(python, "broken", "-I", "-c", "import omcore.engine.node, omview.app")
+
+
+def copy_for_apparmor(python: Path) -> None:
+    """Make this link a copy where only a program with a profile may make user namespaces.
+
+    AppArmor follows links, and the profile that `omview doctor` prints names this path in all releases.
+    """
+    try:
+        restricted = RESTRICTION.read_text().strip() == "1"
+    except OSError:
+        return
+    program = python.resolve()
+    if restricted and program.is_relative_to("/usr"):  # another Python may find its library by its own path
+        python.unlink()
+        shutil.copy(program, python)
 
 
 def pip_wheel() -> Path | None:

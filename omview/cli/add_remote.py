@@ -30,8 +30,10 @@ def seat(again: bool, equip: bool) -> None:
     equipped = False
     if equip:  # before the engine starts, which looks for CRIU then
         from omcore.remote.bring_criu import be_equipped
+        from omcore.remote.trial import make_trial
 
         equipped = be_equipped(sys.stdin.buffer)
+        make_trial()
     try:
         text, inviter = asyncio.run(_seat(again))
     except OmError as error:

@@ -273,6 +273,30 @@ async def test_one_that_is_the_same_file_for_file_is_used(mine: Engine, there: T
     assert there.releases == []
 
 
+async def test_a_machine_where_nothing_can_move_joins_with_a_warning(mine, there):
+    (there.place / "tools/omview").symlink_to(OMVIEW)
+    (there.place / "tools/sleep").symlink_to("/bin/false")  # the program of the trial
+    said = await admit(program=None)
+    assert said.startswith(f"{DONE} But a trial move failed there: ")
+    assert said.endswith("omview --host cedar doctor")
+
+
+def test_one_apparmor_profile_names_the_python_of_every_release(tmp_path, monkeypatch):
+    switch = tmp_path / "sys/kernel" / away.RESTRICTION.name
+    switch.parent.mkdir(parents=True)
+    switch.write_text("1\n")
+    monkeypatch.setattr(away, "RESTRICTION", switch)
+    asks = f"from omcore.remedies import *; print(user_namespaces(Path({str(tmp_path)!r}))[1])"
+    for name in ("old", "new"):
+        python = tmp_path / "omview/releases" / name / "bin/python"
+        assert runs(PYTHON, "-m", "venv", "--without-pip", python.parents[1])
+        away.copy_for_apparmor(python)
+        assert python.resolve() == python
+        remedy = subprocess.check_output([python, "-Bc", asks], cwd=Path(__file__).parents[2], text=True)
+        assert remedy.startswith("as root: ")
+        assert f'"{tmp_path}/omview/releases/*/bin/python"' in remedy
+
+
 async def test_the_app_adds_it_by_its_name(mine: Engine, there: There, monkeypatch: pytest.MonkeyPatch) -> None:
     async def found(*, here: bool) -> SocketClient:
         assert not here  # what faces look at is ours
