@@ -22,6 +22,7 @@ NODE, CLUSTER = "/metrics", "/metrics/cluster"
 MOST_CONNECTIONS = 16
 MOST_HEAD_BYTES = 8192
 REQUEST_S = 10.0
+KEEP_S = 1.0
 
 
 class MetricsServer:
@@ -29,7 +30,8 @@ class MetricsServer:
 
     def __init__(self, context: Context, news: News) -> None:
         self._context, self._news = context, news
-        self._open = 0
+        self._open: list[asyncio.StreamWriter] = []  # the oldest first
+        self._answers: dict[tuple[str, str], tuple[float, bytes, str]] = {}  # by path and format, with their time
 
     async def run(self) -> None:
         """Serve until cancelled.  An address that cannot be had is a warning: jobs matter more than metrics."""
@@ -45,10 +47,9 @@ class MetricsServer:
             await asyncio.Event().wait()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._open >= MOST_CONNECTIONS:
-            writer.transport.abort()
-            return
-        self._open += 1
+        if len(self._open) >= MOST_CONNECTIONS:  # to refuse the new one would let idle ones keep Prometheus out
+            self._open.pop(0).transport.abort()
+        self._open.append(writer)
         self._context.spawn(self._serve(reader, writer))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,7 +63,8 @@ class MetricsServer:
         except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             writer.transport.abort()
         finally:
-            self._open -= 1
+            if writer in self._open:
+                self._open.remove(writer)
             writer.close()
 
     async def _answer(self, head: str) -> tuple[str, bytes, str]:
@@ -71,7 +73,10 @@ class MetricsServer:
         asked = re.match(r"GET ([^ ?]+)", head)
         if asked is None or asked[1] not in (NODE, CLUSTER):
             return "404 Not Found", f"GET {NODE} for this node, {CLUSTER} for all.\n".encode(), "text/plain"
-        if asked[1] == CLUSTER:
-            await self._news.poll()
-        nodes = [node for node in node_views(self._context) if node.me or asked[1] == CLUSTER]
-        return "200 OK", *render(nodes, accept=OPENMETRICS if "application/openmetrics-text" in head else "")
+        key = path, accept = asked[1], OPENMETRICS if "application/openmetrics-text" in head else ""
+        if key not in self._answers or self._context.now() - self._answers[key][0] >= KEEP_S:
+            if path == CLUSTER:
+                await self._news.poll()
+            nodes = [node for node in node_views(self._context) if node.me or path == CLUSTER]
+            self._answers[key] = self._context.now(), *render(nodes, accept=accept)
+        return "200 OK", *self._answers[key][1:]

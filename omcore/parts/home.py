@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.handoff.records import first_journal
+from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
@@ -80,6 +81,10 @@ class Parts:
             return Check(False, True, "checkpoints", text, "Move all of the job.")
         if len(self._jobs.parts_of(whole.id)) >= MOST_PARTS:
             return Check(False, True, "parts", f"{name} has {MOST_PARTS} parts", "Wait until one has ended.")
+        try:
+            refuse_job(self._jobs, whole.meta.uid)
+        except Refused as error:
+            return Check(False, True, "share", error.text.rstrip("."), error.hint)
         return None
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:

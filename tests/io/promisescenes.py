@@ -259,7 +259,10 @@ async def the_last_places_are_for_others() -> None:
     async with system_cluster(ash={}, birch={}, cedar={"max_guests": 2}) as (ash, birch, _):
         await start(ash, BOB, "one", "sleep 600", "--on", "cedar")
         await omview(birch, BOB, "run", "--on", "cedar", "--", "true", fails="cedar has 1 of your guests")
-        await start(ash, BOB, "two", "sleep 600")
+        await start(ash, BOB, "two", "sleep 600 & echo $!; wait")
+        while not (child := (await omview(ash, BOB, "logs", "two")).strip()):
+            pass
+        await omview(ash, BOB, "migrate", f"two/{child}", "birch", fails="ash has 2 of your jobs")
         await omview(ash, BOB, "migrate", "two", "cedar", fails="cedar has 1 of your guests")
         await omview(ash, BOB, "run", "--", "true", fails="ash has 2 of your jobs")
         await omview(ash, ANA, "run", "--on", "cedar", "--", "true")

@@ -19,7 +19,7 @@ from omcore.errors import RemoteProtocolError, UsageError
 from omcore.language.fields import NODES
 from omcore.language.query import parse
 from omcore.linux.procfs import start_of
-from omcore.monitor import events, gauges, news
+from omcore.monitor import events, gauges, metrics, news
 from omcore.monitor.events import EventFile, Kind, LogLine
 from omcore.protocol import messages
 from omcore.sensors.gpus import GpuSensor
@@ -173,6 +173,19 @@ async def test_metrics_are_served_for_the_node_and_for_the_cluster(ash: Engine, 
         families = {one.name: one for one in parsed((await get(port, path)).partition("\r\n\r\n")[2])}
         assert [sample.labels["node"] for sample in families["omview_node_load"].samples] == names
     assert (await get(port, "/")).startswith("HTTP/1.1 404")
+
+
+async def test_idle_connections_do_not_keep_a_scrape_out(ash):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    ash.config = replace(ash.config, metrics=f"127.0.0.1:{port}")
+    await ash.again()
+    await ash.names("ash")
+    idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(metrics.MOST_CONNECTIONS)]
+    assert "omview_node_load" in await get(port, "/metrics")
+    assert idle[0][0].at_eof()
+    for _, writer in idle:
+        writer.close()
 
 
 def test_the_page_names_every_metric_and_the_board_no_other() -> None:
