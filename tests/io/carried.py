@@ -99,13 +99,13 @@ ways = {
     "futex": lambda: libc.syscall(202, ctypes.byref(word), 128, 0, span(), None, 0),
     "sigtimedwait": lambda: libc.sigtimedwait(signals, None, span()),
 }
-WHOLE = ("futex",)  # begins anew
+FAILING = "futex", "sigtimedwait"  # a timeout is an error to these
 wrong = []
 def sleep(name):
     until = time.monotonic() + LENGTH
     result = ways[name]()
     late = time.monotonic() - until
-    if late < 0 or result != (-1 if name in WHOLE else 0):
+    if late < 0 or result != (-1 if name in FAILING else 0):
         wrong.append((name, result, ctypes.get_errno(), round(late, 2)))
 threads = [threading.Thread(target=sleep, args=(name,)) for name in ways]
 lasting = {
