@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import mmap
 import os
 import statistics
 import subprocess
@@ -123,7 +124,7 @@ def beside_release(megabytes: int, rounds: int) -> list[Number]:
             for count in range(turn * rounds, (turn + 1) * rounds):
                 # The second of a pair finds memory that the first has just freed, which a virtual machine has at hand.
                 for made in (today, release) if count // 2 % 2 else (release, today):
-                    frozen[made.name].append(_hop(made, count, *options)[0])
+                    frozen[made.name].append(_hop(made, count, *options, warm_mib=4 * megabytes)[0])
             now, before = map(statistics.median, frozen.values())
             why = f"{LATEST} {before:.3f} s; {(now - before) * 1000:+.0f} ms, n={rounds}"
             limit = before + max(GROWTH * before, GROWTH_S)
@@ -131,9 +132,15 @@ def beside_release(megabytes: int, rounds: int) -> list[Number]:
     return numbers
 
 
-def _hop(made: Hosts, count: int, *options: str) -> tuple[float, float]:
-    """Make the writer's next move; returns its freeze as it sees that itself, and the total time."""
+def _hop(made: Hosts, count: int, *options: str, warm_mib: int = 0) -> tuple[float, float]:
+    """Make the writer's next move; returns its freeze as it sees that itself, and the total time.
+
+    `warm_mib` are used and freed first.  A virtual machine gives idle memory to its host, and getting that back varies
+    by far more than two releases differ.
+    """
     time.sleep(2.0)  # the images of the last move are deleted meanwhile
+    if warm_mib:
+        mmap.mmap(-1, warm_mib << 20, mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
     said = made.on("node1", OMVIEW, "migrate", "--json", *options, "writer", "home" if count % 2 else "node2")
     return newest_gap(made, "writer", count + 1), json.loads(said)["total_s"]
 
