@@ -166,7 +166,7 @@ class Plain:
             labels = [line.partition(b" ")[0].decode(errors="replace") for line in self._output.splitlines()]
             self.ending["output lines"] = " ".join(label for label in labels if not label.startswith("after-"))
 
-    def _clear(self):
+    def _end(self):
         if self._status is None:
             for pid in [pid for pid, _ in below(self._pid)]:
                 with suppress(ProcessLookupError):
@@ -174,6 +174,9 @@ class Plain:
             status_of(self._pid)
         for fd in self._open:
             os.close(fd)
+
+    def _clear(self):
+        self._end()
         remove_tree(self.directory)
         for path in self.hosts.at_home("/tmp").glob(f"{self.name}*"):
             remove_tree(path)
@@ -324,11 +327,11 @@ class Job(Plain):
             raise Stuck(f"the checkpoint is listed as good, but: {self.events[-1].reason}")
         raise Lost
 
-    def _clear(self):
+    def _end(self):
         if self._status is not None and not (self.stuck or self._left_running):
-            super()._clear()
+            super()._end()
             return
         self.errors += self.hosts.complaints()
-        super()._clear()
+        super()._end()
         self.hosts.down()  # what is left of the job, or of an engine, must not meet the next case
         self.hosts.up()
