@@ -619,14 +619,14 @@ class Run:
             number += 1
         return number
 
-    async def _printed(self, said: bytes, whole: bool) -> tuple[bytes, list[bytes]]:
+    async def _printed(self, said: bytes, whole: bool, again: bool) -> tuple[bytes, list[bytes]]:
         """Its output and errors, as those at its home saw them; after a reboot in pieces, and whole in its log."""
         if not self.rebooted:
             return self._read("out0"), self._read("err").splitlines()
         seen = [self._read(f"out{number}") for number in range(self.rebooted + 1)]
         if not self.choice and not (said.startswith(seen[0]) and all(piece in said for piece in seen)):
             self.problem("what was printed between reboots is no part of it")
-        if whole and not said.endswith(seen[-1]):
+        if whole and not is_end(seen[-1], said, again):
             self.problem(f"the last to connect did not see the end, but {seen[-1][-40:]!r}")
         for stream in ("1", "2"):
             os.close(os.open(self.file(f"log{stream}"), os.O_CREAT | os.O_TRUNC, 0o600))
@@ -645,7 +645,7 @@ class Run:
     async def _check_output(self, whole: bool, again: bool) -> None:
         done = self._check_shared(again)
         said = b"".join(b"%d\n" % number for number in range(done))
-        out, lines = await self._printed(said, whole)
+        out, lines = await self._printed(said, whole, again)
         if again and out != said:
             out = once(out, said)
         if out != said if whole else not said.startswith(out):
@@ -761,6 +761,14 @@ class Run:
 
 
 S = TypeVar("S", bytes, list[bytes])
+
+
+def is_end(seen: bytes, said: bytes, again: bool) -> bool:
+    """Whether a viewer saw all from some moment on.  With `again` the count may go back once, and then end lower."""
+    numbers = [int(line) for line in seen.split()[1:]]  # the first may be half a line
+    jumps = [b - a for a, b in zip(numbers, numbers[1:], strict=False) if b != a + 1]
+    went_back_once = again and len(jumps) == 1 and jumps[0] <= 0
+    return numbers[-1] == int(said.split()[-1]) if went_back_once else said.endswith(seen)
 
 
 def once(seen: S, wanted: S) -> S:
