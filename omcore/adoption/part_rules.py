@@ -30,6 +30,9 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         yield _no(STOPPED, f"{who} is stopped", "Let it go on first: fg, or kill -CONT")
     if standing.bits32:
         yield _no("bits32", f"{who} is a program of 32 bits, and its deputy would not be", "Move all of the job.")
+    if standing.split_session:
+        text = f"{who} has begun a session of its own, and has a child that is still in the job's"
+        yield _no("split_session", text, "Try again when that child has ended.")
     if standing.seccomp:
         text = f"{who} filters its system calls (seccomp), which may forbid what is needed"
         yield _no("seccomp", text, "Move all of the job.")

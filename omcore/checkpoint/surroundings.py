@@ -65,6 +65,7 @@ class Standing(msgspec.Struct):
     tty_group: int = 0  # in the foreground there
     kernel: bool = False
     bits32: bool = False
+    split_session: bool = False  # it has begun a session, and an older child is still in the one before
     low_code: bool = False  # a file is mapped as code below the program: see `first_code.py`
     uids: tuple[int, ...] = ()
     gid: int = 0
@@ -156,6 +157,8 @@ def _who(found: Standing, now: Stat) -> None:
     words = (read_bytes(f"/proc/{pid}/cmdline", 65536) or b"").split(b"\0")
     found.command = tuple(word.decode("utf-8", "replace") for word in words[:-1]) or (now.comm,)
     found.pids = tuple(tree(pid))
+    if parent and now.session == pid:
+        found.split_session = any(one.sid == parent.session for one in procfs.stats(found.pids))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
     papers = procfs.status_or_empty(pid)
     found.uids = _uids(pid)

@@ -91,6 +91,7 @@ FOUND = (
     "/ map_anonymous 7 4 private 1; / lock_page 8; / fork b inheriting; /b lock_page 8; move node2 plain",
     "/ listen 14 work/b datagram; / remove work/b; / listen 12 work/b datagram; / close 12; rollback node1 killed",
     "/ listen 14 work/b stream; / remove work/b; / listen 12 work/b stream; / close 12; move node2 plain",
+    "/ fork a bare; /a fork a inheriting; /a lead session; part /a node3; /a end a 0; /a wait a ended; part /a node3",
 )
 """Cases that once showed a fault, and that no other test has."""
 
