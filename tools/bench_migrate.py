@@ -4,11 +4,12 @@ Moves a program that touches its memory all the time and measures its own stands
 lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`tools/bare_hop.py`: dump, sendfile,
 restore).  Prints both, and ends with 1 if a promise is broken.
 
-bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [--rounds N]
+bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [comparison]
+                 [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
-a shim's memory; the freeze beside that of the latest release
+a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
 from pathlib import Path
 
 from omcore import lab
@@ -46,7 +48,9 @@ LAZY_MIB, LAZY_S, LAZY_ROUNDS = 1024, 0.4, 5
 BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 10.0
 IDLE_MIB, IDLE_S = 256, 0.15
 AHEAD_ROUNDS = 5
-GROWTH, GROWTH_S = 0.1, 0.01  # by which the freeze may exceed the latest release's: whichever is more
+GROWTH, GROWTH_S = 0.1, 0.01  # by which the freeze may exceed the reference's: whichever is more
+UNCOMPARED = "without the comparison"
+REFERENCES = {"release": LATEST, "comparison": UNCOMPARED}
 QUIET_IDLE = 1.5  # cores; two of them are needed by what is measured
 QUIET_S = 10.0
 
@@ -101,17 +105,27 @@ def freeze(megabytes: int, rounds: int) -> list[Number]:
     return [beside(f"freeze of a job of {megabytes} MiB", ours, bare, SIZES[megabytes][0])]
 
 
-def beside_release(megabytes: int, rounds: int) -> list[Number]:
-    """Freeze of one job, turn by turn in a lab of today's engines and in one of the latest release."""
+def _unpack_reference(name: str, room: Path) -> tuple[str, ...]:
+    """The `omview` of a release, or of the last commit changed so that it takes no fingerprint and compares nothing."""
+    if (command := unpack("HEAD" if name == UNCOMPARED else name, room)) is None:
+        raise SystemExit("the reference is taken from the history of git, which is not here")
+    if name == UNCOMPARED:
+        (check,) = room.glob("lib/*/site-packages/omcore/shim/proof/check.py")
+        with check.open("a") as file:
+            file.write("del Original.look\nOriginal.look = lambda *_: None\nOriginal.seen = True\n")
+    subprocess.run([PYTHON, "-m", "compileall", "-q", room], check=True)
+    return command
+
+
+def beside_engines(reference: str, megabytes: int, rounds: int) -> list[Number]:
+    """Freeze of one job, turn by turn in a lab of today's engines and in one of the reference's."""
     numbers = []
     with (
         tempfile.TemporaryDirectory(dir=Path.home()) as room,
         hosts(LAB, 2) as today,
         hosts(f"{LAB}-release", 2) as release,
     ):
-        if (old := unpack(LATEST, Path(room))) is None:
-            raise SystemExit("the latest release is taken from the history of git, which is not here")
-        subprocess.run([PYTHON, "-m", "compileall", "-q", room], check=True)
+        old = _unpack_reference(reference, Path(room))
         for node in ("node1", "node2"):
             release.on(node, OMVIEW, "serve", "--stop")
             release.on(node, *old, "serve", "--daemon")
@@ -126,7 +140,7 @@ def beside_release(megabytes: int, rounds: int) -> list[Number]:
                 for made in (today, release) if count // 2 % 2 else (release, today):
                     frozen[made.name].append(_hop(made, count, *options, warm_mib=4 * megabytes)[0])
             now, before = map(statistics.median, frozen.values())
-            why = f"{LATEST} {before:.3f} s; {(now - before) * 1000:+.0f} ms, n={rounds}"
+            why = f"{reference} {before:.3f} s; {(now - before) * 1000:+.0f} ms, n={rounds}"
             limit = before + max(GROWTH * before, GROWTH_S)
             numbers.append(Number(f"freeze, {megabytes} MiB {kind}", now, limit, "s", why))
     return numbers
@@ -305,7 +319,7 @@ def _is_shim(pid: int) -> bool:
 
 def main() -> int:
     """Measure what was asked for; each line is printed as soon as it is known."""
-    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim", "release"]
+    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim", *REFERENCES]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", metavar="WHAT", help=" ".join(known))
     parser.add_argument("--rounds", type=int, default=0, help="pairs of hops (at least 5 to mean anything)")
@@ -316,13 +330,15 @@ def main() -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     compile_all()
     kept = True
+    numbers: Iterable[Number]
     for what in asked.what or known:
         if what == "shim":
             numbers = shim()
         elif measure := {"ahead": ahead, "idle": idle, "speed": speed}.get(what):
             numbers = measure(asked.rounds or AHEAD_ROUNDS)
-        elif what == "release":
-            numbers = [number for size in SIZES for number in beside_release(size, asked.rounds or SIZES[size][1])]
+        elif what in REFERENCES:
+            runs = (beside_engines(REFERENCES[what], size, asked.rounds or SIZES[size][1]) for size in SIZES)
+            numbers = chain.from_iterable(runs)
         elif what == "lazy":
             numbers = lazy(asked.rounds or LAZY_ROUNDS)
         elif what == "ten":
