@@ -33,6 +33,7 @@ class Restoring(JobCopy):
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
     told: list[str]  # of its files, when they were put in their places
+    deleted_parents: list[bytes]  # which exist only while CRIU restores
     stand_ins = proc_files.StandIns()
     resets = -1  # the descriptor that holds TCP resets back while CRIU restores
 
@@ -53,7 +54,7 @@ class Restoring(JobCopy):
             self.told = self.scratch.load(images)
             self.hardening.old_libraries.lay_out(images)
             named_pipes.prepare(images, podimages.rows(saved.get("readers", []), named_pipes.SAVED))
-            deleted_files.prepare(images)
+            self.deleted_parents = deleted_files.prepare(images)
             unnamed_files.prepare(images, self.stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
             self.carried = CarriedState(saved["root"], self.hardening.userns)
@@ -139,6 +140,7 @@ class Restoring(JobCopy):
     def _restored(self, work: CriuRun, failed: bool, took: float) -> None:
         relay, saved = self.relay, work.saved
         self.stand_ins.end()
+        deleted_files.remove_parents(self.deleted_parents)
         self._let_resets_pass()
         if self.hardening.own_net:
             network.narrow(False)

@@ -54,6 +54,10 @@ def test_a_difference_is_found_and_shrunk():
 
 
 FOUND = (
+    "/ directory tmp/a; / create 17 tmp/a/a rw 20487 8; / open 16 tmp/a r; / remove tmp/a; move node3 verified",
+    "/ directory work/a; / directory work/a/b; / open 16 work/a/b r; / remove work/a; move node3 plain",
+    "/ directory work/a; / directory work/a/b; / open 16 work/a/b r; / remove work/a; rollback node2 restored",
+    "/ directory tmp/a; / open 16 tmp/a r; / directory tmp/a; / open 15 tmp/a r; / remove tmp/a; move node3 plain",
     "/ create 16 work/c rw 4096 5; / lease 16 write; / open_input 15 work/c; move node2 plain; / open_input 14 work/c",
     "/ create 13 tmp/a r 9 4; / lease 13 write; / open 10 tmp/a rw; rollback node2 restored; / open_input 16 tmp/a",
     "/ listen 15 tmp/c stream; / connect 13 tmp/c; / accept 15 15; move node2 plain; / connect 13 tmp/c",

@@ -198,7 +198,7 @@ TABLE = (
     ),
     Expected(
         "The name that `/proc` shows for a deleted file",
-        "It comes back as a memory file, or by another name that it still has.",
+        "It comes back as a memory file, by another name that it still has, or as `.deleted-…`.",
         _lost_name,
     ),
     Expected(

@@ -2,6 +2,7 @@
 
 CRIU makes such a thing under its old name and then removes it.  After `rm -r build; mkdir build` it would take the new
 directory for the old one, and it fails where the path now leads through a file.  So the image gets a name that is free.
+CRIU makes the missing parents of a deleted directory too, but does not remove those.
 
 CRIU also leaves out the extended attributes.
 """
@@ -15,47 +16,93 @@ from omcore.linux import procfs
 from omcore.shim import images as podimages
 from omcore.shim.scratch.state import ACLS, attributes_of
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
-_ORIGINAL, _KIND, _GHOST = 1, 3, 1  # in CRIU's images/remap-file-path.proto
+_ORIGINAL, _REMAP, _KIND, _GHOST = 1, 2, 3, 1  # in CRIU's images/remap-file-path.proto
 _AS_REGULAR, _ID, _NAME, _MODE = 3, 1, 6, 10  # a field of file_entry, and those of the reg_file_entry in it
 
 Attributes = dict[str, dict[str, bytes]]
 """The extended attributes of each deleted file, by "PID FD" of one of its descriptors."""
 
 
-def prepare(images: int) -> None:
-    """Call before the restore, once the job's files are in their places; raises OSError, ValueError or KeyError."""
+def prepare(images: int) -> list[bytes]:
+    """Call before the restore, once the job's files are in their places; raises OSError, ValueError or KeyError.
+
+    Returns the directories that CRIU will make and leave behind, for `remove_parents`.
+    """
     try:
-        deleted = {one[_ORIGINAL] for one in map(dict, podimages.messages(images, _REMAPS)) if one.get(_KIND) == _GHOST}
+        remaps = map(dict, podimages.messages(images, _REMAPS))
+        deleted = {one[_ORIGINAL]: one[_REMAP] for one in remaps if one.get(_KIND) == _GHOST}
     except FileNotFoundError:
-        return
+        return []
+    if not deleted:
+        return []
+    needed_by: dict[bytes, set[int | bytes]] = {}  # the deleted things at or below each path
+    for file in map(dict, podimages.messages(images, _FILES)):
+        about = dict(podimages.fields(file.get(_AS_REGULAR, b"")))
+        if about.get(_ID) in deleted:
+            for path in _upwards(bytes(about[_NAME])):
+                needed_by.setdefault(path, set()).add(deleted[about[_ID]])
+    parents: list[bytes] = []
 
     def renamed(field: int, entry: int | bytes) -> int | bytes:
         found = podimages.fields(entry) if field == _AS_REGULAR else []
         about = dict(found)
         if about.get(_ID) not in deleted:
             return entry
-        name = _free_name(bytes(about[_NAME]), stat.S_ISDIR(int(about.get(_MODE, 0))))
+        path = bytes(about[_NAME])
+        if stat.S_ISDIR(int(about.get(_MODE, 0))):
+            name = _directory_name(path, contested=len(needed_by[path]) > 1)
+            parents.extend(above for above in _upwards(name)[1:] if not os.path.lexists(above))
+        else:
+            name = _file_name(path)
         return podimages.message((one, name if one == _NAME else value) for one, value in found)
 
-    if deleted:
-        podimages.rewrite(images, _FILES, renamed)
+    podimages.rewrite(images, _FILES, renamed)
+    return parents
 
 
-def _free_name(path: bytes, directory: bool) -> bytes:
+def remove_parents(parents: Iterable[bytes]) -> None:
+    """Call when CRIU has ended, also if it failed."""
+    for path in parents:
+        try:
+            os.rmdir(path)
+        except OSError:
+            continue  # CRIU did not get so far, or used another name of the same directory
+
+
+def _file_name(path: bytes) -> bytes:
     """The path itself if CRIU can use it; else a new name in the nearest directory above it that we may change."""
-    place = os.path.dirname(path)
-    while not os.path.lexists(place):
-        place = os.path.dirname(place) or b"/"
-    if _may_change(place) and not (directory and os.path.lexists(path)):
-        return path
-    while place != b"/" and not _may_change(place):
-        place = os.path.dirname(place) or b"/"
-    if not _may_change(place):
-        return path  # such as a memory file, or a library that an update has replaced
+    existing = [above for above in _upwards(path)[1:] if os.path.lexists(above)]
+    place = next(filter(_may_change, existing), None)
+    if place is None or place == existing[0]:
+        return path  # without a place: a memory file, or a library that an update has replaced
     name = os.path.basename(path)
-    unnamed = not directory and name.startswith(b"#")  # `unnamed_files.py` knows such a file by its name
-    return os.path.join(place, name if unnamed else b".deleted-" + os.urandom(8).hex().encode())
+    unnamed = name.startswith(b"#")  # `unnamed_files.py` knows such a file by its name
+    return os.path.join(place, name if unnamed else _new_name())
+
+
+def _directory_name(path: bytes, contested: bool) -> bytes:
+    """The path itself if it is free and has its parent; else a new one as deep, so that "../.." leads where it did."""
+    place = next(filter(_may_change, _upwards(path)[1:]), None)
+    if place is None or (place == os.path.dirname(path) and not contested and not os.path.lexists(path)):
+        return path
+    return os.path.join(place, _new_name(), *path[len(place) :].strip(b"/").split(b"/")[1:])
+
+
+def _new_name() -> bytes:
+    return b".deleted-" + os.urandom(8).hex().encode()
+
+
+def _upwards(path: bytes) -> list[bytes]:
+    """A path, its parent, and so on."""
+    found = [path]
+    while (above := os.path.dirname(found[-1])) != found[-1]:
+        found.append(above)
+    return found
 
 
 def _may_change(place: bytes) -> bool:
