@@ -199,7 +199,9 @@ class Keeper:
             await asyncio.to_thread(shutil.rmtree, images, True)
 
     async def sweep(self) -> None:
-        """Delete the checkpoints of jobs that ended while this node was away."""
+        """Delete the checkpoints of jobs that ended while this node was away, and expired notes."""
+        for job in await asyncio.to_thread(self.store.old_notes):
+            self.store.forget_if_old(job)
         for job in tuple(self.store.entries):
             with contextlib.suppress(OSError, OmError):
                 if (note := self.known(job)) is None:

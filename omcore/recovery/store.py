@@ -73,9 +73,25 @@ class Store:
                 log.error("checkpoint unreadable place=%s error=%s", place, error)
             else:
                 self.add(entry)
-        for note in tuple(self._root.glob(f"*/{NOTE}")):
-            if note.parent.name not in self.entries and note.stat().st_mtime < time.time() - NOTE_S:
-                shutil.rmtree(note.parent, ignore_errors=True)
+        for job in self.old_notes():
+            self.forget_if_old(job)
+
+    def old_notes(self) -> list[JobId]:
+        """The jobs of which only an expired note is left.  Blocking."""
+        return [job for note in self._root.glob(f"*/{NOTE}") if self._is_old(job := JobId(note.parent.name))]
+
+    def forget_if_old(self, job: JobId) -> None:
+        """Delete one of those, unless the job was heard of meanwhile."""
+        if self._is_old(job):
+            shutil.rmtree(self._root / job, ignore_errors=True)
+
+    def _is_old(self, job: JobId) -> bool:
+        place = self._root / job
+        try:
+            expired = (place / NOTE).stat().st_mtime < time.time() - NOTE_S
+            return expired and not any(path.is_dir() for path in place.iterdir())  # a checkpoint, or one that arrives
+        except OSError:
+            return False
 
     def note(self, job: JobId) -> Note | None:
         """Raises OSError or OmError where there is one that cannot be read: it may tell of an end."""
