@@ -35,6 +35,7 @@ from omcore.types import JobId, NodeId
 log = logging.getLogger(__name__)
 
 MAX_DEPUTIES = 512
+SPARE_CONNECTIONS = 8  # of a job: for deputies whose parts this home does not know
 GREET_S = 10.0
 READ = 65536
 
@@ -67,11 +68,16 @@ class Deputies:
         """Take a piece of the connection of a part's deputy; the first one comes from the runner of its job only."""
         whole = self._jobs.homes.get(piece.job)
         new = piece.number == 0 and not piece.last and (sender, piece.line) not in self.tunnels.open
-        if new and whole is not None and whole.owner == sender and len(self.tunnels.of(whole.id)) < MOST_PARTS:
+        if new and whole is not None and whole.owner == sender and self._has_room(whole):
             ours, theirs = socket.socketpair()
-            self.tunnels.add(theirs, sender, whole.id, piece.line)
+            self.tunnels.add(theirs, sender, whole.id, piece.line, whole.meta.uid)
             self._jobs.context.spawn(self._serve_part(ours, whole.id))
         self.tunnels.received(sender, piece)
+
+    def _has_room(self, whole: HomeJob) -> bool:
+        """Two connections for each part, because that of a killed engine counts until its silence is noticed."""
+        most = min(2 * len(self._jobs.parts_of(whole.id)) + SPARE_CONNECTIONS, MOST_PARTS)
+        return sum(end.peer == whole.owner for end in self.tunnels.of(whole.id)) < most
 
     async def close(self) -> None:
         """Hang up: deputies wait for the next engine."""

@@ -22,6 +22,7 @@ from omcore.errors import RemoteProtocolError
 from omcore.files.placement import Places
 from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
 from omcore.handoff.records import NEVER, Epoch, Journal, Record
+from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
 from omcore.jobs.network_options import Ties
 from omcore.pod.spawn import is_alive
@@ -99,15 +100,15 @@ class JournalFile:
 
     def __init__(self, path: Path) -> None:
         fresh = not path.exists()
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        self.file = HeldFile(path)
         if fresh:
-            os.pwrite(self._fd, bytes(FILE_BYTES), 0)
-            os.fsync(self._fd)
+            os.pwrite(self.file.fd, bytes(FILE_BYTES), 0)
+            os.fsync(self.file.fd)
             sync_path(path.parent)
         self.journal: Journal | None = None
         self._sequence = 0
         self._slots = Slots()
-        found = decode_file(os.pread(self._fd, FILE_BYTES, 0))
+        found = decode_file(os.pread(self.file.fd, FILE_BYTES, 0))
         if found is not None:
             slot, self._sequence, payload = found
             self._slots = Slots(slot)
@@ -118,18 +119,18 @@ class JournalFile:
         """One `pwrite` into the slot that is not the last synced one; raises OSError."""
         self._sequence += 1
         slot = encode_slot(self._sequence, pack(journal))
-        if os.pwrite(self._fd, slot, self._slots.next_offset()) != len(slot):
+        if os.pwrite(self.file.fd, slot, self._slots.next_offset()) != len(slot):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.journal = journal
 
     def sync(self) -> None:
         """Wait until the disk has what was written (call it in a thread); raises OSError when that is not certain."""
-        os.fdatasync(self._fd)
+        self.file.sync()
         self._slots.confirm()
 
     def close(self) -> None:
         """Close the file."""
-        os.close(self._fd)
+        self.file.close()
 
 
 class HomeStore:

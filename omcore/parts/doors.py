@@ -22,6 +22,9 @@ from omcore.types import Account, JobId
 
 log = logging.getLogger(__name__)
 
+UNANSWERED, FULL_S = 16, 0.05
+"""Only home knows how many parts a job has.  While so many connections wait for its answer, others are not accepted."""
+
 
 class Doors:
     """The doors of the pods on this node.  Whoever comes in is connected to the home of that pod's job."""
@@ -36,9 +39,10 @@ class Doors:
         if job in self._doors and self._doors[job][0] is pod:
             return
         self.shut(job)
-        door = _listen(pod.root_pid, self._jobs.records.owner(job))
+        account = self._jobs.records.owner(job)
+        door = _listen(pod.root_pid, account)
         self._doors[job] = pod, door
-        asyncio.get_running_loop().add_reader(door, self._accept, job, door)
+        self._await_caller(job, door, account.uid if account else None)
 
     def shut(self, job: JobId) -> None:
         """Close a job's door and hang up on its deputies.  They dial until it is open again, here or elsewhere."""
@@ -60,25 +64,29 @@ class Doors:
             except OSError as error:  # it has just ended; else the next tick tries again
                 log.info("no door for deputies job=%s error=%s", job[:8], error)
 
-    def _accept(self, job: JobId, door: socket.socket) -> None:
+    def _accept(self, job: JobId, door: socket.socket, user: int | None) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(door)
+        ends = self.tunnels.of(job)
+        if sum(not end.answered for end in ends) >= UNANSWERED:
+            loop.call_later(FULL_S, self._await_caller, job, door, user)
+            return
         try:
             sock, _ = door.accept()
         except OSError:
             self.shut(job)  # out of descriptors: the next tick opens it again
             return
         home = self._jobs.held[job].home() if job in self._jobs.held else None
-        if home is None or len(self.tunnels.of(job)) >= MOST_PARTS:
+        if home is None or len(ends) >= MOST_PARTS:
             sock.close()
-            return
-        self.tunnels.add(sock, home, job, secrets.randbits(62))
+        else:
+            self.tunnels.add(sock, home, job, secrets.randbits(62), user)
         # A job may dial as fast as it likes, and must not get its node cut off for that.
-        loop = asyncio.get_running_loop()
-        loop.remove_reader(door)
-        loop.call_at(self.tunnels.next_turn(), self._accept_again, job, door)
+        loop.call_at(self.tunnels.next_turn(user), self._await_caller, job, door, user)
 
-    def _accept_again(self, job: JobId, door: socket.socket) -> None:
+    def _await_caller(self, job: JobId, door: socket.socket, user: int | None) -> None:
         if door.fileno() >= 0:
-            asyncio.get_running_loop().add_reader(door, self._accept, job, door)
+            asyncio.get_running_loop().add_reader(door, self._accept, job, door, user)
 
     def tick(self, now: float) -> None:
         """Once a second."""

@@ -26,8 +26,11 @@ MOST_WAITING = 2 << 20
 class Tunnel:
     """One end: what its socket says goes to `peer`, and what `peer` sends goes into the socket."""
 
-    def __init__(self, ends: Tunnels, sock: socket.socket, peer: NodeId, job: JobId, line: int) -> None:
+    def __init__(
+        self, ends: Tunnels, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None
+    ) -> None:
         self._ends = ends
+        self._user = user
         self._sock = sock
         self.peer, self.job, self.line = peer, job, line
         self._loop = asyncio.get_running_loop()
@@ -36,6 +39,11 @@ class Tunnel:
         self._waiting = bytearray()
         sock.setblocking(False)
         self._listen()
+
+    @property
+    def answered(self) -> bool:
+        """Whether the other end has sent anything."""
+        return self._received > 0
 
     def _listen(self) -> None:
         if self._sock.fileno() >= 0:
@@ -53,7 +61,7 @@ class Tunnel:
             return
         self._send(data)
         self._loop.remove_reader(self._sock)
-        self._loop.call_at(self._ends.next_turn(), self._listen)
+        self._loop.call_at(self._ends.next_turn(self._user), self._listen)
 
     def _send(self, data: bytes = b"", last: bool = False) -> None:
         self._ends.post(self.peer, DeputyBytes(self.job, self.line, self._ends.to_home, self._sent, data, last))
@@ -104,20 +112,22 @@ class Tunnels:
         self.post: Callable[[NodeId, object], None] = context.post
         self.to_home = to_home
         self.open: dict[tuple[NodeId, int], Tunnel] = {}
-        self._turn = 0.0
+        self._turns: dict[int | None, float] = {}
 
-    def add(self, sock: socket.socket, peer: NodeId, job: JobId, line: int) -> None:
-        """Carry this socket from now on, and own it."""
-        self.open[peer, line] = Tunnel(self, sock, peer, job, line)
+    def add(self, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None) -> None:
+        """Carry this socket from now on, and own it.  `user`: the uid of the job's owner; None for the engine's."""
+        self.open[peer, line] = Tunnel(self, sock, peer, job, line, user)
 
     def of(self, job: JobId) -> list[Tunnel]:
         """Return the ends that serve deputies in this job."""
         return [end for end in self.open.values() if end.job == job]
 
-    def next_turn(self) -> float:
-        """Return when an end that has just sent a piece may send its next one."""
-        self._turn = max(self._turn, self._context.now()) + PAUSE_S
-        return self._turn
+    def next_turn(self, user: int | None) -> float:
+        """Return when an end that has just sent a piece may send its next one.  Users who wait share the pace."""
+        now = self._context.now()
+        self._turns = {user: now} | {who: turn for who, turn in self._turns.items() if turn > now}
+        self._turns[user] += PAUSE_S * len(self._turns)
+        return self._turns[user]
 
     def received(self, sender: NodeId, piece: DeputyBytes) -> None:
         """Hand a piece to its end; tell the sender if there is none."""

@@ -87,6 +87,12 @@ class HomeBook(ABC):
     def feed(self, item: Input) -> None:
         """Give the machine an input and carry out what it says, in order."""
 
+    def release_files(self) -> None:
+        """Close the journal and the logs of an ended job that nobody reads; they open again when they are needed."""
+        if self.ended.is_set() and not self.terminal.attached:
+            for one in (self._file.file, *(stream.file for stream in self.terminal.logs.values())):
+                one.release()
+
     @property
     def id(self) -> JobId:
         """The job's id."""

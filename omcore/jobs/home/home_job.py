@@ -52,6 +52,7 @@ class HomeJob(HomeBook):
         self.hearing = RunnerWatch(self, self.streams)
         self._driver = Driver(self.machine, self._act, self.context.now, self._patience)
         self.feed(inputs.Opened(journal, new))
+        self.release_files()
 
     def _patience(self) -> float:
         """Return the factor by which time limits grow for the nodes of the job's move."""
@@ -368,6 +369,7 @@ class HomeJob(HomeBook):
         self.hearing.tick()
         if self.end is None and not self.moving and not self.launching:
             self.streams.tick(now)
+        self.release_files()
 
     # -- the end
 

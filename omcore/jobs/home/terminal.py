@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
 
+from omcore.jobs.held_file import HeldFile
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.frames import STREAMS
@@ -45,12 +46,12 @@ class LogFile:
 
     def __init__(self, path: Path, keep_bytes: int, floor: int = 0) -> None:
         """`floor`: nothing before it was ever here; a file that ends before it goes on there.  Raises OSError."""
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        self.file = HeldFile(path)
         self._keep = keep_bytes
-        self.end = os.fstat(self._fd).st_size
+        self.end = os.fstat(self.file.fd).st_size
         data_start = 0
         with contextlib.suppress(OSError):
-            data_start = os.lseek(self._fd, 0, os.SEEK_DATA) if self.end else 0
+            data_start = os.lseek(self.file.fd, 0, os.SEEK_DATA) if self.end else 0
         self.floor = min(max(data_start, floor), self.end)
         if floor > self.end:
             self.skip(floor)
@@ -59,24 +60,24 @@ class LogFile:
         """Write at the end; raises OSError (disk full) with nothing counted that was not written."""
         view = memoryview(data)
         while view:
-            done = os.pwrite(self._fd, view, self.end)
+            done = os.pwrite(self.file.fd, view, self.end)
             self.end += done
             view = view[done:]
 
     def skip(self, offset: int) -> None:
         """Go on at a later offset; what would be between is nowhere.  Raises OSError."""
-        os.ftruncate(self._fd, offset)
+        os.ftruncate(self.file.fd, offset)
         self.end = self.floor = offset
 
     def rewind(self, offset: int) -> None:
         """Forget what is after an earlier offset: it is written again.  Raises OSError."""
-        os.ftruncate(self._fd, offset)
-        os.fsync(self._fd)
+        os.ftruncate(self.file.fd, offset)
+        os.fsync(self.file.fd)
         self.end, self.floor = offset, min(self.floor, offset)
 
     def read(self, offset: int, size: int) -> bytes:
         """At most `size` bytes from `offset` on."""
-        return os.pread(self._fd, max(0, min(size, self.end - offset)), offset)
+        return os.pread(self.file.fd, max(0, min(size, self.end - offset)), offset)
 
     def trim(self, before: int) -> None:
         """Free what is older than the kept amount and before `before`, in steps of a quarter of it."""
@@ -84,16 +85,16 @@ class LogFile:
         if limit - self.floor < self._keep // 4:
             return
         length = ctypes.c_long(limit)
-        if _libc.fallocate(self._fd, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), length) == 0:
+        if _libc.fallocate(self.file.fd, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), length) == 0:
             self.floor = limit
 
     def sync(self) -> None:
         """Wait until the disk has it (in a thread); raises OSError when that is not certain."""
-        os.fdatasync(self._fd)
+        self.file.sync()
 
     def close(self) -> None:
         """Close the file; it stays on disk."""
-        os.close(self._fd)
+        self.file.close()
 
 
 class SignalFile:

@@ -1,0 +1,59 @@
+"""A job's file at its home, which needs no descriptor while the ended job is only kept for `omview logs`."""
+
+from __future__ import annotations
+
+import errno
+import os
+import threading
+from pathlib import Path
+
+_FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
+
+
+class HeldFile:
+    """Created if it is missing.  `sync` may run in a thread; all else belongs to the event loop.  Raises OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._fd = os.open(path, _FLAGS | os.O_CREAT, 0o600)
+        self._closed = False
+        self._syncs = 0
+        self._lock = threading.Lock()
+
+    @property
+    def fd(self) -> int:
+        """The descriptor; a released file is opened again."""
+        with self._lock:
+            return self._opened()
+
+    def _opened(self) -> int:
+        if self._closed:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        if self._fd < 0:
+            self._fd = os.open(self._path, _FLAGS)
+        return self._fd
+
+    def sync(self) -> None:
+        """Wait until the disk has what was written."""
+        with self._lock:
+            fd = self._opened()
+            self._syncs += 1
+        try:
+            os.fdatasync(fd)
+        finally:
+            with self._lock:
+                self._syncs -= 1
+            if self._closed:
+                self.release()
+
+    def release(self) -> None:
+        """Give up the descriptor until the next use, unless a sync needs it."""
+        with self._lock:
+            if self._fd >= 0 and not self._syncs:
+                fd, self._fd = self._fd, -1
+                os.close(fd)
+
+    def close(self) -> None:
+        """Give it up for good."""
+        self._closed = True
+        self.release()
