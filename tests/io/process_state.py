@@ -393,6 +393,31 @@ async def half_closed_connection() -> None:
     await same_every_way(SHUT_DOWN, expected, "env", "HALF=1", tcp="inner", kill_first=True)
 
 
+SHARED_PORT = """
+import socket, struct
+def scene():
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_server(("127.0.0.1", 0)) as second:
+        ends = [socket.create_connection(listener.getsockname()), listener.accept()[0]]
+        names = [end.getsockname() for end in ends]
+        with socket.socket() as other:  # it closes first, so its TIME_WAIT keeps the same port
+            other.setsockopt(socket.IPPROTO_IP, 51, struct.pack("HH", names[0][1], names[0][1]))
+            other.connect(second.getsockname())
+            assert other.getsockname() == names[0]
+        second.accept()[0].close()
+    ends[0].send(b"before")
+    yield
+    ends[1].send(b"after")
+    found = [names == [end.getsockname() for end in ends], *(end.recv(9) for end in ends)]
+    found += [ends[0].getsockopt(socket.IPPROTO_IP, option) for option in (24, 51)]
+    [end.close() for end in ends]
+    yield found
+"""
+
+
+async def connection_that_shares_its_port() -> None:
+    await same_every_way(SHARED_PORT, [True, b"after", b"before", 0, 0], tcp="inner", kill_first=True)
+
+
 PROCESS_DIRECTORIES = """
 import os, subprocess
 def scene():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 
 import pytest
@@ -12,6 +13,7 @@ from tests.io.podkit import CRIU
 from tests.io.test_pod_rootless import AS_USER, run_as_user
 
 LONG = pytest.mark.long
+KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 SCENES = {
     "terminal_files": [],
     "pager": [LONG],
@@ -21,6 +23,7 @@ SCENES = {
     "leases": [],
     "finished_connection": [],
     "half_closed_connection": [LONG],
+    "connection_that_shares_its_port": [LONG, pytest.mark.skipif(KERNEL < (6, 3), reason="no IP_LOCAL_PORT_RANGE")],
     "process_directories": [],
     "unnamed_file_and_idle_pipe": [],
     "deleted_files": [],

@@ -34,6 +34,7 @@ NEVER_MET = 255
 """As the least time to live: no usual packet has that much."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
 _ONLY_SIX = _socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY
+_BIND_NO_PORT, _PORT_RANGE = (_socket.IPPROTO_IP, 24), (_socket.IPPROTO_IP, 51)
 _SETTLES_S = 1.0
 _CHANGING = "a TCP connection of it is just opening or closing"
 _FULL = "a TCP connection inside it has too much unread data"
@@ -41,6 +42,10 @@ _FULL = "a TCP connection inside it has too much unread data"
 
 class InFlux(ValueError):
     """A connection cannot be carried just now."""
+
+
+class _PortTaken(ValueError):
+    """A socket cannot be bound to its old address."""
 
 
 class Borrowed:
@@ -181,8 +186,7 @@ def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
                 _finish(borrowed, *first)
                 continue
             second, shut = rest[0], rest[1] if rest[1:] else (0, 0)
-            near, far = _bound(borrowed, *first[:-1]), _bound(borrowed, *second[:-1])
-            _join(near, far)
+            near, far = _connected(borrowed, first[:-1], second[:-1])
             _send(near, second[-1])
             _send(far, first[-1])
             for sock, what in zip((near, far), shut, strict=True):
@@ -192,6 +196,42 @@ def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
                 _settle([near, far])
     finally:
         borrowed.give_back()
+
+
+def _connected(borrowed: Borrowed, *ends: list[Any]) -> list[_socket.socket]:
+    """Connect two sockets at their old addresses.
+
+    connect() gives one port to many connections with different peers, and bind() refuses such a port.  So that end
+    gets it from connect() again.
+    """
+    sockets, taken = [], None
+    for end in ends:
+        try:
+            sockets.append(_bound(borrowed, *end))
+        except _PortTaken as error:
+            if taken or not _pin_port(borrowed, *end[:4]):
+                raise
+            sockets.append(borrowed.take(*end[:2]))
+            taken = error
+    try:
+        _join(*sorted(sockets, key=lambda sock: bool(sock.getsockname()[1])))
+    except InFlux as error:
+        raise taken or error from None
+    if taken and [sock.getsockname()[1] for sock in sockets] != [end[3] for end in ends]:
+        raise taken  # the kernel ignores a range outside of its own
+    return sockets
+
+
+def _pin_port(borrowed: Borrowed, pid: int, fd: int, host: str, port: int) -> bool:
+    """Leave connect() only this address to choose; False before Linux 6.3."""
+    sock = borrowed.take(pid, fd)
+    try:
+        borrowed.change(sock, _PORT_RANGE, *struct.unpack("i", struct.pack("HH", port, port)))
+        borrowed.change(sock, _BIND_NO_PORT, 1)
+        sock.bind(_address(sock, host, 0))
+    except OSError:
+        return False
+    return True
 
 
 def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, data: bytes) -> None:
@@ -252,7 +292,7 @@ def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: 
     try:
         sock.bind(_address(sock, host, port))
     except OSError as error:
-        raise ValueError(f"port {port} of a TCP connection inside it: {error.strerror}") from error
+        raise _PortTaken(f"port {port} of a TCP connection inside it: {error.strerror}") from error
     return sock
 
 
@@ -266,7 +306,7 @@ def _join(near: _socket.socket, far: _socket.socket) -> None:
 
     The first SYN must vanish without an answer.  So it goes to a listener that hears nothing.
     """
-    here, there = tcp.plain(near.getsockname()), tcp.plain(far.getsockname())
+    there = tcp.plain(far.getsockname())
     deaf = _socket.socket(_socket.AF_INET6 if ":" in there[0] else _socket.AF_INET)
     try:
         _deafen(deaf, Borrowed())
@@ -275,8 +315,10 @@ def _join(near: _socket.socket, far: _socket.socket) -> None:
         deaf.listen()
 
         def connected() -> bool:
-            results = {near.connect_ex(_address(near, *there)), far.connect_ex(_address(far, *here))}
-            return results <= {0, errno.EISCONN}
+            if (first := near.connect_ex(_address(near, *there))) == errno.EADDRNOTAVAIL:
+                return False
+            second = far.connect_ex(_address(far, *tcp.plain(near.getsockname())))
+            return {first, second} <= {0, errno.EISCONN}
 
         _until(connected, "a TCP connection inside it could not be opened again")
     finally:
