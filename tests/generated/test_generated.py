@@ -54,6 +54,10 @@ def test_a_difference_is_found_and_shrunk():
 
 
 FOUND = (
+    "/ named_pipe tmp/b; / open 10 tmp/b rw; / write 10 8 4; / open 10 tmp/b append; checkpoint; restart; "
+    "/ open 11 tmp/b r; / read 11 8",
+    "/ named_pipe work/b; / open 10 work/b rw; / write 10 8 4; / open 10 work/b append; rollback node2 restored; "
+    "move node2 plain; / open 11 work/b r; / read 11 99",
     "/ directory tmp/a; / create 17 tmp/a/a rw 20487 8; / open 16 tmp/a r; / remove tmp/a; move node3 verified",
     "/ directory work/a; / directory work/a/b; / open 16 work/a/b r; / remove work/a; move node3 plain",
     "/ directory work/a; / directory work/a/b; / open 16 work/a/b r; / remove work/a; rollback node2 restored",

@@ -41,6 +41,7 @@ from omcore.shim.carried.descriptors import (
     proc_files,
     proc_reads,
     terminal_files,
+    unread_pipes,
     waiting_callers,
 )
 from omcore.shim.carried.interrupted_calls import Waits
@@ -91,6 +92,7 @@ class CarriedState:
         self._namesakes: dict[str, int] = {}
         self._forbidden_names: list[str] = []
         self._readers: list[named_pipes.Reader] = []
+        self._unread_pipes: list[list[Any]] = []
         self._links: list[bytes] = []
         self._positions: proc_reads.Positions = set()
         self._starts: Any = {}
@@ -147,7 +149,7 @@ class CarriedState:
         self._original.write(images, found)
         proc_files.correct_names(images, pids)
         self._socket_names = socket_names.look(images, pids)
-        state = {
+        state: dict[str, Any] = {
             "version": 1,
             "root": self.root,
             "pids": processes.numbers(found),
@@ -172,6 +174,7 @@ class CarriedState:
             "socket_names": self._socket_names,
             "readers": named_pipes.look(images, pids),
             "writers": named_pipes.without_reader(pids),
+            "unread_pipes": unread_pipes.look(pids),
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
@@ -180,8 +183,8 @@ class CarriedState:
         proc_reads.check(found, self._positions)  # last: the steps above also mend what CRIU did to the original
         state |= own
         state |= _finished_connections(found, state)
-        if state["unreadable"]:
-            state["version"] = 4  # an older pod would leave these pages empty
+        if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
+            state["version"] = 4  # an older pod would leave these pages and pipes empty
         podimages.write_relay(images, state)
         return podimages.sum_of_images(images)
 
@@ -227,6 +230,7 @@ class CarriedState:
         self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
         self._attributes = saved.get("attributes", {})
         self._readers = podimages.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
+        self._unread_pipes = saved.get("unread_pipes", [])
         self._starts = saved.get("starts")
 
     def give(self, missing: settings.Missing) -> None:
@@ -240,6 +244,7 @@ class CarriedState:
         deleted_files.give(self._attributes)
         leases.break_again(self._leases)
         named_pipes.give(self._readers)
+        unread_pipes.give(self._unread_pipes)
         epoll_sets.give(self._epolls)
         start_times.give(self._starts)
         for thread, wanted in self.settings.items():

@@ -138,8 +138,8 @@ def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
     if (ours := processes.borrow(pid, fd)) < 0:
         return {}
     try:
-        if kind == "p" and _events(ours) & select.POLLERR:
-            return {"unread bytes": "0"}  # it has no reader, so nothing else about it matters
+        if facts["file"] == "pipe" and _events(ours) & select.POLLERR:
+            return {"unread bytes": "0"}  # it has no reader, and no name by which one could come
         if kind == "p":
             return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours)}
         return _of_socket(pid, ours) if kind == "s" else {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
