@@ -104,6 +104,9 @@ def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
     for path, other in standing.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
         yield _no("fifo", text, _TOGETHER)
+    if standing.named_pipe and not standing.fifos:
+        text = f"{who} has the named pipe {clean(standing.named_pipe, 120)} open, by which its job could not reach it"
+        yield _no("fifo", text, "Move all of the job.")
     for inode in standing.both:
         yield _no("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)
     carried = {standing.ends[fd].inode for fd in standing.pipe_fds}

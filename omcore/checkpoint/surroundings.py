@@ -96,6 +96,7 @@ class Standing(msgspec.Struct):
     nice: int = 0
     sockets: bool = False  # the tree has one open
     stays: bool = False  # OMVIEW_STAY is set in its environment
+    named_pipe: str = ""  # one that the tree has open, and that others could still open
 
     @property
     def tty_fds(self) -> tuple[int, ...]:
@@ -267,6 +268,8 @@ def _pipes(found: Standing, part: bool) -> None:
                     terminals.append(path)
             elif path.startswith("/") and st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
                 fifos.append(path)
+                if os.stat(f"/proc/{pid}/fd/{fd}").st_nlink:
+                    found.named_pipe = path
             elif path.startswith("/") and (file := position(pid, int(fd), path)) is not None:
                 files.append(file)
     found.terminals = tuple(terminals)

@@ -406,3 +406,14 @@ def test_an_ordinary_user_needs_no_privilege() -> None:
     words = [sys.executable, "-m", "pytest", "-n", "0", "-q", "-p", "no:cacheprovider", __file__, "-k", which]
     done = as_nobody(words, place, 300)
     assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-2000:]
+
+
+@pytest.mark.long
+async def test_a_child_stays_whose_named_pipe_its_job_may_open_later(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    script = f"cd $1; mkfifo orders; {sys.executable} works.py bb 7<>orders & echo $! >bb.pid; wait"
+    async with job(ash, root, script) as made:
+        await made.works("bb")
+        with pytest.raises(NotMovable, match="has the named pipe .*/orders open"):
+            await made.send("bb", "birch")
+    assert made.complete("bb") == []
