@@ -208,7 +208,6 @@ child = os.fork()
 end = ends[child == 0]
 ends[child != 0].close()
 end.setsockopt(socket.SOL_SOCKET, MAX_PACING_RATE, 200_000)
-end.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, int(sys.argv[2]))
 def hurry():
     sys.stdin.read()
     end.setsockopt(socket.SOL_SOCKET, MAX_PACING_RATE, -1)
@@ -232,7 +231,7 @@ async def test_bytes_that_flow_inside_the_job_while_it_stands_all_arrive(
     address: str, own_net: bool, undo: bool
 ) -> None:
     async with home(own_net) as here:
-        job = await here.start([PYTHON, "-c", TRICKLE, address, "64"])
+        job = await here.start([PYTHON, "-c", TRICKLE, address])
         if not own_net and job.pod.userns:
             pytest.skip("only root saves connections of the node's network")
         await job.sink.until(lambda: job.sink.out() == b"up\nup\n")
@@ -249,15 +248,35 @@ async def test_bytes_that_flow_inside_the_job_while_it_stands_all_arrive(
         assert job.sink.out() == b"up\nup\nwhole\nwhole\n"
 
 
+UNSTOPPABLE = """
+import os, socket, sys
+MAX_PACING_RATE = 47
+listener = socket.create_server(("127.0.0.1", 0))
+near, far = socket.create_connection(listener.getsockname()), listener.accept()[0]
+for end in near, far:
+    end.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 255)
+near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+near.setsockopt(socket.SOL_SOCKET, MAX_PACING_RATE, 2000)
+data = os.urandom(20_000)
+for start in range(0, len(data), 10):
+    near.send(data[start : start + 10], socket.MSG_EOR)
+print("up", flush=True)
+sys.stdin.read()
+near.setsockopt(socket.SOL_SOCKET, MAX_PACING_RATE, -1)
+print("whole" if far.makefile("rb").read(len(data)) == data else "damaged")
+"""
+"""The kernel sends a packet every 5 ms for 10 s.  Without MSG_EOR it sends bursts, and a dump fits between two."""
+
+
 async def test_a_job_whose_ends_cannot_be_kept_in_step_stays_and_loses_nothing() -> None:
     async with home(own_net=True) as here:
-        job = await here.start([PYTHON, "-c", TRICKLE, "127.0.0.1", "255"])
-        await job.sink.until(lambda: job.sink.out() == b"up\nup\n")
+        job = await here.start([PYTHON, "-c", UNSTOPPABLE])
+        await job.sink.until(lambda: job.sink.out() == b"up\n")
         with pytest.raises(CheckpointFailed, match="data flowed"):
             await job.pod.dump(here.images(), 20, "keep")
         job.eof()
         assert await job.sink.status() == 0
-        assert job.sink.out() == b"up\nup\nwhole\nwhole\n"
+        assert job.sink.out() == b"up\nwhole\n"
 
 
 ON_LOOPBACK = """

@@ -103,6 +103,7 @@ def name(bounds: Bounds) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1800)  # pure computation, which a slow and busy machine stretches tenfold
 @pytest.mark.parametrize("bounds", long_except(SMALL, *SMALL[1:29:4], SMALL[28]), ids=name)
 def test_no_order_of_events_breaks_an_invariant(bounds: Bounds) -> None:
     explore(bounds)
