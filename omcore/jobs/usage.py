@@ -8,6 +8,8 @@ from omcore.sensors.host import HostSensor
 from omcore.sensors.job_usage import JobMeter
 from omcore.types import JobId, Movable
 
+_IDLE_LOAD = 0.01  # the shim of a sleeping job still answers its engine
+
 
 class UsageMeter:
     """The figures of the jobs that this node holds."""
@@ -23,7 +25,11 @@ class UsageMeter:
         if not pid:
             self._figures.pop(job, None)
             return
-        meter = self._meters.setdefault(job, JobMeter())
+        meter, last = self._meters.get(job) or self._meters.setdefault(job, JobMeter()), self._figures.get(job)
+        idle = last is not None and meter.cpu_percent == 0 and last.load < _IDLE_LOAD and self._host.trees.sleeps(pid)
+        if idle and last and (last.pid, last.stopped, last.movable, last.why_not) == (pid, stopped, movable, why_not):
+            meter.slept_until(now)
+            return
         figures = meter.update(pid, now)
         self._figures[job] = Figures(
             job,

@@ -7,16 +7,16 @@ measure.  One sample costs 0.1 to 1 ms of CPU.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 
 from omcore.linux.memory import ARCSTATS, available_bytes
-from omcore.linux.proc import stat, tree, visible_pids
+from omcore.linux.proc import tree, visible_pids
 from omcore.sensors.busy_processes import Unit, units
+from omcore.sensors.job_trees import JobTrees
 from omcore.sensors.limits import Limits, detect
 from omcore.sensors.task_meter import TaskMeter
 from omcore.types import LoadSample
 
-_LARGE_TREE = 32  # tasks; larger trees are walked every fourth time
 _OURSELVES = 1  # the reader is running while it reads
 
 
@@ -30,8 +30,7 @@ class HostSensor:
         """Runnable tasks per effective core over the last interval, not smoothed."""
         self._files: dict[str, int] = {}
         self._meter = TaskMeter()
-        self._trees: dict[int, tuple[int, list[int]]] = {}
-        self._turn = 0
+        self.trees = JobTrees()
         self._waiting: list[float] = []
         self._smooth: float | None = None
         self._last_now: float | None = None
@@ -60,10 +59,8 @@ class HostSensor:
         """
         span = now - self._last_now if self._last_now is not None else 0.0
         self.tick()
-        self._turn += 1
-        own = self._walk(own_roots)
-        guest = self._walk(guest_roots)
-        self._forget_trees({*own_roots, *guest_roots})
+        self.trees.update([*own_roots, *guest_roots])
+        own, guest = ([pid for root in roots for pid in self.trees.pids(root)] for roots in (own_roots, guest_roots))
         used_s = self._meter.measure(self._pids(own, guest), now)
         busy = self._busy_cores(span, used_s)
         cores = self.limits.cores
@@ -127,20 +124,6 @@ class HostSensor:
             return _processes_of(self.limits.cpu_procs_dir)
         return visible_pids()
 
-    def _walk(self, roots: Iterable[int]) -> list[int]:
-        found: list[int] = []
-        for root in roots:
-            turn, pids = self._trees.get(root, (0, []))
-            if len(pids) <= _LARGE_TREE or self._turn - turn >= 4:
-                pids = _holder(root) + tree(root)
-                self._trees[root] = self._turn, pids
-            found += pids
-        return found
-
-    def _forget_trees(self, roots: set[int]) -> None:
-        for root in self._trees.keys() - roots:
-            del self._trees[root]
-
     def units(self, root: int) -> tuple[Unit, ...]:
         """The processes of a job that are busy beside each other."""
         return units(self._meter.readings, root)
@@ -154,7 +137,7 @@ class HostSensor:
 
         The shim above the job is included, because it moves with the job.
         """
-        return self._meter.runnable(self._trees.get(root, (0, []))[1])
+        return self._meter.runnable(self.trees.pids(root))
 
     def _runnable(self, busy: float) -> float:
         """Return the average of runnable tasks since the last sample.
@@ -250,12 +233,6 @@ class HostSensor:
         if last is None or span <= 0:
             return 0.0, 0.0
         return max(0, received - last[0]) / span, max(0, sent - last[1]) / span
-
-
-def _holder(root: int) -> list[int]:
-    """Return the PID of the shim above a job's root.  Its work moves with the job."""
-    found = stat(root)
-    return [found.ppid] if found is not None and found.ppid not in (0, 1, os.getpid()) else []
 
 
 def _processes_of(directory: str) -> list[int]:

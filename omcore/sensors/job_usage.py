@@ -60,3 +60,8 @@ class JobMeter:
             self.cpu_percent = max(0.0, 100.0 * (figures.cpu_time_s - last[1]) / (now - last[2]))
             self._last = root_pid, figures.cpu_time_s, now
         return figures
+
+    def slept_until(self, now: float) -> None:
+        """Note that the job has used no CPU since the last call."""
+        if self._last is not None:
+            self._last = self._last[0], self._last[1], now

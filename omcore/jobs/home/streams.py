@@ -33,6 +33,8 @@ SYNC_S = 0.2
 FAILED_S = 1.0
 ASK_OWNER_S = 10.0
 """How often a remote owner that said nothing is asked whether it still has the job."""
+ASKS_HERE_PER_S = 8
+"""How often this node asks itself that, for all its jobs together."""
 
 
 class HomeStreams:
@@ -225,6 +227,9 @@ class HomeStreams:
         if self.terminal.waiting:
             self.terminal.resend_input(self.terminal.taken, 0)
         soon = self._urgent or not self.heard
-        if (soon or now - self.heard > ASK_OWNER_S) and now - self._asked > (1.0 if soon else ASK_OWNER_S):
+        if not soon and now - self.heard <= ASK_OWNER_S:
+            return
+        own_s = self._context.sample.jobs_here / ASKS_HERE_PER_S if self._home.owner == self._context.me else 0.0
+        if now - self._asked > (1.0 if soon else max(ASK_OWNER_S, own_s)):
             self._asked = now
             self.tell_owner(AskOwner(self._home.id))
