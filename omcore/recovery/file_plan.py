@@ -35,6 +35,12 @@ class Step(NamedTuple):
     source: str = ""  # of "rename"
     modes: tuple[int, int] = (0, 0)  # before and after "chmod"
     closed: bool = False  # a file that the job did not have open
+    owners: dict[str, int] | None = None  # of its path and those above, at the checkpoint; -1: not known
+
+    def trusts(self, path: str, uid: int) -> bool:
+        """Test if another user may own this part of its path."""
+        owner = (self.owners or {}).get(path, -1)
+        return uid == owner if owner >= 0 else place_of(path) in ("", path)
 
     @property
     def start(self) -> int:
@@ -91,6 +97,7 @@ class Planner:
         steps += self._closed_files()
         for path in saved.sockets:
             self._check_socket(path, steps)
+        steps = list(map(self.with_owners, steps))
         for step in steps:
             self._allow(step)
         return steps
@@ -329,7 +336,7 @@ class Planner:
     def _allow(self, step: Step) -> None:
         file, name = step.file, clean(step.file.path, 200)
         self._guard(file.path)
-        self._check_owners(file)
+        self._check_owners(step)
         if step.deed in ("cut", "replace"):
             now = self.now(file.path)
             opened = file.stamp is not None and os.stat(now).st_uid == os.geteuid() and file.mode & stat.S_IWUSR
@@ -347,14 +354,17 @@ class Planner:
         if foreign and step.deed != "create" and not self.fits(step):
             raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
 
-    def _check_owners(self, file: Saved) -> None:
+    def with_owners(self, step: Step) -> Step:
+        """Return the step with what the checkpoint knows of the owners on its paths."""
+        nodes, file = self._saved.nodes, step.file
+        owners = {path: nodes[path].stamp.uid for path in (*above(file.path), *above(step.source)) if path in nodes}
+        return step._replace(owners=owners | {file.path: file.stamp.uid if file.stamp else -1})
+
+    def _check_owners(self, step: Step) -> None:
         """After a reboot has emptied /tmp, anybody may have taken the names of the job's files and directories."""
-        nodes = self._saved.nodes
-        stamps = {path: nodes[path].stamp if path in nodes else None for path in reversed(above(file.path))}
-        for path, stamp in (stamps | {file.path: file.stamp}).items():
-            owner = stamp.uid if stamp else -1
-            judged = (owner >= 0 or place_of(path) not in ("", path)) and os.path.lexists(self.now(path))
-            if judged and os.lstat(self.now(path)).st_uid not in (owner, os.geteuid(), 0):
+        for path in (*reversed(above(step.file.path)), step.file.path):
+            uid = os.lstat(self.now(path)).st_uid if os.path.lexists(self.now(path)) else 0
+            if uid not in (os.geteuid(), 0) and not step.trusts(path, uid):
                 text = f"{clean(path, 200)} belongs to another user than at the checkpoint."
                 raise Refused(text, self._then("Have it moved away"))
 

@@ -26,6 +26,7 @@ from omcore.language.shell_commands import Unfinished, commands_of
 from omcore.protocol import requests
 from omcore.text import NotText, clean, decode
 from omcore.types import Descriptor, NodeState, RunSpec, replace
+from omcore.users.own_files import write_file
 from omview import format as fmt
 from omview.cli.errors import INTERRUPTED
 from omview.terminal.courier import Courier
@@ -82,7 +83,7 @@ def run_each(path: str, lines: Sequence[str], spec: RunSpec, at_once: int, faile
     if tally.bad:
         where = str(for_failed)
         try:
-            for_failed.write_text("".join(f"{line}\n" for line in tally.failed), "utf-8")
+            write_file(where, "".join(f"{line}\n" for line in tally.failed).encode())
         except OSError as error:
             where = ""
             click.echo(f"omview: {for_failed} cannot be written: {error.strerror}", err=True)

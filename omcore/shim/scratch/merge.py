@@ -83,6 +83,7 @@ class Merge:
         for entry in entries:
             parent = self._names.get(os.path.dirname(entry.path))
             self._names[entry.path] = Name(entry, history.get(entry.path, [None]), parent)
+        self._placed: dict[str, Name] = {}  # by the paths that they have here
         self._linked = {path for entry in entries if entry.link for path in (entry.path, entry.link)}
         self._taken: set[tuple[int, int]] = set()  # files that were here, and are one of the job's now
         self.told: list[str] = []
@@ -101,9 +102,17 @@ class Merge:
             _remove(path)
         for name in names:
             self._place(name)
+            self._placed[name.path] = name
         for name in reversed(names):
             name.failed = name.failed or attempt(name.path, lambda: _finish(name))  # noqa: B023  # called at once
         self.failed = [(name.entry, name.failed) for name in names if name.failed]
+
+    def _trusts(self, path: str, uid: int) -> bool:
+        """Whether a directory has the owner that it had when it was judged, or the one that the job gave it."""
+        if (name := self._placed.get(path)) is None:
+            return path not in self._names  # an older engine does not list all directories above a file
+        judged = name.info is not None and stat.S_ISDIR(name.info.st_mode) and name.path == name.entry.path
+        return uid == name.job.uid or (judged and name.info is not None and uid == name.info.st_uid)
 
     def _look(self, name: Name) -> None:
         try:
@@ -141,10 +150,10 @@ class Merge:
         here, job = name.here, name.job
         if here is None:
             if name.wanted:
-                with Spot(name.path, write=True, make=name.parent is None) as spot:
+                with Spot(name.path, write=True, make=name.parent is None, trusts=self._trusts) as spot:
                     self._make(name, job, spot)
         elif _in_the_way(name):
-            with Spot(name.path, write=True) as spot:
+            with Spot(name.path, write=True, trusts=self._trusts) as spot:
                 self._step_aside(name, spot)
         elif here.same_content(job) and not self._relinked(name):
             self._adjust(name)
@@ -152,7 +161,7 @@ class Merge:
             if here.kind == job.kind:
                 self._adjust(name)
         else:
-            with Spot(name.path, write=True) as spot:
+            with Spot(name.path, write=True, trusts=self._trusts) as spot:
                 self._replace(name, spot)
 
     def _relinked(self, name: Name) -> bool:
@@ -175,7 +184,8 @@ class Merge:
         if name.foreign and (name.base is None or here.permissions == target.permissions):
             return
         if not target.same(here) or target.gid not in (UNKNOWN, here.gid):
-            with Spot(name.path) as spot, spot.open() as handle:
+            with Spot(name.path, trusts=self._trusts) as spot, spot.open() as handle:
+                handle.insist(here.kind, name.info.st_ino)
                 handle.apply(target)
             name.target = target
         elif here.kind == stat.S_IFDIR and name.needed:
@@ -252,11 +262,11 @@ class Merge:
 def _in_the_way(name: Name) -> bool:
     """Whether another user has a directory here that is closed to the job's files, or less private than the job's."""
     info, job = name.info, name.job
-    if info is None or not stat.S_ISDIR(info.st_mode) or job.kind != stat.S_IFDIR or name.used or not name.needed:
+    if info is None or not stat.S_ISDIR(info.st_mode) or job.kind != stat.S_IFDIR or not (name.used or name.needed):
         return False
     if info.st_uid in (os.geteuid(), job.uid) or any(one and one.kind == stat.S_IFDIR for one in name.seen[:1]):
         return False
-    return job.mode & 0o005 != 0o005 or not os.access(name.path, os.W_OK | os.X_OK, effective_ids=True)
+    return job.mode & 0o005 != 0o005 or not (name.used or os.access(name.path, os.W_OK | os.X_OK, effective_ids=True))
 
 
 def _swap(spot: Spot, new: str, old: str, atomic: bool) -> None:

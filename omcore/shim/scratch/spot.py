@@ -1,6 +1,7 @@
-"""One name among the scratch files: reading its state, making it from an image, and checking the result.
+"""The one way to write a user's files where others write too: reading a name's state, making it, and checking it.
 
-Others may write in /tmp and swap what is there.  So no link is followed, and all metadata is set through a descriptor.
+Others may swap any part of a path at any moment.  So no link is followed, each directory on the way is held by a
+descriptor before its owner is judged, and metadata is set last, through a descriptor.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from omcore.shim.scratch.files import Entry
+
+    Trusts = Callable[[str, int], bool]
 
 _HANDLE = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -46,6 +49,11 @@ class Handle:
             self._lock()
         finally:
             os.close(self.fd)
+
+    def insist(self, kind: int, inode: int | None = None) -> None:
+        """Raise OSError unless this is the expected file."""
+        if stat.S_IFMT(self.info.st_mode) != kind or inode not in (None, self.info.st_ino):
+            raise OSError(errno.EEXIST, "somebody has just replaced it")
 
     def unlock(self, rights: int) -> None:
         """Give its owner these rights until it is closed, if we are the owner and need them."""
@@ -118,11 +126,17 @@ class Handle:
 class Spot:
     """A name in its directory."""
 
-    def __init__(self, path: str, write: bool = False, make: bool = False, top: str = "") -> None:
-        """Raises OSError.  `make`: directories that are missing on the way.  `top`: where the way begins."""
-        self.path = path
+    def __init__(
+        self, path: str, write: bool = False, make: bool = False, top: str = "", trusts: Trusts | None = None
+    ) -> None:
+        """Raises OSError.  `make`: directories that are missing on the way.  `top`: where the way begins.
+
+        `trusts` says if a path may belong to another user; None only for reading, or where nobody else can write.
+        """
+        self.path, self._trusts = path, trusts
         top = top or place_of(path)
-        *above, self.name = path[len(top) + 1 :].split("/")
+        way = top.rstrip("/")
+        *above, self.name = path[len(way) + 1 :].split("/")
         self._directory = Handle(top, flags=os.O_DIRECTORY)
         try:
             for name in above:
@@ -132,6 +146,7 @@ class Spot:
                     os.mkdir(name, 0o700, dir_fd=self.directory)
                 left, self._directory = self._directory, Handle(name, self.directory, os.O_DIRECTORY)
                 left.close()
+                self._judge(way := f"{way}/{name}", self._directory)
             self._directory.unlock(stat.S_IXUSR | (stat.S_IWUSR if write or make else 0))
         except OSError:
             self._directory.close()
@@ -151,6 +166,25 @@ class Spot:
     def open(self, name: str = "") -> Handle:
         """Return what is there, or under another name beside it; raises OSError."""
         return Handle(name or self.name, self.directory)
+
+    def trusted(self) -> Handle:
+        """Return what is there, if its owner is trusted as those of the directories are; raises OSError."""
+        handle = self.open()
+        try:
+            self._judge(self.path, handle)
+        except OSError:
+            handle.close()
+            raise
+        return handle
+
+    def _judge(self, path: str, handle: Handle) -> None:
+        uid = handle.info.st_uid
+        if self._trusts is not None and uid not in (0, os.geteuid()) and not self._trusts(path, uid):
+            raise OSError(errno.EEXIST, "another user has taken that name", path)
+
+    def create(self, name: str = "", mode: int = 0o600) -> int:
+        """Make a new file there, or under another name beside it, and return a descriptor; raises OSError."""
+        return os.open(name or self.name, _NEW, mode, dir_fd=self.directory)
 
     def info(self, name: str = "") -> os.stat_result | None:
         """Return `lstat` of what is there, or under another name beside it."""
@@ -208,7 +242,7 @@ class Maker:
             return inode
         fd = -1
         if state.kind == stat.S_IFREG:
-            fd = os.open(name, _NEW, 0o600, dir_fd=spot.directory)
+            fd = spot.create(name)
         elif state.kind == stat.S_IFDIR:
             os.mkdir(name, 0o700, dir_fd=spot.directory)
         elif state.kind == stat.S_IFLNK:
@@ -219,6 +253,7 @@ class Maker:
             if fd >= 0:
                 fill(self._image, entry, fd)
             with spot.open(name) as handle:
+                handle.insist(state.kind, os.fstat(fd).st_ino if fd >= 0 else None)
                 handle.apply(state, entry.atime)
                 return handle.info.st_ino
         except (OSError, ValueError):
