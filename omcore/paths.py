@@ -26,6 +26,7 @@ SOCKET_NAME_MAX = 107  # bytes of sun_path without the closing zero
 MACHINE_ID = Path("/etc/machine-id")
 MOUNTS = Path("/proc/self/mountinfo")
 IMAGES_NOTE = "images-at"  # in the runtime directory: the name that `claim_images` drew
+ASIDE = "set-aside"  # the directory for what restarts cut off files
 RUNTIME_MODE, IMAGES_MODE = 0o755, 0o771  # of a system engine
 SHARED_MEMORY = Path("/dev/shm")  # the system's tmpfs; what we make in it is 0700 and checked
 

@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 
 MAX_DEPUTIES = 512
 SPARE_CONNECTIONS = 8  # of a job: for deputies whose parts this home does not know
+SPARE_OF_USER = 64  # for all jobs of one user together
 GREET_S = 10.0
 READ = 65536
 
@@ -76,6 +77,11 @@ class Deputies:
 
     def _has_room(self, whole: HomeJob) -> bool:
         """Two connections for each part, because that of a killed engine counts until its silence is noticed."""
+        uid, homes = whole.meta.uid, self._jobs.homes.values()
+        parts = sum(bool(home.meta.part_of and home.meta.uid == uid and home.terminal.awaited) for home in homes)
+        spare = sum(end.user == uid for end in self.tunnels.open.values()) - parts
+        if self._jobs.permissions.system and spare >= SPARE_OF_USER:
+            return False
         most = min(2 * len(self._jobs.parts_of(whole.id)) + SPARE_CONNECTIONS, MOST_PARTS)
         return sum(end.peer == whole.owner for end in self.tunnels.of(whole.id)) < most
 

@@ -14,6 +14,7 @@ from omcore import faults
 from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.checkpoint.criu import Criu
+from omcore.engine.spent_records import SpentRecords
 from omcore.errors import RemoteProtocolError
 from omcore.handoff import messages as handoff
 from omcore.handoff.inputs import EngineRestarted, Received
@@ -109,6 +110,7 @@ class JobManager:
         self.deciding = Resolver(jobs, self.moving, self.parking)
         self.heirs = Takeovers(jobs, self.job_settings)
         self.recovery = Supervisor(jobs, self.job_settings, self.examining, self.moving)
+        self._spent = SpentRecords(jobs)
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
         self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
@@ -209,6 +211,9 @@ class JobManager:
         self.recovery.tick(now)
         self.jobs.pod_fork_server.reap()
         self._forget_old()
+        for spent in self._spent.surplus(now):
+            self._context.spawn(self.held[spent].close())
+            self.dropped(spent)
 
     def _forget_old(self) -> None:
         ended = sorted(

@@ -19,6 +19,7 @@ from omcore.homenet.orders import MOST_BYTES, Order, Reply
 from omcore.pod.spawn import STANDALONE, short_name
 from omcore.types import Account
 
+LOG_BYTES = 1 << 20
 _ANSWER_S = 60.0
 _KEEP_HEAP = {"MALLOC_MMAP_THRESHOLD_": str(1 << 20), "MALLOC_TRIM_THRESHOLD_": str(8 << 20)}
 """Else each batch of frames that a line keeps gets fresh pages, whose faults cost more than the copy."""
@@ -34,7 +35,18 @@ class Relays:
 
     async def tell(self, uid: int, order: Order, descriptors: Sequence[int] = ()) -> Reply:
         """Give an order to a user's relay, if one runs.  Raises `Refused` with its words, or `PodError`."""
+        self._rotate_log()
         return await self._ask(uid, order, descriptors) or Reply(known=False)
+
+    def _rotate_log(self) -> None:
+        """Relays keep the file open, so its end is copied and it is emptied."""
+        with contextlib.suppress(OSError):
+            if self._log.stat().st_size > LOG_BYTES:
+                with open(self._log, "r+b") as log:
+                    log.seek(-LOG_BYTES, os.SEEK_END)
+                    end = log.read(LOG_BYTES)
+                    log.truncate(0)
+                self._log.with_suffix(".log.1").write_bytes(end)
 
     async def begin(self, account: Account | None, order: Order, descriptors: Sequence[int] = ()) -> Reply:
         """Give an order as `tell` does, and start the relay if need be; without an account it is the engine's user."""

@@ -30,7 +30,7 @@ class Tunnel:
         self, ends: Tunnels, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None
     ) -> None:
         self._ends = ends
-        self._user = user
+        self.user = user
         self._sock = sock
         self.peer, self.job, self.line = peer, job, line
         self._loop = asyncio.get_running_loop()
@@ -61,7 +61,7 @@ class Tunnel:
             return
         self._send(data)
         self._loop.remove_reader(self._sock)
-        self._loop.call_at(self._ends.next_turn(self._user), self._listen)
+        self._loop.call_at(self._ends.next_turn(self.user), self._listen)
 
     def _send(self, data: bytes = b"", last: bool = False) -> None:
         self._ends.post(self.peer, DeputyBytes(self.job, self.line, self._ends.to_home, self._sent, data, last))

@@ -27,8 +27,8 @@ ALONE, ALONE_AFTER_S = 3, 2.0
 """He gets so many times as much when the engine has worked for nobody else for so long."""
 BURST_S = 0.25
 USER_THREADS = 8
-COMMON_THREADS = 2048
-"""For work on jobs, made when needed: each may wait for a helper's child that the job's owner has stopped."""
+LASTING_THREADS, COMMON_THREADS = 8, 2048
+"""For work on jobs; all but the lasting ones end with it.  Each may wait for a step that a user has stopped."""
 
 
 class CpuShare:
@@ -110,7 +110,9 @@ class CpuShares(ThreadPoolExecutor):
     """The shares of all users.  As the loop's executor it gives the requests of each their own threads."""
 
     def __init__(self, divided: bool) -> None:
-        super().__init__(COMMON_THREADS)
+        super().__init__(LASTING_THREADS)
+        self._lasting: set[Future[Any]] = set()
+        self._passing: set[Future[Any]] = set()
         self._divided = divided
         self._shares: dict[int, CpuShare] = defaultdict(lambda: CpuShare(self._worked_for))
         self._last: tuple[object, float] = None, 0.0  # for whom the engine has worked, and since when
@@ -136,4 +138,12 @@ class CpuShares(ThreadPoolExecutor):
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if (user := asking.get()) and (share := self.of(user[0])):
             return share.threads.submit(share.timed()(fn), *args, **kwargs)
-        return super().submit(fn, *args, **kwargs)
+        if len(self._lasting) < LASTING_THREADS or len(self._passing) >= COMMON_THREADS:
+            work, among = super().submit(fn, *args, **kwargs), self._lasting
+        else:
+            once = ThreadPoolExecutor(1)
+            work, among = once.submit(fn, *args, **kwargs), self._passing
+            once.shutdown(wait=False)
+        among.add(work)
+        work.add_done_callback(among.discard)
+        return work

@@ -6,6 +6,7 @@ expects will not work; "warn" that it works less well, or is worth knowing.
 
 from __future__ import annotations
 
+import contextlib
 import locale
 import os
 import platform
@@ -23,7 +24,7 @@ from omcore.checkpoint.criu import check, find_criu
 from omcore.checkpoint.get_criu import MINIMUM, get_criu, get_passt
 from omcore.errors import OmError
 from omcore.files.home_mount import prefix_of
-from omcore.paths import Paths, find_paths, is_taken, is_tmpfs, places_in_use, private_fault
+from omcore.paths import ASIDE, Paths, find_paths, is_taken, is_tmpfs, places_in_use, private_fault
 from omcore.setup.doctor_network import network_lines, wants_passt
 from omcore.setup.doctor_ports import port_lines
 from omcore.setup.doctor_security import memory_lines
@@ -60,6 +61,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
             ptrace_lines(),
             program_lines(),
             place_lines(places, in_use),
+            aside_lines(in_use),
             site_lines(in_use),
             port_lines(in_use),
             map_lines(in_use),
@@ -231,6 +233,18 @@ def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
         yield _ok("engine", f"its socket is {paths.socket}")
     else:
         yield _ok("engine", "none runs; omview starts one by itself")
+
+
+def aside_lines(paths: Paths) -> Lines:
+    """Say how much restarts have set aside, as far as this user may see it: nothing deletes that automatically."""
+    shared = paths.data / ASIDE
+    for top in (paths.state / ASIDE, shared / str(os.geteuid()) if os.geteuid() else shared):
+        size = 0
+        for directory, _, names in os.walk(top):
+            with contextlib.suppress(OSError):
+                size += sum(os.lstat(f"{directory}/{name}").st_size for name in names)
+        if size:
+            yield _ok("set aside", f"restarts have kept {-(-size // 2**20)} MiB in {top}; delete what you do not need")
 
 
 def logout_lines(paths: Paths, run: Path = Path("/run"), lingers: Path = Path("/var/lib/systemd/linger")) -> Lines:

@@ -22,6 +22,18 @@ def _no_credit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cpu_shares, "BURST_S", 0.001)
 
 
+async def test_the_threads_of_a_burst_end_with_it() -> None:
+    CpuShares(divided=True)
+    everyone = threading.Barrier(100, timeout=60)
+
+    def wait() -> threading.Thread:
+        everyone.wait()
+        return threading.current_thread()
+
+    threads = await asyncio.gather(*(asyncio.to_thread(wait) for _ in range(100)))
+    await until(lambda: sum(thread.is_alive() for thread in threads) == cpu_shares.LASTING_THREADS)
+
+
 def compute() -> None:
     end = time.thread_time() + 0.005
     while time.thread_time() < end:

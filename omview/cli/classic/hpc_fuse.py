@@ -8,6 +8,7 @@ import errno
 import itertools
 import os
 import stat
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -25,6 +26,8 @@ ANSWER_S = 3.0
 """An engine that is silent for so long counts as dead."""
 SHARED_S = 0.02
 """Reads within this time share one answer: `grep . nodes/*/load` would ask thousands of times."""
+OTHERS_S = 1.0
+"""The same for other users than the one who mounted: the engine cannot count their questions as theirs."""
 DIRECTORY = stat.S_IFDIR | 0o555
 
 
@@ -38,6 +41,7 @@ class HpcFileSystem:
         self._caller = caller
         self._mounted = mounted
         self._answers: dict[bool, tuple[float, Local]] = {}
+        self._others = threading.Lock()
         self._nodes: dict[str, None] = {}
         self._handles = itertools.count(1)
         self._contents: dict[int, bytes] = {}
@@ -130,8 +134,14 @@ class HpcFileSystem:
         return self._nodes
 
     def _local(self, jobs: bool = False) -> Local:
+        if self._caller()[0] == os.getuid():
+            return self._answer(jobs, SHARED_S)
+        with self._others:
+            return self._answer(jobs, OTHERS_S)
+
+    def _answer(self, jobs: bool, kept_s: float) -> Local:
         known = self._answers.get(jobs)
-        if known is None or time.monotonic() - known[0] > SHARED_S:
+        if known is None or time.monotonic() - known[0] > kept_s:
             answer = self._ask(lambda client: client.local(jobs))
             known = self._answers[jobs] = time.monotonic(), answer
         return known[1]
