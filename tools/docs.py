@@ -18,6 +18,7 @@ from omcore.config import ALLOWED, Config
 from omcore.shim.proof import expected
 from omview import commands
 from omview.cli.root import root
+from tools import limits
 
 DOCS = Path(__file__).parents[1] / "docs"
 MADE = "`make docs` writes this page from the code."
@@ -139,6 +140,7 @@ def made() -> dict[str, str]:
         "settings.md": f"# Settings\n\n{SETTINGS}\n\n{MADE}\n\n"
         + "| key | default | meaning | allowed |\n|---|---|---|---|\n"
         + "".join(f"| `{key}` | `{default}` | {meaning} | {allowed} |\n" for key, default, meaning, allowed in known),
+        "limits.md": limits.page(MADE),
         "what-is-carried.md": holdings(),
         "what-may-differ.md": f"# What may differ\n\n{DIFFERENCES}\n\n{MADE}\n\n| what | why |\n|---|---|\n"
         + "".join(f"| {row.what} | {row.why} |\n" for row in expected.TABLE),

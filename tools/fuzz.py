@@ -1,7 +1,7 @@
 """`make fuzz`: bytes from nowhere against everything that reads bytes of peers, led by coverage (atheris).
 
 A codec or a machine may take them or refuse them with RemoteProtocolError, and must be as it was where it refuses.
-Installs atheris from PyPI into an environment of its own.
+Then `fuzz_text.py` does the same for what users type.  Installs atheris from PyPI into an environment of its own.
 
 fuzz.py [SECONDS]    60 by default
 """
@@ -28,9 +28,9 @@ def environment() -> str:
     """A Python with atheris and what the readers import."""
     place = Path(sys.prefix) / "fuzz"
     python = place / "bin" / "python"
-    if not python.exists():
+    if not any(place.glob("lib/*/site-packages/click")):
         subprocess.run([sys.executable, "-m", "venv", str(place)], check=True)
-        wanted = ("atheris", "msgspec", "cryptography", "pyzmq")
+        wanted = ("atheris", "msgspec", "cryptography", "pyzmq", "click")
         install = [str(python), "-m", "pip", "install", "-qq", "--disable-pip-version-check", *wanted]
         subprocess.run(install, check=True)
     return str(python)
@@ -83,10 +83,13 @@ def fuzz(seconds: int) -> None:
 def main() -> int:
     """Outside: prepare the environment and start there."""
     seconds = int(sys.argv[1]) if len(sys.argv) > 1 else 60
-    code = f"from tools.fuzz import fuzz; fuzz({seconds})"
+    return max(_run(f"from tools.{module} import fuzz; fuzz({seconds})") for module in ("fuzz", "fuzz_text"))
+
+
+def _run(code: str) -> int:
     done = subprocess.run([environment(), "-c", code], capture_output=True, text=True, check=False)
-    said = done.stderr.splitlines()
-    wanted = ("ERROR", "Uncaught", "stat::number_of_executed_units", "Error:")
+    said = (done.stdout + done.stderr).splitlines()
+    wanted = ("ERROR", "Uncaught", "stat::number_of_executed_units", "Error:", "Base64:")
     print("\n".join(line for line in said if any(word in line for word in wanted)) or done.stderr[-2000:])
     print("nothing raised what it must not" if not done.returncode else "FOUND SOMETHING: see above")
     return done.returncode

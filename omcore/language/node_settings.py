@@ -127,7 +127,7 @@ def _possible(price: Price) -> bool:
 
 
 def _guests(word: str) -> int:
-    if not (word.isascii() and word.isdecimal()) or int(word) > GUESTS_MOST:
+    if not (word.isascii() and word.isdecimal() and len(word) < 20) or int(word) > GUESTS_MOST:
         raise UsageError(
             f"max-guests is a whole number from 0 to {GUESTS_MOST}, not {_shown(word)}.",
             "auto: as its config.toml says",

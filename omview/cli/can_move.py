@@ -46,7 +46,7 @@ def can_move(
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int | None]:
         view = await first_view(client)
-        if what.isdecimal() and all(job.name != what for job in view.jobs):
+        if what.isdecimal() and len(what) <= 10 and all(job.name != what for job in view.jobs):
             plan = await client.plan_process(int(what))
         elif (part := find_part(view, what)) is not None:
             plan = await client.plan_part(part[0].id, part[1])

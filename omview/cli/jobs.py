@@ -17,7 +17,7 @@ from omview.cli.find import SHORT_ID, find_job
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:
     """Return the number of a signal written as TERM, SIGTERM, term or 15."""
     word = value.upper()
-    if word.isdecimal() and 0 < int(word) < signal.NSIG:
+    if word.isdecimal() and len(word) < 20 and 0 < int(word) < signal.NSIG:
         return int(word)
     known = {found.name: found.value for found in signal.Signals}
     number = known.get(word if word.startswith("SIG") else f"SIG{word}")

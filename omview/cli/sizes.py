@@ -8,6 +8,7 @@ import click
 
 UNITS = {"": 0, "K": 10, "M": 20, "G": 30, "T": 40}
 TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+MOST_DAYS = 7
 
 
 def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> float:
@@ -16,8 +17,10 @@ def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> fl
         return 0.0
     found = re.fullmatch(r"(\d{1,6}(?:\.\d+)?)([smhd]?)", value)
     length = float(found[1]) * TIME_UNITS[found[2] or "s"] if found else 0.0
-    if not 1 <= length <= 7 * 86400:
-        raise click.BadParameter(f"{ascii(value)} is no time from 1 s to 7 d; such are 90s, 5m, 2h", ctx, param)
+    if not 1 <= length <= MOST_DAYS * TIME_UNITS["d"]:
+        raise click.BadParameter(
+            f"{value[:40]!a} is no time from 1 s to {MOST_DAYS} d; such are 90s, 5m, 2h", ctx, param
+        )
     return length
 
 

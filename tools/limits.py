@@ -1,0 +1,56 @@
+"""The manual's table of limits.  Each figure is read from the constant that the code obeys."""
+
+from __future__ import annotations
+
+import pkgutil
+
+LEAD = "[Settings](settings.md) has the range of each setting, and [all users](all-users.md) the shares of a machine."
+REFUSED, STAYS, OLDEST = "refused", "the job stays", "the oldest go"
+ROWS = (
+    ("a filter", "omcore.language.query:MOST_CHARS", "characters", REFUSED),
+    ("an alert rule", "omcore.language.alert_rules:MOST_CHARS", "characters", REFUSED),
+    ("a list of hosts", "omcore.language.hostlist:MOST_CHARS", "characters", REFUSED),
+    ("a list of hosts, written out", "omcore.language.hostlist:MOST", "names", REFUSED),
+    ("a number in a range of hosts", "omcore.language.hostlist:MOST_DIGITS", "digits", REFUSED),
+    ("a duration on the command line", "omview.cli.sizes:MOST_DAYS", "days", REFUSED),
+    ("`config.toml`", "omcore.config:MOST_BYTES", "bytes", REFUSED),
+    ("a node map", "omcore.discovery.map_file:MAX_MAP_BYTES", "bytes", REFUSED),
+    ("a node map", "omcore.discovery.openmosix:MAX_LINES", "lines", REFUSED),
+    ("a list for `omview add`", "omview.cli.add_list:MAX_HOSTS", "hosts", REFUSED),
+    ("a list for `run --each`", "omview.cli.run_each:MOST_LINES", "lines", REFUSED),
+    ("a list for `run --each`", "omview.cli.run_each:MOST_BYTES", "bytes", REFUSED),
+    ("`run --each -j`", "omview.cli.run_each:MOST_AT_ONCE", "at a time", REFUSED),
+    ("`run --keep`", "omcore.types.checkpoints:MOST_KEPT", "checkpoints", REFUSED),
+    ("arguments and environment with `run --on`", "omcore.jobs.start:MAX_LAUNCH_BYTES", "bytes", REFUSED),
+    ("a job's name", "omcore.jobs.names:LONGEST", "characters", REFUSED),
+    ("a job's forwarded ports", "omcore.language.ports:MOST_PORTS", "ports", REFUSED),
+    ("a job's parts", "omcore.protocol.messages.parts:MOST_PARTS", "parts", "no more leave"),
+    ("a job's files in `/tmp` and its like", "omcore.shim.scratch.places:MOST_ENTRIES", "files", STAYS),
+    ("a deleted file that a job has open", "omcore.checkpoint.inventory:GHOST_LIMIT_BYTES", "bytes", STAYS),
+    ("`--files ship`", "omcore.files.parcel:MAX_FILES", "files", STAYS),
+    ("`--files ship`", "omcore.files.parcel:MAX_BYTES", "bytes", STAYS),
+    ("a lab", "omcore.lab.cluster:MAX_HOSTS", "hosts", REFUSED),
+    ("a simulation of balancing", "omcore.sim.balance:MOST_NODES", "nodes", REFUSED),
+    ("a simulation of balancing", "omcore.sim.balance:MOST_JOBS", "jobs", REFUSED),
+    ("a simulation of gossip", "omcore.sim.gossip:MOST_NODES", "nodes", REFUSED),
+    ("a request to the engine", "omcore.protocol.codec:MAX_CONTROL_BYTES", "bytes", REFUSED),
+    ("a message between nodes", "omcore.protocol.codec:MAX_PEER_BYTES", "bytes", REFUSED),
+    ("a user's open requests", "omcore.runtime.user_shares:OPEN_REQUESTS", "requests", REFUSED),
+    ("a user's ended jobs, with their output", "omcore.engine.job_manager:KEEP_ENDED", "jobs", OLDEST),
+    ("a user's records of ended jobs that never moved", "omcore.engine.spent_records:KEPT", "records", OLDEST),
+    ("the metrics port", "omcore.monitor.metrics:MOST_CONNECTIONS", "connections", OLDEST),
+    ("`relay.log`", "omcore.homenet.relays:LOG_BYTES", "bytes", "its end becomes `relay.log.1`"),
+)
+
+
+def page(made: str) -> str:
+    """Return the page; `made` says where it comes from."""
+    rows = (f"| {what} | {_amount(pkgutil.resolve_name(name), unit)} | {then} |\n" for what, name, unit, then in ROWS)
+    return f"# Limits\n\n{LEAD}\n\n{made}\n\n| what | at most | beyond that |\n|---|---|---|\n{''.join(rows)}"
+
+
+def _amount(number: int, unit: str) -> str:
+    for shift, larger in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
+        if unit == "bytes" and not number % (1 << shift):
+            return f"{number >> shift} {larger}"
+    return f"{number:,} {unit}"
