@@ -27,11 +27,11 @@ from pathlib import Path
 import msgspec
 
 from omcore import faults
-from omcore.adoption import image
-from omcore.adoption.as_user import DUMP_S, Save, Saved, Stood, keep_as, save_as, stand_as
+from omcore.adoption import image, shared_ports
 from omcore.adoption.deputy_program import OURS, Program, program_for
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, deputy_stands
 from omcore.adoption.rules import LOCKED, Adopter, guard
+from omcore.adoption.steps import Save, Saved, Stood, save, stand
 from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.surroundings import Standing, machine_spaces
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
@@ -55,6 +55,7 @@ from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.text import clean
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
 from omcore.users.accounts import account_of_process
+from omcore.users.run_as import DUMP_S
 
 log = logging.getLogger(__name__)
 
@@ -108,7 +109,7 @@ class Adoptions:
 
     async def _stand(self, pid: int, account: Account | None) -> Stood:
         question = replace(await self._examining.question(pid), spaces=machine_spaces())
-        return await asyncio.to_thread(stand_as, self._jobs.permissions.looker, account, question)
+        return await self._jobs.permissions.as_user(account).do(stand, question)
 
     async def _adopter(self, account: Account | None, asker: int) -> Adopter:
         own = next((path for _, path in freezer.doors([os.getpid()])), "")
@@ -131,8 +132,8 @@ class Adoptions:
             return OURS
         if self._programs.get(account.uid) is None:
             copy = self._context.paths.runtime / "deputy"
-            looker = self._jobs.permissions.looker
-            self._programs[account.uid] = await asyncio.to_thread(program_for, looker, account, copy)
+            owner = self._jobs.permissions.as_user(account)
+            self._programs[account.uid] = await asyncio.to_thread(program_for, owner, copy)
         return self._programs[account.uid]
 
     async def plan(self, pid: int, container: bool = False, asker: int = 0) -> MovePlan:
@@ -250,7 +251,8 @@ class Adoptions:
             frozen_at = self._context.now()
             standing = await self._freeze(place, look)
             saved = await self._save(images, standing, place, account)
-            undo.push_async_callback(asyncio.to_thread, keep_as, self._jobs.permissions.looker, account, saved.shared)
+            if saved.shared:
+                undo.push_async_callback(self._jobs.permissions.as_user(account).do, shared_ports.keep, saved.shared)
 
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
@@ -339,7 +341,7 @@ class Adoptions:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
         probes = str(self._jobs.records.user_directory(account) / "adopting") if account else ""
         question = Save(self._jobs.criu, standing, str(images), str(place), probes)
-        return await asyncio.to_thread(save_as, self._jobs.permissions.looker, account, question)
+        return await self._jobs.permissions.as_user(account).do(save, question)
 
     async def _replace(
         self,

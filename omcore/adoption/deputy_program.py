@@ -13,11 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption.as_user import runs_as
+from omcore.adoption.steps import runs
 from omcore.errors import PodError
 from omcore.jobs.store import replace_file
-from omcore.types import Account
-from omcore.users.helper import Helper
+from omcore.users.run_as import Owner
 
 DEPUTY = Path(__file__).with_name("deputystart.py")
 _FILES = (
@@ -47,7 +46,7 @@ OURS = Program(sys.executable, str(DEPUTY))
 """That of a deputy of the engine's own user."""
 
 
-def program_for(helper: Helper | None, account: Account, copy: Path) -> Program | None:
+def program_for(owner: Owner, copy: Path) -> Program | None:
     """A program that this user can run, its files in the directory `copy`; None: he can run no Python that is fit.
 
     Raises PodError where there is no room for the files.
@@ -62,7 +61,7 @@ def program_for(helper: Helper | None, account: Account, copy: Path) -> Program 
             subprocess.run(program.words, capture_output=True, umask=0o022, timeout=10, cwd="/", check=False)
         except (OSError, subprocess.TimeoutExpired):
             continue
-        if runs_as(helper, account, program.words):
+        if owner.call(runs, program.words):
             return program
     return None
 

@@ -1,6 +1,6 @@
 """Places for scratch files, /tmp and its like, as engines see them: which nodes share them, and what a job has there.
 
-What is done with a job's files there is done as its owner, see `as_user.py`; what its pod does: `shim/scratch/`.
+What is done with a job's files there is done as its owner, see `users/run_as.py`; what its pod does: `shim/scratch/`.
 """
 
 from __future__ import annotations
@@ -15,14 +15,18 @@ import msgspec
 
 from omcore.checkpoint.needs import Needs
 from omcore.errors import Refused
+from omcore.linux import procfs
 from omcore.linux.proc import tree, visible_pids
 from omcore.shim.caches import image as network_paths
 from omcore.shim.scratch import places as scratch
-from omcore.shim.scratch.files import PLACES, Wanted, place_of, survey, tmpdirs_of, used_by
-from omcore.shim.scratch.image import FILE
+from omcore.shim.scratch.files import PLACES, Wanted, closed_to_us, place_of, survey, tmpdirs_of, used_by
+from omcore.shim.scratch.image import FILE, read
 from omcore.types import replace
+from omcore.users import cgroups
 
 MOST_OTHERS = 2000
+_PER_FILE, _SPARE = 4096, 8 << 20  # bytes of memory beside the files' content
+MOST_CLOSED = 1000
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -39,6 +43,7 @@ class Measured(msgspec.Struct, frozen=True):
 
     size: int = 0
     others: tuple[str, ...] = ()
+    files: int = 0
 
 
 class Keeping(msgspec.Struct, frozen=True):
@@ -83,19 +88,41 @@ def measure(question: Question) -> Measured:
     """Look before the job is stopped; blocking."""
     pids = tree(question.pid)
     beside = set(visible_pids()) - set(pids)
-    others = tuple(sorted(used_by(beside) | tmpdirs_of(beside)))[:MOST_OTHERS]
-    wanted = Wanted(PLACES, question.since, others)
     root = f"/proc/{question.pid}/root"
+    closed = [path for place in PLACES if place not in question.apart for path in closed_to_us(root, place)]
+    others = (*sorted(used_by(beside) | tmpdirs_of(beside)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
+    wanted = Wanted(PLACES, question.since, others)
     wanted.look(pids, root)
-    size = sum(entry.takes for entry in survey(question.apart, wanted, root))
-    return Measured(size, others)
+    sizes = [entry.takes for entry in survey(question.apart, wanted, root)]
+    return Measured(sum(sizes), others, len(sizes))
 
 
 def settle(directory: str) -> tuple[str, ...]:
     """Put what a job brought home at its end into its places; returns what the user must hear.  Raises `Refused`."""
     with _images(directory, "they can be neither placed nor kept at home: ") as images:
         network_paths.load(images)
+        if _too_large(images):  # the kernel would end this process in the middle of a file, and then the user's others
+            kept = scratch.keep(images, _keeping(anywhere=False))
+            return (f"its files in /tmp and /dev/shm do not fit your memory limit here, and are kept in {kept}",)
         return tuple(scratch.bring(images))
+
+
+def _too_large(images: int) -> bool:
+    """Whether the new and changed files for places in memory exceed what the control groups allow."""
+    try:
+        if (room := cgroups.memory_room()) is None:
+            return False
+    except OSError:
+        return False
+    kinds = {mount.point: mount.kind for mount in procfs.mounts()}
+    with open(os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW, dir_fd=images), "rb") as file:
+        entries, history = read(file.fileno())
+    size = 0
+    for entry in entries:
+        in_memory = place_of(entry.path) in PLACES and kinds.get(place_of(entry.path)) == "tmpfs"
+        if in_memory and not entry.link and not entry.state().same_content(history.get(entry.path, [None])[0]):
+            size += _PER_FILE + sum(length for _, length in entry.extents)
+    return size > max(0, room - _SPARE)
 
 
 def keep(order: Keeping) -> str:

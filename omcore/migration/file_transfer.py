@@ -10,19 +10,16 @@ import asyncio
 import contextlib
 import logging
 from collections import OrderedDict
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
 from omcore.config import move_ports
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, UsageError
-from omcore.files import as_user
-from omcore.files.as_user import A, Coming, Fitting, Parcel, Q, Shelf, as_owner
+from omcore.files import arrivals
+from omcore.files.arrivals import Coming, Parcel, Shelf
 from omcore.files.checksums import sum_files
 from omcore.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
-from omcore.files.placement import Places
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles
@@ -71,7 +68,7 @@ class FileTransfer:
         self._examining = examining
         self._context = jobs.context
         self._opened: set[int] = set()  # the users whose stores are ready
-        as_user.tidy(self._shelf(None))
+        arrivals.tidy(self._shelf(None))
         self._parcels: OrderedDict[tuple[bytes, int], Parcel] = OrderedDict()  # by digest and owner
         self._coming: OrderedDict[tuple[NodeId, JobId], _Transfer] = OrderedDict()
         self._offers: OrderedDict[bytes, tuple[JobId, HomeDoor]] = OrderedDict()
@@ -101,12 +98,8 @@ class FileTransfer:
             make_public(directory.parent, IMAGES_MODE)
             with contextlib.suppress(FileExistsError):
                 self._jobs.permissions.directory(account, str(directory))
-            as_owner(self._jobs.permissions.looker, account, as_user.tidy, self._shelf(account), type(None))
+            self._jobs.permissions.as_user(account).call(arrivals.tidy, self._shelf(account))
             self._opened.add(account.uid)
-
-    async def _do(self, account: Account | None, deed: Callable[[Q], A], question: Q, kind: Any) -> A:
-        """One of `filedeeds`, done as the job's owner."""
-        return await asyncio.to_thread(as_owner, self._jobs.permissions.looker, account, deed, question, kind)
 
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
         """Keep a door in mind until the move comes that names it."""
@@ -143,7 +136,7 @@ class FileTransfer:
         if account is not None:
             await asyncio.to_thread(self._open_shelf, account)
         parcel = Parcel(self._shelf(account), files, question.working, self._jobs.masks())
-        found = await self._do(account, as_user.fit, parcel, Fitting)
+        found = await self._jobs.permissions.as_user(account).do(arrivals.fit, parcel)
         self._remember((parcel_digest(files), _uid(account)), replace(parcel, files=found.needed))
         names = tuple(file.name for file in found.lacking)
         if not found.lacking or question.source is None:
@@ -177,8 +170,9 @@ class FileTransfer:
                 for name in self._jobs.records.files(held.id).names
             }
             files = Coming(self._shelf(account), lacking, keep=tuple(keep))
-            files = replace(files, directory=await self._do(account, as_user.await_files, files, str))
-            undo.push_async_callback(self._do, account, as_user.discard, files, type(None))
+            owner = self._jobs.permissions.as_user(account)
+            files = replace(files, directory=await owner.do(arrivals.await_files, files))
+            undo.push_async_callback(owner.do, arrivals.discard, files)
             ticket, host = new_ticket(), self._context.cluster.host_towards(source)
             receiver = BulkReceiver(
                 Path(files.directory),
@@ -200,20 +194,20 @@ class FileTransfer:
         try:
             await receiver.connected()
             await receiver.sealed()
-            await self._do(account, as_user.keep_files, files, type(None))
+            await self._jobs.permissions.as_user(account).do(arrivals.keep_files, files)
         except OmError as error:
             coming.error = error
             log.info("parcel not taken error=%s", error.text)
         finally:
             await receiver.close()
-            await self._do(account, as_user.discard, files, type(None))
+            await self._jobs.permissions.as_user(account).do(arrivals.discard, files)
 
     async def unpack(self, digest: bytes, account: Account | None) -> PodFiles:
         """What a pod needs of the parcel that a move names. Raises `Refused`."""
         parcel = self._parcels.get((digest, _uid(account)))
         if parcel is None:
             raise Refused("its files are not here", "Move it again: the engine was restarted meanwhile.")
-        places: Places | None = await self._do(account, as_user.locate, parcel, Places | None)
+        places = await self._jobs.permissions.as_user(account).do(arrivals.locate, parcel)
         if places is None:
             raise Refused("its files are not here any more", "Move it again.")
         return PodFiles(tuple(file.name for file in parcel.files), places)

@@ -15,6 +15,8 @@ FIXED_S = 0.10
 """Freeze of a job of no size: dump, restore and one exchange, measured by `make bench`."""
 TASK_S = 0.02
 """Each further process: to stop, save, make and start it."""
+FILE_S = 0.0003
+"""Each file in /tmp that goes along: to save it, make it and read it back."""
 AROUND_S = 0.25
 """What a move takes beside the freeze: both checks, an empty pod at the destination, four exchanges."""
 MOST_CROWDED = 20.0
@@ -33,6 +35,11 @@ def freeze_s(rss_bytes: int, tasks: int = 1) -> float:
     return FIXED_S + rss_bytes / BYTES_PER_S + max(0, tasks - 1) * TASK_S
 
 
+def scratch_s(examined: Examined) -> float:
+    """What its files in /tmp add to the freeze."""
+    return examined.scratch_files * FILE_S + examined.scratch_bytes / BYTES_PER_S
+
+
 def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
     """Return the factor by which a node's load and speed slow a move; `tasks` are the job's own, and left out.
 
@@ -43,10 +50,16 @@ def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
 
 
 def expected(
-    rss_bytes: int, tasks: int, files_bytes: int = 0, crowd: float = 1.0, lazy: bool = False, ahead: Outlook = PLAIN
+    rss_bytes: int,
+    tasks: int,
+    files_bytes: int = 0,
+    crowd: float = 1.0,
+    lazy: bool = False,
+    ahead: Outlook = PLAIN,
+    scratch: float = 0.0,
 ) -> tuple[Parts, Parts]:
-    """Freeze and total time of a move by its size and by how busy the busier of both nodes is."""
-    fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S
+    """Freeze and total time of a move by its size and by how busy the busier of both nodes is; see `scratch_s`."""
+    fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + scratch
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
     frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)
     return frozen, Parts((AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd)
@@ -97,7 +110,7 @@ def forecast(
     crowd = crowding(sample, 0.0, moves)
     if source:
         crowd = max(crowd, crowding(source.sample, tasks, moves))
-    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead)
+    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead, scratch_s(examined))
     made = Forecast(
         node=node.number,
         ok=not reason and not here,

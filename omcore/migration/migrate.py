@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -73,6 +74,7 @@ class Taken(NamedTuple):
 
     how: Scratch | None = None
     size: int = 0
+    files: int = 0
 
 
 class Migrator:
@@ -112,6 +114,9 @@ class Migrator:
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
         examined = await with_looks(lambda: self._examine(home, tcp, lazy, sample=True))
+        with contextlib.suppress(OmError):  # only the forecast depends on it
+            counted = await self._examine(home, tcp, lazy, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+            examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.owner), None)
         before: Needs | None = None
@@ -227,6 +232,8 @@ class Migrator:
                 )
                 checks = (*closed, *answer.checks, *_stays(examined, answer, view.name, parted, ties))
                 ahead = outlook(examined, answer, view.name, learned)
+                if not (answer.apart or examined.apart):
+                    examined = replace(examined, scratch_bytes=0, scratch_files=0)
                 if parcels is not None and answer.lacking and not any(check.fatal for check in checks):
                     parcel = await parcels.look(view.id, answer.lacking)
             except OmError as error:
@@ -433,6 +440,7 @@ class Migrator:
         if fatal is not None:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
         taken = await self._taken(home, terms, examined, answer, name)
+        examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
         if files == "home":
             return examined, answer, Parcel(door=await self._home_files.offer(home, dest, examined)), taken
         if not answer.lacking:
@@ -455,11 +463,13 @@ class Migrator:
         how = Scratch(answer.apart, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
         if not (answer.apart or examined.apart):
             return Taken(how)
-        size = (await self._examine(home, terms.tcp, terms.lazy, how.since)).scratch_bytes
-        if 2 * size + examined.rss_bytes > answer.room_bytes:  # in the image, and in their places
+        found = await self._examine(home, terms.tcp, terms.lazy, how.since)
+        if (
+            2 * (size := found.scratch_bytes) + examined.rss_bytes > answer.room_bytes
+        ):  # in the image, and in their places
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
-        return Taken(how, size)
+        return Taken(how, size, found.scratch_files)
 
 
 def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:

@@ -6,7 +6,7 @@ import msgspec
 
 from omcore.jobs.network_options import MOST_AHEAD_S, AheadTerms, MoveTerms
 from omcore.migration.ahead import PLAIN, Outlook
-from omcore.migration.forecast import expected
+from omcore.migration.forecast import expected, scratch_s
 from omcore.migration.past_times import Learned, Parts
 from omcore.protocol.messages import Examined
 
@@ -34,7 +34,15 @@ class MoveTimes(msgspec.Struct, frozen=True):
     def parts(self, ahead: Outlook) -> tuple[Parts, Parts]:
         """Freeze and total time by the formulas alone."""
         examined = self.examined
-        return expected(examined.rss_bytes, examined.tasks, self.files_bytes, self.crowd, self.terms.lazy, ahead)
+        return expected(
+            examined.rss_bytes,
+            examined.tasks,
+            self.files_bytes,
+            self.crowd,
+            self.terms.lazy,
+            ahead,
+            scratch_s(examined),
+        )
 
     def seconds(self, ahead: Outlook = PLAIN) -> tuple[float, float]:
         """Freeze and total time to expect."""

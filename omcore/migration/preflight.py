@@ -9,12 +9,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore.checkpoint.as_user import Compare, Look, Seen, compare_as, look_as
 from omcore.checkpoint.needs import Needs
 from omcore.checkpoint.obstacles import STAYS
+from omcore.checkpoint.steps import Compare, Look, Seen, compare, look
 from omcore.errors import NotMovable, PodError, Refused
 from omcore.files import scratch
-from omcore.files.as_user import as_owner
 from omcore.files.home_mount import mount_checks
 from omcore.files.missing import Lacking, find_lacking
 from omcore.homenet.requirements import tun_checks
@@ -158,7 +157,7 @@ class Preflight:
     ) -> Looked:
         """Look at the tree of any process of this machine, as this user: can it move, what does it need elsewhere?"""
         question = replace(await self.question(pid, system_v, tcp), glance=glance)
-        return self.answered(await asyncio.to_thread(look_as, self._jobs.permissions.looker, account, question))
+        return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
 
     async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
         """What is to be asked about the tree of a process."""
@@ -224,12 +223,11 @@ class Preflight:
             reason, hint = "it uses io_uring", "omview migrate --plain"
         if reason:
             checks = (Check(False, True, "lazy", f"its memory cannot follow: {reason}", hint), *checks)
-        apart, scratch_bytes = self._jobs.records.files(job).apart, 0
+        apart, found = self._jobs.records.files(job).apart, scratch.Measured()
         if question.since:
             about, owner = scratch.Question(held.root_pid(), apart, question.since), self._jobs.records.owner(job)
-            looker = self._jobs.permissions.looker
-            found = await asyncio.to_thread(as_owner, looker, owner, scratch.measure, about, scratch.Measured)
-            scratch_bytes, self._beside[job] = found.size, found.others
+            found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
+            self._beside[job] = found.others
         return Examined(
             looked.movable,
             checks,
@@ -240,8 +238,9 @@ class Preflight:
             rate,
             self._jobs.measuring.cpu_time_s(job),
             apart,
-            scratch_bytes,
+            found.size,
             None if question.lazy else await held.source.ahead.use(looked.rss_bytes, question.sample),
+            found.files,
         )
 
     def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
@@ -270,8 +269,7 @@ class Preflight:
         along = (*apart, RUN) if question.places else apart  # a pod's own /run always goes along
         needs, lacking = scratch.elsewhere(needs, along), Lacking()
         if question.files == "ship":
-            looker = self._jobs.permissions.looker
-            lacking = await asyncio.to_thread(as_owner, looker, account, find_lacking, needs, Lacking)
+            lacking = await self._jobs.permissions.as_user(account).do(find_lacking, needs)
         elif question.files == "home":
             needs = replace(needs, files=(), directories=(), left_out=0)
             lacking = Lacking((), mount_checks(self._jobs.criu))
@@ -299,4 +297,4 @@ class Preflight:
         version = criu.version if criu else ()
         images = str(self._jobs.images)
         question = Compare(needs, version, self._jobs.room(), images, machine, criu, files)
-        return compare_as(self._jobs.permissions.looker, account, question)
+        return self._jobs.permissions.as_user(account).call(compare, question)

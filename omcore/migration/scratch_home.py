@@ -13,7 +13,6 @@ from pathlib import Path
 from omcore.config import move_ports
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
 from omcore.files import scratch
-from omcore.files.as_user import LONG_S, as_owner
 from omcore.handoff.records import Epoch
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
@@ -145,10 +144,7 @@ class ScratchHome:
     async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
         """Put the files in their places: on this machine, or in the pod of the job `into`."""
         if not into:
-            looker = self._jobs.permissions.looker
-            return await asyncio.to_thread(
-                as_owner, looker, account, scratch.settle, str(directory), tuple[str, ...], LONG_S
-            )
+            return await self._jobs.permissions.as_user(account).do(scratch.settle, str(directory))
         if (held := self._jobs.held.get(into)) is not None:
             await held.checkpointed()
         if (pod := self._jobs.running_pod(into)) is None:

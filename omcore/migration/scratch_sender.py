@@ -13,7 +13,6 @@ from pathlib import Path
 
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PeerUnreachable, Refused
 from omcore.files import scratch
-from omcore.files.as_user import LONG_S, as_owner
 from omcore.handoff.records import Epoch
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -168,20 +167,20 @@ class ScratchSender:
         return True
 
     async def _unpack(self, anywhere: bool) -> str:
-        looker, account = self._jobs.permissions.looker, self._jobs.records.owner(self._held.id)
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._held.id))
         if self._image is not None:
             order = scratch.Keeping(str(self._image[0]), anywhere)
         elif (pod := self._held.pods.get(self._epoch)) is None:
             return ""
         else:  # memory has no room for the image
-            spool = await asyncio.to_thread(as_owner, looker, account, scratch.spool, anywhere, str)
+            spool = await owner.do(scratch.spool, anywhere)
             order = scratch.Keeping(spool, anywhere, spooled=True)
             try:
                 await pod.bring(Path(spool))
             except OmError:
-                await asyncio.to_thread(as_owner, looker, account, scratch.unspool, spool, type(None))
+                await owner.do(scratch.unspool, spool)
                 raise
-        return await asyncio.to_thread(as_owner, looker, account, scratch.keep, order, str, LONG_S)
+        return await owner.do(scratch.keep, order)
 
     def _wait(self, why: str, advice: str = "") -> None:
         here = self._context.info.name

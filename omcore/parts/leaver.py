@@ -18,10 +18,10 @@ import msgspec
 
 from omcore import faults
 from omcore.adoption import image
-from omcore.adoption.as_user import Stood, stand_as
 from omcore.adoption.deputy_registry import deputy_stands
 from omcore.adoption.part_rules import STOPPED, shares_input
-from omcore.checkpoint.as_user import Look, Seen
+from omcore.adoption.steps import Stood, stand
+from omcore.checkpoint.steps import Look, Seen
 from omcore.errors import CheckpointFailed, NotMovable, PodError
 from omcore.handoff.records import FIRST, CopyState, Record
 from omcore.handoff.source_restart import part_record
@@ -90,8 +90,8 @@ class Leaver:
 
     async def _look_again(self) -> None:
         """Raise CheckpointFailed if the stopped process is tied to its job otherwise than when it still ran."""
-        looker, owner = self._jobs.permissions.looker, self._jobs.records.owner(self._job)
-        stood = await asyncio.to_thread(stand_as, looker, owner, self._question)
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
+        stood = await owner.do(stand, self._question)
         for check in stood.checks:
             if check.fatal and check.code != STOPPED:
                 raise CheckpointFailed(check.text, check.hint)

@@ -7,9 +7,9 @@ import contextlib
 import os
 from weakref import WeakValueDictionary
 
-from omcore.adoption.as_user import Stood, stand_as
-from omcore.checkpoint.as_user import Look
+from omcore.adoption.steps import Stood, stand
 from omcore.checkpoint.obstacles import first_obstacle
+from omcore.checkpoint.steps import Look
 from omcore.errors import NotMovable, PodError, Refused, UsageError
 from omcore.handoff.records import FIRST, first_record
 from omcore.jobs.info import About, checked_about
@@ -59,7 +59,7 @@ class PartRunner:
     async def look(self, job: JobId, pid: int) -> Stood:
         """Return how a process of a job here stands, with all checks; raises UsageError if it has ended."""
         account = self._jobs.records.owner(job)
-        stood = await asyncio.to_thread(stand_as, self._jobs.permissions.looker, account, await self._question(pid))
+        stood = await self._jobs.permissions.as_user(account).do(stand, await self._question(pid))
         if stood.seen is None:
             raise UsageError(f"Process {pid} has ended.")
         checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]

@@ -12,6 +12,7 @@ import os
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from importlib import import_module
 from itertools import chain, takewhile
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Base, Manifest
 from omcore.recovery import changes
 from omcore.shim.images import RELAY
+from omcore.transfer import compression
 from omcore.trust import vault
 from omcore.trust.vault import CHUNK
 from omcore.types import replace
@@ -30,6 +32,7 @@ from omcore.types import replace
 ARCHIVE, BASE = "archive.img", "base.img"
 SPARE_BYTES = 64 << 20
 """A checkpoint leaves so much of a disk free, for journals and for the job's own files."""
+_NICE = 10
 _FREED = 4 * CHUNK  # whole huge pages
 _DIGESTS, _PLAN, _BLOCKS = "block-digests.img", "block-plan.img", "blocks.img"
 
@@ -46,6 +49,19 @@ class Unpacking(msgspec.Struct, frozen=True):
 
     images: str
     manifest: Manifest
+
+
+def load_libraries() -> None:
+    """Load what archives need, before this process becomes a user who may not be able to read it."""
+    vault.unseal(vault.seal(b"", bytes(32)), bytes(32))
+    if compression.known():
+        import_module("zstandard")
+
+
+def prepare_to_write() -> None:
+    """The same for a process that only writes one archive, which should not slow the job down."""
+    load_libraries()
+    os.nice(_NICE)
 
 
 def path_of(directory: int) -> Path:

@@ -26,7 +26,6 @@ from omcore.protocol import messages
 from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
 from omcore.recovery.archive import ARCHIVE, free_bytes, need_room
-from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import ASK_S, Once, ask_long, in_words
 from omcore.recovery.owners import about_of, owner_of, trusted
 from omcore.recovery.prospects import Prospects
@@ -38,6 +37,7 @@ from omcore.trust.passes import Role
 from omcore.trust.tokens import join_address
 from omcore.types import JobId, NodeId, replace
 from omcore.types.checkpoints import MOST_KEPT
+from omcore.users.run_as import Owner
 
 DAMAGED, LATE = "the checkpoint is damaged", "the node did not answer in time"
 LOOK_S = 20.0  # a keeper may have to read the files of the job

@@ -11,15 +11,13 @@ from omcore.errors import Refused
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
-from omcore.paths import IMAGES_MODE, RUNTIME_MODE, make_public
+from omcore.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, make_public
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
-from omcore.recovery.as_user import Owner
 from omcore.trust.private_files import sync_path
 from omcore.types import Actor, NodeId
 from omcore.users.rules import ROOT, listed
-
-ASIDE = "set-aside"
+from omcore.users.run_as import Owner
 
 
 def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
@@ -30,7 +28,7 @@ def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
 def owner_of(jobs: Jobs, home: NodeId, manifest: Manifest) -> Owner:
     """Return as whom the job would run here; raises `Refused` where this node takes no such job from that home."""
     about = about_of(manifest)
-    return Owner(jobs.permissions.looker, account_for(jobs, home, Actor(about.uid, about.user), manifest.job))
+    return jobs.permissions.as_user(account_for(jobs, home, Actor(about.uid, about.user), manifest.job))
 
 
 def check_whose(jobs: Jobs, told: Manifest | TakeCheckpoint, uid: int) -> None:

@@ -13,7 +13,6 @@ from omcore.migration.preflight import Preflight
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Look, Manifest, Serial
 from omcore.recovery import archive, open_files, rollback
-from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import in_words
 from omcore.recovery.file_plan import Restart
 from omcore.recovery.owners import about_of, new_images
@@ -23,6 +22,7 @@ from omcore.recovery.store import Entry, Store, open_archives
 from omcore.text import clean
 from omcore.transfer import compression
 from omcore.types import JobId, NodeId, replace
+from omcore.users.run_as import Owner
 
 PASSING = ("port_taken", "no_memory", "no_room")
 """Checks that say nothing about the day on which the job is lost."""

@@ -25,7 +25,6 @@ from omcore.pod.pod import Pod
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Look, Manifest, PrepareRestart, RestartNow, Said
 from omcore.recovery import archive, rollback
-from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import Once, in_words
 from omcore.recovery.file_plan import Restart
 from omcore.recovery.keeper import Keeper, holds_copy
@@ -35,6 +34,7 @@ from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch.files import PLACES
 from omcore.text import clean
 from omcore.types import JobId, NodeId, replace
+from omcore.users.run_as import Owner
 
 SESSION_S = 10.0
 """Home has so long to write its journal."""

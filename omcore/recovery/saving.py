@@ -26,7 +26,6 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import Base, Examine, Manifest, TakeCheckpoint
 from omcore.recovery import archive, open_files
-from omcore.recovery.as_user import Owner
 from omcore.recovery.calls import Once
 from omcore.recovery.keeper import Keeper
 from omcore.recovery.open_files import Found, Saving
@@ -38,6 +37,7 @@ from omcore.transfer import compression
 from omcore.transfer.memory import SMALL, TAKE_S, Ballast
 from omcore.types import JobId, NodeId, replace
 from omcore.users.rules import ROOT
+from omcore.users.run_as import Owner
 
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
 AGE_SLACK_S = 1.0  # the order, which tells the age of the job, was on its way for a while
@@ -80,7 +80,7 @@ class Saver:
         job, serial = order.by.job, (order.by.generation, order.number)
         since_ns = int((time.time() - about_of(order).age_s - AGE_SLACK_S) * 1e9)
         self._running(job, home)
-        owner = Owner(self._jobs.permissions.looker, self._jobs.records.owner(job))
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(job))
         uid = owner.account.uid if owner.account else ROOT
         check_whose(self._jobs, order, uid)
         self._keeper.obey(home, order.by)

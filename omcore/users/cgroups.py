@@ -11,6 +11,7 @@ import os
 from omcore.linux import procfs
 
 LEAF = "omview-jobs"
+_UNLIMITED = 1 << 62  # version 1 writes a huge number
 _CONTROLLERS = frozenset(("pids", "memory", "cpu", "cpuset", "blkio", "devices", "hugetlb"))
 _LIMITS = (
     "pids.max",
@@ -26,11 +27,28 @@ _LIMITS = (
 
 def of_process(pid: int) -> tuple[str, ...]:
     """Return the directories of a process's groups, except those that this process is in as well."""
-    ours = _read("/proc/self/cgroup").split("\n")
+    return _directories(pid, _read("/proc/self/cgroup").split("\n"))
+
+
+def memory_room() -> int | None:
+    """Return how many more bytes the limits of this process let it keep in memory; None if it has no limit."""
+    rooms = []
+    for group in _directories(os.getpid(), []):
+        while os.path.exists(f"{group}/cgroup.procs"):
+            limit = (_read(f"{group}/memory.max") or _read(f"{group}/memory.limit_in_bytes")).strip()
+            if limit.isdigit() and int(limit) < _UNLIMITED:
+                counts = dict(line.split() for line in _read(f"{group}/memory.stat").splitlines())
+                held = ("anon", "shmem") if "anon" in counts else ("total_rss", "total_shmem")
+                rooms.append(int(limit) - sum(int(counts.get(name, 0)) for name in held))
+            group = os.path.dirname(group)
+    return min(rooms, default=None)
+
+
+def _directories(pid: int, ours: list[str]) -> tuple[str, ...]:
     mounts = [mount for mount in procfs.mounts() if mount.kind in ("cgroup", "cgroup2")]
     found = []
     for line in _read(f"/proc/{pid}/cgroup").split("\n"):
-        if line in ours:
+        if not line or line in ours:
             continue
         _, names, path = line.split(":", 2)
         controllers = _CONTROLLERS.intersection(names.split(","))

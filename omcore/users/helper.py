@@ -30,7 +30,7 @@ class Helper:
     """The helper process: it forks a child for each action.  Methods block for milliseconds; thread-safe."""
 
     def __init__(self, whole: bool = False) -> None:
-        """`whole` is for one that can examine programs (`checkpoint.as_user`).  The helper starts when first asked."""
+        """`whole` is for one that can do the steps of `run_as.py`.  The helper starts when first asked."""
         self._words = ["-I", str(WORKER), "whole"] if whole else ["-I", "-S", str(WORKER)]
         self._process: subprocess.Popen[bytes] | None = None
         self._door: socket.socket | None = None

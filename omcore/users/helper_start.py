@@ -23,10 +23,7 @@ def main() -> None:
     if "whole" in sys.argv:
         sys.path.insert(0, os.path.dirname(above))
         helper = __import__("omcore.users.helper_main", fromlist=["serve"])
-        for name in ("checkpoint", "adoption", "files", "recovery"):
-            more = __import__(f"omcore.{name}.as_user", fromlist=["deeds"]).deeds(helper.become)
-            assert helper.DEEDS.keys().isdisjoint(more), "two steps have one name"
-            helper.DEEDS.update(more)
+        helper.DEEDS.update(__import__("omcore.users.run_as", fromlist=["handlers"]).handlers(helper.become))
         helper.serve()
     package = type(sys)("omcore")
     package.__path__ = [above]

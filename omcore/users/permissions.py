@@ -21,6 +21,7 @@ from omcore.types import Account, Actor, NodeId, NodeInfo, ProcKey, ProcSection
 from omcore.users import accounts, helper
 from omcore.users.helper import Helper
 from omcore.users.rules import QUESTIONS, ROOT, Deed, Question, listed, ruling, why_not_actor, why_not_run
+from omcore.users.run_as import Owner
 from omcore.users.visibility import Sight, proc_hides
 
 
@@ -43,13 +44,17 @@ class Permissions:
         self.system = system
         self._config = config or Config()
         self.helper = Helper() if system else None
-        self.looker = Helper(whole=True) if system else None
+        self._whole_helper = Helper(whole=True) if system else None
 
     def close(self) -> None:
         """End the helpers."""
-        for one in (self.helper, self.looker):
+        for one in (self.helper, self._whole_helper):
             if one is not None:
                 one.close()
+
+    def as_user(self, account: Account | None) -> Owner:
+        """Return what does steps as this user; None: as the engine itself."""
+        return Owner(self._whole_helper, account)
 
     def actor(self, uid: int) -> Actor:
         """A user of this machine, as he is told to other nodes."""

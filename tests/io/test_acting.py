@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.as_user import Compare, compare_as
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.needs import Needs
+from omcore.checkpoint.steps import Compare, compare
 from omcore.errors import Refused, UsageError
 from omcore.linux import procfs
 from omcore.types import Account, Actor, Machine
@@ -200,11 +200,11 @@ def test_what_is_asked_as_a_user_hears_how_its_own_children_end() -> None:
         needs = Needs("job", os.uname().machine, 61234, 61234, "ana", 0, (4, 2), (), ("/",), machine=here)
         there = Machine("x86_64", "6.1.0", "", "", (4, 2), "cpu", (), b"that")
         question = Compare(needs, (4, 2), 1 << 40, "/dev/shm", there, Criu((str(criu),), (4, 2)), True)
-        checks = compare_as(acting.looker, Account(61234, 61234), question)
+        checks = acting.as_user(Account(61234, 61234)).call(compare, question)
         assert [check.code for check in checks] == ["cpu"]
         assert "avx512" in checks[0].text
         other = Account(61235, 61235)  # a job's numbers must be those of whom it would run as
-        assert "user_differs" in [check.code for check in compare_as(acting.looker, other, question)]
+        assert "user_differs" in [check.code for check in acting.as_user(other).call(compare, question)]
     finally:
         acting.close()
         shutil.rmtree(place)

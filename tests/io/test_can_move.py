@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from omcore.checkpoint import as_user
+from omcore.checkpoint import steps
 from omcore.checkpoint.criu import find_criu
 from omcore.errors import OmError, UsageError
 from omcore.migration import forecast
@@ -82,7 +82,7 @@ async def test_what_criu_said_of_a_failed_move_can_be_read(
     job = await attached(ash.client.run(spec(sys.executable, "-c", f"import os; f = os.pipe2(os.O_DIRECT); {WAIT}")))
     with pytest.raises(UsageError, match="has not failed"):
         await ash.client.criu_log(job)
-    monkeypatch.setattr(as_user, "judge", lambda *_: (Movable.YES, ()))  # else it would not come so far
+    monkeypatch.setattr(steps, "judge", lambda *_: (Movable.YES, ()))  # else it would not come so far
     while "packet" not in (await moved_in_vain(ash, job)):
         continue  # it has not made its pipe yet, and came back
     log = await ash.client.criu_log(job)

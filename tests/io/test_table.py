@@ -9,11 +9,11 @@ from functools import partial
 
 import pytest
 
-from omcore.adoption.as_user import stand
+from omcore.adoption.steps import stand
 from omcore.checkpoint import table
-from omcore.checkpoint.as_user import Look
 from omcore.checkpoint.inventory import inventory
 from omcore.checkpoint.preflight import examine, judge
+from omcore.checkpoint.steps import Look
 from omcore.errors import NotMovable
 from omcore.linux.proc import tree
 from omcore.protocol import messages

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Protocol
 
-from omcore.checkpoint.as_user import Seen
+from omcore.checkpoint.steps import Seen
 from omcore.handoff import inputs
 from omcore.handoff.participant import Participant
 from omcore.handoff.records import CopyState, Epoch, Record

@@ -9,8 +9,8 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 
-from omcore.checkpoint.as_user import Look, look_as
 from omcore.checkpoint.obstacles import first_obstacle
+from omcore.checkpoint.steps import Look, look
 from omcore.errors import CheckpointFailed
 from omcore.jobs.context import JobContext
 from omcore.linux import proc, procfs
@@ -51,6 +51,6 @@ class SecondLook:
             return
         jobs = self._jobs
         question = Look(root, "keep", (0, 0, 0), str(jobs.images), (), None)
-        seen = await asyncio.to_thread(look_as, jobs.permissions.looker, jobs.records.owner(self._job), question)
+        seen = await jobs.permissions.as_user(jobs.records.owner(self._job)).do(look, question)
         if found := first_obstacle((check for check in seen.checks if check.code in _UNNOTICED), self._had_unknown):
             raise CheckpointFailed(found.text, found.hint)

@@ -323,6 +323,30 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Ent
             yield from _made(root, place, wanted)
 
 
+def closed_to_us(root: str, place: str) -> list[str]:
+    """The directories of a place in which `survey` can find nothing of this user's, now or later; the fullest first.
+
+    They are looked for while the job runs, so that other users' files do not make its freeze longer.
+    """
+
+    def count(path: str, info: os.stat_result, depth: int) -> int | None:
+        directory = stat.S_ISDIR(info.st_mode) and depth < 2
+        if info.st_uid == me or (directory and os.access(root + path, os.W_OK | os.X_OK)):
+            return None
+        names = 1
+        for below, its in _entries(root, path, info.st_dev) if directory else ():
+            if (more := count(below, its, depth + 1)) is None:
+                return None
+            names += more
+        return names
+
+    if (device := _device(root + place)) is None:
+        return []
+    me, tops = os.geteuid(), _entries(root, place, device)
+    counted = [(count(path, info, 0) or 0, path) for path, info in tops if path.isprintable()]
+    return [path for names, path in sorted(counted, reverse=True) if names > 1]
+
+
 def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[Entry]:
     """Everything in a place but what is mounted there."""
     if (device := _device(root + place)) is not None:

@@ -5,21 +5,14 @@ What a user may not see he is not told: on a node of all users they are asked as
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import msgspec
 
-from omcore import errors
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.findings import examine
 from omcore.checkpoint.job_facts import Findings
 from omcore.checkpoint.needs import Needs, check_needs, image_room, needs_of
 from omcore.checkpoint.preflight import judge
-from omcore.errors import OmError
-from omcore.protocol.codec import pack, unpack
-from omcore.types import Account, Check, Machine, Movable
-from omcore.users.helper import DEED_S, Helper
+from omcore.types import Check, Machine, Movable
 
 
 class Look(msgspec.Struct, frozen=True):
@@ -86,54 +79,3 @@ def compare(question: Compare) -> tuple[Check, ...]:
         program=question.program,
         files=question.files,
     )
-
-
-def look_as(helper: Helper | None, account: Account | None, question: Look) -> Seen:
-    """Run `look` with the rights of `account`, or with our own if there is no helper or account."""
-    if helper is None or account is None:
-        return look(question)
-    return unpack(ask_as(helper, account, "look", pack(question)), Seen)
-
-
-def compare_as(helper: Helper | None, account: Account | None, question: Compare) -> tuple[Check, ...]:
-    """Run `compare` with the rights of `account`, or with our own if there is no helper or account."""
-    if helper is None or account is None:
-        return compare(question)
-    return unpack(ask_as(helper, account, "compare", pack(question)), tuple[Check, ...])
-
-
-def ask_as(
-    helper: Helper,
-    account: Account,
-    deed: str,
-    question: bytes,
-    patience: float = DEED_S,
-    descriptors: tuple[int, ...] = (),
-) -> bytes:
-    """Have the helper run `deed` as a user; returns the packed answer, or raises the deed's error here."""
-    answer = helper.ask(account, deed, descriptors, patience, question=question)
-    if "error" in answer:
-        kind = getattr(errors, answer["error"], OmError)
-        raise (kind if isinstance(kind, type) and issubclass(kind, OmError) else OmError)(*answer["text"])
-    return bytes(answer["said"])
-
-
-def answered(question: bytes, deed: Callable[[bytes], object]) -> dict[str, Any]:
-    """The other end of `ask_as`: what the deed returned, packed, or the error that it raised."""
-    try:
-        return {"said": pack(deed(question))}
-    except OmError as error:
-        return {"error": type(error).__name__, "text": [error.text, error.hint]}
-
-
-def deeds(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
-    """The handlers for `look` and `compare` that the helper offers, by name."""
-
-    def answer(task: dict[str, Any], ask: Callable[[bytes], object]) -> dict[str, Any]:
-        become(task["as"])
-        return answered(task["question"], ask)
-
-    return {
-        "look": lambda task, _: answer(task, lambda question: look(unpack(question, Look))),
-        "compare": lambda task, _: answer(task, lambda question: compare(unpack(question, Compare))),
-    }

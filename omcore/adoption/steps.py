@@ -8,31 +8,25 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
 from omcore.adoption import image, shared_ports
 from omcore.adoption.part_rules import may_leave
 from omcore.adoption.rules import replaceable
-from omcore.checkpoint.as_user import Look, Seen, answered, ask_as, judged
 from omcore.checkpoint.criu import Criu, explain, last_errors
 from omcore.checkpoint.descriptors import READS_KEYS
 from omcore.checkpoint.findings import examine
 from omcore.checkpoint.shared_objects import WITH_STATE, add_shared_objects
+from omcore.checkpoint.steps import Look, Seen, judged
 from omcore.checkpoint.surroundings import End, Standing, has_ended, look_at, neighbours
 from omcore.errors import CheckpointFailed
-from omcore.linux import freezer, syscalls
-from omcore.protocol.codec import pack, unpack
+from omcore.linux import freezer
 from omcore.shim.exec import CRIU_ENVIRONMENT
 from omcore.shim.images import log_of
-from omcore.types import Account, Check
-from omcore.users.helper import Helper
-
-DUMP_S = 120.0
-_YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
+from omcore.types import Check
+from omcore.users.run_as import DUMP_S
 
 
 class Stood(msgspec.Struct, frozen=True):
@@ -129,64 +123,3 @@ def runs(command: tuple[str, ...]) -> bool:
         return subprocess.run(command, capture_output=True, timeout=10, cwd="/", check=False).returncode == 0
     except (OSError, subprocess.TimeoutExpired):
         return False
-
-
-def stand_as(helper: Helper | None, account: Account | None, question: Look) -> Stood:
-    """Call `stand` as the owner of the process."""
-    if helper is None or account is None:
-        return stand(question)
-    return unpack(ask_as(helper, account, "stand", pack(question)), Stood)
-
-
-def save_as(helper: Helper | None, account: Account | None, question: Save) -> Saved:
-    """Call `save` as the owner of the process, with just what CRIU needs beyond his own rights."""
-    if helper is None or account is None:
-        return save(question)
-    return unpack(ask_as(helper, account, "save", pack(question), DUMP_S + 20.0), Saved)
-
-
-def keep_as(helper: Helper | None, account: Account | None, shared: shared_ports.Shared) -> None:
-    """The program goes on: its ports are its own again."""
-    if helper is None or account is None:
-        shared_ports.keep(shared)
-    elif shared:
-        ask_as(helper, account, "keep", pack(shared))
-
-
-def runs_as(helper: Helper | None, account: Account | None, command: tuple[str, ...]) -> bool:
-    """Test, as this user, whether he can run the command."""
-    if helper is None or account is None:
-        return runs(command)
-    return unpack(ask_as(helper, account, "runs", pack(command)), bool)
-
-
-def deeds(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
-    """What a helper can do that has these steps loaded."""
-
-    def as_owner(task: dict[str, Any], deed: Callable[[bytes], object]) -> dict[str, Any]:
-        become(task["as"])
-        return answered(task["question"], deed)
-
-    def with_rights(task: dict[str, Any], deed: Callable[[bytes], object]) -> dict[str, Any]:
-        syscalls.keep_capabilities()
-        become(task["as"])
-        syscalls.pass_on(*_criu_needs())
-        return answered(task["question"], deed)
-
-    return {
-        "stand": lambda task, _: as_owner(task, lambda question: stand(unpack(question, Look))),
-        "save": lambda task, _: with_rights(task, lambda question: save(unpack(question, Save))),
-        "keep": lambda task, _: with_rights(
-            task, lambda question: shared_ports.keep(unpack(question, shared_ports.Shared))
-        ),
-        "runs": lambda task, _: as_owner(task, lambda question: runs(unpack(question, tuple[str, ...]))),
-    }
-
-
-def _criu_needs() -> tuple[int, ...]:
-    """The right to checkpoint, and where the kernel lets nobody trace what he has not started, that to trace."""
-    try:
-        strict = _YAMA.read_text().strip() != "0"
-    except OSError:
-        strict = False
-    return (syscalls.CAP_CHECKPOINT_RESTORE, *((syscalls.CAP_SYS_PTRACE,) if strict else ()))

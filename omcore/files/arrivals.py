@@ -5,28 +5,13 @@ job's owner: a node of all users keeps, reads and places files of a user with hi
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
 
 import msgspec
 
-from omcore.checkpoint.as_user import answered, ask_as
-from omcore.checkpoint.needs import Needs
-from omcore.files.missing import find_lacking
 from omcore.files.placement import Places, losses, place
-from omcore.files.scratch import Keeping, Question, keep, measure, settle, spool, unspool
 from omcore.files.store import FileStore, in_place
-from omcore.protocol.codec import pack, unpack
-from omcore.types import Account, Check, ShippedFile
-from omcore.users.helper import Helper
-
-Q = TypeVar("Q")
-A = TypeVar("A")
-PATIENCE_S = 65.0
-"""Reading and hashing two gigabytes from a slow disk."""
-LONG_S = 3600.0
-"""Writing all that a job had in /tmp."""
+from omcore.types import Check, ShippedFile
 
 
 class Shelf(msgspec.Struct, frozen=True):
@@ -106,48 +91,3 @@ def locate(parcel: Parcel) -> Places | None:
     """Where the files are mounted in a pod; None where they are not all in the store any more."""
     store = parcel.shelf.store()
     return parcel.places() if all(store.holds(file) for file in parcel.files) else None
-
-
-_DEEDS: tuple[tuple[Callable[[Any], object], type], ...] = (
-    (fit, Parcel),
-    (tidy, Shelf),
-    (await_files, Coming),
-    (keep_files, Coming),
-    (discard, Coming),
-    (locate, Parcel),
-    (find_lacking, Needs),
-    (measure, Question),
-    (settle, str),
-    (keep, Keeping),
-    (spool, bool),
-    (unspool, str),
-)
-"""With what each is asked."""
-
-
-def as_owner(
-    helper: Helper | None,
-    account: Account | None,
-    deed: Callable[[Q], A],
-    question: Q,
-    kind: Any,
-    within_s: float = PATIENCE_S,
-) -> A:
-    """Do one of these as this user (None: as ourselves); blocking.  `kind`: what it returns; raises as it does."""
-    if helper is None or account is None:
-        return deed(question)
-    answer: A = unpack(ask_as(helper, account, f"files.{deed.__name__}", pack(question), within_s), kind)
-    return answer
-
-
-def deeds(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
-    """What a helper can do that has these loaded."""
-
-    def able(deed: Callable[[Any], object], kind: type) -> Callable[[dict[str, Any], list[int]], dict[str, Any]]:
-        def answer(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
-            become(task["as"])
-            return answered(task["question"], lambda question: deed(unpack(question, kind)))
-
-        return answer
-
-    return {f"files.{deed.__name__}": able(deed, kind) for deed, kind in _DEEDS}
