@@ -82,6 +82,9 @@ bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves
 bench-checkpoint: venv apt criu ## What checkpoints cost: freeze, CPU, and the time to go on after a reboot
 	@$(BIN)/python -m tools.bench_checkpoint
 
+bench-shares: venv apt criu ## What one user can do to another, and what jobs leave in an engine (root): PARTS="abuse short sleeping"
+	@$(BIN)/python -m tools.bench_shares $(PARTS)
+
 bench-gossip: venv ## Simulate the gossip at full size, beside published figures; serf where it is installed
 	@$(BIN)/python -m tools.bench_gossip
 
@@ -130,7 +133,7 @@ test-machines: venv criu ## Two whole machines under QEMU: clocks, firewall, pow
 	@bash tools/apt.sh mmdebstrap qemu-system-x86_64=qemu-system-x86 debugfs=e2fsprogs
 	@$(BIN)/python -m tools.machines $(SCENES)
 
-fuzz: venv ## A minute of bytes from nowhere against all that reads bytes of peers
+fuzz: venv ## Random input for all that reads bytes of peers or text of users, a minute each
 	@$(BIN)/python -m tools.fuzz
 
 chaos: venv apt criu ## Real moves while engines, shims, criu, links, memory and disks fail: SEEDS=500 LABS=3
