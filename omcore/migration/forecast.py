@@ -9,6 +9,7 @@ from omcore.migration.ahead import BYTES_PER_S, PLAIN, Outlook
 from omcore.migration.past_times import NOTHING, Learned, Parts
 from omcore.patience import patience
 from omcore.protocol.messages import Examined
+from omcore.shim.scratch.places import MOST_ENTRIES
 from omcore.types import Check, Forecast, LoadSample, NodeView, replace
 
 FIXED_S = 0.10
@@ -37,7 +38,8 @@ def freeze_s(rss_bytes: int, tasks: int = 1) -> float:
 
 def scratch_s(examined: Examined) -> float:
     """What its files in /tmp add to the freeze."""
-    return examined.scratch_files * FILE_S + examined.scratch_bytes / BYTES_PER_S
+    files = min(max(0, examined.scratch_files), MOST_ENTRIES)  # another node's figures
+    return files * FILE_S + max(0, examined.scratch_bytes) / BYTES_PER_S
 
 
 def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:

@@ -60,7 +60,7 @@ class Examined(msgspec.Struct, frozen=True):
     apart: tuple[str, ...] | None = None  # places for scratch files that it has for itself; None: an engine without
     scratch_bytes: int = 0  # of its files in such places
     memory: MemoryUse | None = None  # None: a small job, or an engine that copies nothing ahead
-    scratch_files: Amount = 0
+    scratch_files: int = 0
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
