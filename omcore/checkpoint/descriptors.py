@@ -164,7 +164,7 @@ class Descriptors:
         if (st.S_ISCHR(s.st_mode) and not foreign) or (path, flags) in self._seen_files:
             return
         self._seen_files.add((path, flags))
-        if foreign and st.S_ISREG(s.st_mode) and _is_queue(entry):
+        if foreign and st.S_ISREG(s.st_mode) and "lock" not in info and _is_queue(entry):
             found.hold("posix_queue", who, path)
             return
         deleted = path.endswith(DELETED) and s.st_nlink == 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import struct
+from collections.abc import Callable
 
 _HEAD_BYTES = 4096  # program headers and the note stand on the first page of every linker's output
 _LARGEST_NOTE = 64 * 1024
@@ -15,10 +16,10 @@ _MOST_CACHED = 4096
 _cache: dict[tuple[int, int, int, int], str] = {}
 
 
-def build_id(path: str, known: os.stat_result | None = None) -> str:
+def build_id(path: str, known: os.stat_result | None = None, leased: Callable[[], bool] = bool) -> str:
     """The GNU build-id of an ELF file in hexadecimal; "" when it has none, is no ELF or cannot be read.
 
-    Kept by device, inode, time and size, so that asking again costs nothing.
+    Kept by device, inode, time and size, so that asking again costs nothing.  A `leased` file is not opened.
     """
     try:
         s = known or os.stat(path)
@@ -26,6 +27,8 @@ def build_id(path: str, known: os.stat_result | None = None) -> str:
             return ""
         key = s.st_dev, s.st_ino, s.st_mtime_ns, s.st_size
         if key not in _cache:
+            if leased():
+                return ""
             if len(_cache) >= _MOST_CACHED:
                 _cache.clear()
             _cache[key] = _read(path)

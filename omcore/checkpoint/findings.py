@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 from collections.abc import Iterable
+from functools import cache
 
 from omcore.checkpoint import losses, mapped_locks, priorities, process_state, unopened_paths
 from omcore.checkpoint.descriptors import Descriptors
@@ -91,13 +92,7 @@ class _Examination:
                 found.hold("io_uring", who, "io_uring")
         found.highest_pid = max(self._numbers, default=0)
         self._directories_of_strangers()
-        found.mapped = self._mappings.files()
-        for file, held in self._mappings.lockable.items():
-            if file in self._descriptors.leased:
-                found.hold("mapped_lease", held.owner, held.thing)
-        if not self._glance:  # the kernel takes milliseconds to list the locks
-            for held in mapped_locks.find(self._mappings.lockable, self._pids):
-                found.hold("mapped_lock", held.owner, held.thing)
+        self._mapped_files()
         found.sockets = SocketReader(self._descriptors.sockets, self._pids).read()
         if any(sock.external for sock in found.sockets):
             # A server may have accepted the connection, or forked for it, after we had listed its descriptors.
@@ -120,6 +115,18 @@ class _Examination:
             born = set(tree(root)) if sharers else set()  # a server's next child is no stranger
             found.sharers += [Held(_name(pid), name.removesuffix(DELETED)) for pid, name in sharers if pid not in born]
         return found
+
+    def _mapped_files(self) -> None:
+        """A lease may be held through a mapping alone, or through the descriptor of a parent that stays."""
+        found, own = self.found, self._descriptors.leased
+        anybodys = cache(mapped_locks.leased)  # only if needed: the kernel takes milliseconds to list the locks
+        found.mapped = self._mappings.files(lambda file: file in own or file in anybodys())
+        closed = [] if self._glance else mapped_locks.find(self._mappings.lockable, self._pids)
+        for file, held in self._mappings.lockable.items():
+            if held in closed:
+                found.hold("mapped_lock", held.owner, held.thing)
+            elif file in own or (not self._glance and file in anybodys()):
+                found.hold("mapped_lease", held.owner, held.thing)
 
     def _directories_of_strangers(self) -> None:
         """Note each /proc/PID in use whose process lives and stays behind; every pod has a process 1."""

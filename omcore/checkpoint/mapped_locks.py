@@ -29,9 +29,18 @@ def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
     return list(mapped.values())
 
 
-def _without_descriptor(mapped: Collection[str], pids: Collection[int]) -> Iterator[str]:
+def leased() -> set[str]:
+    """The files of this machine that cannot be opened without a signal to somebody, as "DEVICE:INODE"."""
+    return {row[5] for row in _rows() if row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
+
+
+def _rows() -> list[list[str]]:
     rows = (line.split() for line in (read_bytes("/proc/locks", _MOST_BYTES) or b"").decode().splitlines())
-    locks = {(row[1], row[5]): int(row[4]) for row in rows if len(row) > 5 and row[1] in _KINDS and row[5] in mapped}
+    return [row for row in rows if len(row) > 5]
+
+
+def _without_descriptor(mapped: Collection[str], pids: Collection[int]) -> Iterator[str]:
+    locks = {(row[1], row[5]): int(row[4]) for row in _rows() if row[1] in _KINDS and row[5] in mapped}
     for lock in sorted(locks.keys() - _by_descriptors(pids if locks else ())):
         # The kernel names who took the lock.  That one may have ended, and of an OFDLCK it names nobody.
         taker = locks[lock]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
+from functools import partial
 
 from omcore.checkpoint.descriptors import HELPED, SECRET, device_name, object_kind
 from omcore.checkpoint.elf import build_id
@@ -94,8 +96,8 @@ class Mappings:
             self._files[key] = (pid, path, "x" in one.permissions or (old is not None and old[2]))
         return "file"
 
-    def files(self) -> list[MappedFile]:
-        """The mapped files that have names, each once."""
+    def files(self, leased: Callable[[str], bool]) -> list[MappedFile]:
+        """The mapped files that have names, each once.  Those `leased` are not opened: that would signal the job."""
         found = []
         for key, (pid, path, code) in self._files.items():
             inside = f"/proc/{pid}/root{path}"
@@ -104,7 +106,6 @@ class Mappings:
             except OSError:
                 found.append(MappedFile(path, -1, 0, key))
                 continue
-            found.append(
-                MappedFile(path, s.st_size, s.st_mode, key, build_id(inside, s) if code else "", s.st_mtime_ns)
-            )
+            build = build_id(inside, s, partial(leased, key.replace(" ", ":"))) if code else ""
+            found.append(MappedFile(path, s.st_size, s.st_mode, key, build, s.st_mtime_ns))
         return found

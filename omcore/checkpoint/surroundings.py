@@ -208,6 +208,8 @@ def _end(pid: int, fd: int, tty: int) -> End:
 def has_ended(pid: int) -> bool:
     """Whether a process's standard input is a pipe at its end: whoever reads it finds nothing, for ever."""
     try:
+        if not st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/0").st_mode):
+            return False  # to open a file again would break its lease
         fd = os.open(f"/proc/{pid}/fd/0", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
         return False

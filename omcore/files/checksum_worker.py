@@ -9,6 +9,7 @@ link (paths come from the kernel, which knows no links), so nothing outside of t
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import json
 import os
@@ -28,6 +29,12 @@ class Unfit(Exception):
         self.text = text
 
 
+@functools.cache
+def _leased() -> set[str]:
+    with open("/proc/locks", encoding="ascii") as locks:
+        return {row[5] for row in map(str.split, locks) if row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
+
+
 def open_below(root: str, path: str) -> int:
     """Open a regular file for reading, walking from `root` without following links."""
     parts = path.strip("/").split("/")
@@ -38,8 +45,10 @@ def open_below(root: str, path: str) -> int:
             os.close(at)
             at = below
         # Looked at before it is opened: to open a device may do something.
-        if not stat.S_ISREG(os.stat(parts[-1], dir_fd=at, follow_symlinks=False).st_mode):
+        if not stat.S_ISREG((info := os.stat(parts[-1], dir_fd=at, follow_symlinks=False)).st_mode):
             raise Unfit(path, "is no regular file")
+        if f"{os.major(info.st_dev):02x}:{os.minor(info.st_dev):02x}:{info.st_ino}" in _leased():
+            raise Unfit(path, "is under a lease, which a copy would break")
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
         return os.open(parts[-1], flags, dir_fd=at)
     finally:

@@ -1,0 +1,55 @@
+"""Looking at a program opens no file on which it has a write lease: the signal for that would end it."""
+
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from omcore.checkpoint.findings import examine
+from omcore.checkpoint.surroundings import has_ended
+from omcore.files import checksum_worker
+
+HOLDER = """
+import ctypes, fcntl, os, sys
+asked = os.dup(0)
+os.close(0)
+fcntl.fcntl(os.open(sys.argv[1], os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_WRLCK)
+assert ctypes.CDLL(None).mmap(None, 4096, 5, 2, 0, None) != -1
+if sys.argv[2] == "parent" and os.fork():
+    sys.exit(os.wait()[1])
+if sys.argv[2] != "descriptor":
+    os.close(0)
+print(os.getpid(), flush=True)
+os.read(asked, 1)
+"""
+
+
+@contextmanager
+def holder(path, through="descriptor"):
+    path.write_bytes(bytes(4096))
+    words = [sys.executable, "-c", HOLDER, path, through]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        yield int(program.stdout.readline())
+    assert program.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("through", "key"), [("descriptor", "mapped_lease"), ("mapping", "mapped_lock"), ("parent", "mapped_lease")]
+)
+def test_leased_code_is_refused_without_being_read(tmp_path, through, key):
+    with holder(tmp_path / "code", through) as pid:
+        examine(pid, glance=True)
+        assert key in examine(pid).holds
+
+
+def test_a_leased_input_is_not_opened(tmp_path):
+    with holder(tmp_path / "input") as pid:
+        assert not has_ended(pid)
+
+
+def test_a_leased_file_is_not_shipped(tmp_path):
+    checksum_worker._leased.cache_clear()
+    with holder(tmp_path / "input"), pytest.raises(checksum_worker.Unfit, match="under a lease"):
+        checksum_worker.summed("/", os.path.realpath(tmp_path / "input"), 1 << 20)
