@@ -256,7 +256,7 @@ class Copy(Dumping, Restoring):
             if isinstance(error, listings.Elsewhere):
                 self._answer(work.call, ok=False, text=str(error), hint="Try again in a moment.", log="")
             elif isinstance(error, socket_names.NameTaken):
-                self._copy_failed(work, str(error), "End that program, or choose another node.")
+                self._copy_failed(work, str(error), "Free that name, or choose another node.")
             else:
                 self._copy_failed(work, f"after criu: {error}", "")
         finally:

@@ -63,6 +63,8 @@ FOUND = (
     "/ directory work/a; / directory work/a/b; / open 16 work/a/b r; / remove work/a; rollback node2 restored",
     "/ directory tmp/a; / open 16 tmp/a r; / directory tmp/a; / open 15 tmp/a r; / remove tmp/a; move node3 plain",
     "/ create 16 work/c rw 4096 5; / lease 16 write; / open_input 15 work/c; move node2 plain; / open_input 14 work/c",
+    "/ listen 15 work/b datagram; / symlink work/b a; rollback node2 killed; move node2 plain",
+    "/ listen 15 tmp/b stream; / symlink tmp/b a; move node2 plain; move node1 plain",
     "/ create 13 tmp/a r 9 4; / lease 13 write; / open 10 tmp/a rw; rollback node2 restored; / open_input 16 tmp/a",
     "/ listen 15 tmp/c stream; / connect 13 tmp/c; / accept 15 15; move node2 plain; / connect 13 tmp/c",
     "/ create 16 tmp/c rw 9 1; / directory tmp/a; / link tmp/c tmp/a/b; / unlink tmp/c; move node2 plain",

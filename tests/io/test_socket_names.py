@@ -54,6 +54,17 @@ async def test_another_program_keeps_its_name(kind):
         assert not list(path.parent.glob(".omview-*"))
 
 
+@pytest.mark.parametrize("link", [False, True])
+async def test_another_file_keeps_its_name(link):
+    async with namesake(socket.SOCK_STREAM) as (job, images, path, _):
+        path.unlink()
+        path.symlink_to("nowhere") if link else path.write_text("notes")
+        with pytest.raises(OmError, match=f"another file there has the name of its socket {path}"):
+            await (await job.home.pod(job.sink)).restore(images, 20)
+        assert path.readlink().name == "nowhere" if link else path.read_text() == "notes"
+        assert not list(path.parent.glob(".omview-*"))
+
+
 async def test_the_file_of_a_closed_socket_is_replaced():
     async with namesake(socket.SOCK_STREAM) as (job, images, path, other):
         other.close()

@@ -5,8 +5,9 @@ be reached again, because a socket is bound for good.  So the destination first 
 back renames it again, and a copy that resumes deletes it.
 
 CRIU also deletes the file of a connection whose listener is closed or is another program's, and binds nothing in its
-place.  It does the same to a newer socket that has taken a deleted name.  Such a file gets its name back
-in either case.  If the copy has taken a name at which another program of this node listens, the move is rolled back.
+place.  It does the same to a newer socket, or a link that leads nowhere, that has taken a deleted name.  Such a file
+gets its name back in either case.  If the copy has taken the name of another file of this node, or one at which another
+program listens, the move is rolled back.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from omcore.shim import images as podimages
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
-_NAME, _DIRECTORY = 11, 14  # of unix_sk_entry in images/sk-unix.proto
+_NAME, _DIRECTORY, _DELETED = 11, 14, 15  # of unix_sk_entry in images/sk-unix.proto
 
 Names = dict[str, int]
 """The inode number of each socket file, by its path."""
@@ -38,17 +39,16 @@ def look(images: int, pids: list[int]) -> Names:
     """The files that have the names of the sockets of these dumped processes; raises OSError or ValueError."""
     if not any(link.startswith("socket:") for _, _, link in procfs.descriptors(pids)):
         return {}
-    names = {}
+    return {path: about.st_ino for path, _ in _paths(images) if (about := _file(path))}
+
+
+def _paths(images: int) -> Iterator[tuple[str, bool]]:
+    """The path of each named socket in the images, and whether its file was deleted."""
     for file in podimages.entries(images, "files.img"):
         entry = podimages.unix_socket(file)
         name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
         if name:
-            path = os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name))
-            try:
-                names[path] = os.lstat(path).st_ino
-            except OSError:
-                continue  # it was deleted
-    return names
+            yield os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name)), bool(entry.get(_DELETED))
 
 
 def load(saved: object) -> Names:
@@ -64,20 +64,32 @@ def used_by_others(names: Names) -> Names:
     return {path: inode for path, inode in files.items() if inode != names[path] and _is_alive(path)}
 
 
-def check_unbound(paths: list[str]) -> None:
+def in_the_way(images: int, names: Names) -> Names:
+    """The files here that are no sockets, and that CRIU would delete; raises OSError or ValueError."""
+    found = {}
+    for path, deleted in _paths(images) if names else ():
+        about, spared = _file(path), deleted and os.path.exists(path)
+        if about and stat.S_IFMT(about.st_mode) not in (stat.S_IFSOCK, stat.S_IFDIR) and not spared:
+            found[path] = about.st_ino
+    return found
+
+
+def check_unbound(paths: list[str], names: Names) -> None:
     """After a restore: raise NameTaken if CRIU has bound one of these, whose files were set aside."""
     for path in filter(os.path.lexists, paths):
-        raise NameTaken(f"another program there listens at its socket {path}")
+        if _socket_file(_second(path, names[path])):
+            raise NameTaken(f"another program there listens at its socket {path}")
+        raise NameTaken(f"another file there has the name of its socket {path}")
 
 
-def keep(names: Names) -> dict[str, int]:
-    """Before a restore: set aside each of the original's files that this node sees.
+def keep(names: Names, also: Names) -> dict[str, int]:
+    """Before a restore: set aside each of the original's files that this node sees, and those in `also`.
 
     Returns the modes of the other socket files with these names, such as the copies in /tmp.
     """
     others = {}
     for path, inode in names.items():
-        if (about := _socket_file(path)) and about.st_ino == inode:
+        if ((about := _socket_file(path)) and about.st_ino == inode) or path in also:
             _try(os.rename, path, _second(path, inode))
         elif about:
             others[path] = about.st_mode
@@ -101,23 +113,26 @@ def put_back(names: Names) -> None:
 
 
 def forget(names: Names) -> None:
-    """Before the copy resumes: delete the files that were set aside, where it has new ones."""
+    """Before the copy resumes: delete the socket files that were set aside, where it has new ones."""
     for path, inode in names.items():
-        if os.path.lexists(path) and _is_file_of(_second(path, inode), inode):
+        if os.path.lexists(path) and (about := _socket_file(_second(path, inode))) and about.st_ino == inode:
             _try(os.unlink, _second(path, inode))
-    put_back(names)
+    put_back({path: inode for path, inode in names.items() if not os.path.lexists(path)})
 
 
 def _second(path: str, inode: int) -> str:
     return os.path.join(os.path.dirname(path), f".omview-socket-{inode}")
 
 
-def _socket_file(path: str) -> os.stat_result | None:
+def _file(path: str) -> os.stat_result | None:
     try:
-        about = os.lstat(path)
+        return os.lstat(path)
     except (OSError, ValueError):
         return None
-    return about if stat.S_ISSOCK(about.st_mode) else None
+
+
+def _socket_file(path: str) -> os.stat_result | None:
+    return about if (about := _file(path)) and stat.S_ISSOCK(about.st_mode) else None
 
 
 def _is_alive(path: str) -> bool:
@@ -132,7 +147,7 @@ def _is_alive(path: str) -> bool:
 
 
 def _is_file_of(path: str, inode: int) -> bool:
-    return (about := _socket_file(path)) is not None and about.st_ino == inode
+    return (about := _file(path)) is not None and about.st_ino == inode
 
 
 def _try(call: Callable[..., None], *paths: str) -> None:

@@ -205,9 +205,10 @@ class CarriedState:
         self._masks = podimages.rows(saved.get("masks", []), early_signals.SAVED)
         early_signals.block(images, self._masks)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
-        in_use = socket_names.used_by_others(self._socket_names)
+        files = socket_names.in_the_way(images, self._socket_names)
+        in_use = socket_names.used_by_others(self._socket_names) | files
         self._socket_names, self._forbidden_names = self._socket_names | in_use, [] if last_copy else list(in_use)
-        self._namesakes = socket_names.keep(self._socket_names)
+        self._namesakes = socket_names.keep(self._socket_names, files)
         self._links = nfs_links.prepare(images)
 
     def drop_copy(self) -> None:
@@ -238,7 +239,7 @@ class CarriedState:
         early_signals.unblock(self._masks)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
-        socket_names.check_unbound(self._forbidden_names)
+        socket_names.check_unbound(self._forbidden_names, self._socket_names)
         socket_names.make_again(self._socket_names, self._namesakes)
         self.reports.give()
         deleted_files.give(self._attributes)
