@@ -31,7 +31,7 @@ class Unfit(Exception):
 
 @functools.cache
 def _leased() -> set[str]:
-    with open("/proc/locks", encoding="ascii") as locks:
+    with open("/proc/locks", encoding="utf-8") as locks:  # the owner may be unable to load another codec
         return {row[5] for row in map(str.split, locks) if row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
 
 
