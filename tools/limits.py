@@ -25,7 +25,7 @@ ROWS = (
     ("a job's name", "omcore.jobs.names:LONGEST", "characters", REFUSED),
     ("a job's forwarded ports", "omcore.language.ports:MOST_PORTS", "ports", REFUSED),
     ("a job's parts", "omcore.protocol.messages.parts:MOST_PARTS", "parts", "no more leave"),
-    ("a job's files in `/tmp` and its like", "omcore.shim.scratch.places:MOST_ENTRIES", "files", STAYS),
+    ("files in `/tmp`, `/var/tmp` and `/dev/shm`", "omcore.shim.scratch.places:MOST_ENTRIES", "files", STAYS),
     ("a deleted file that a job has open", "omcore.checkpoint.inventory:GHOST_LIMIT_BYTES", "bytes", STAYS),
     ("`--files ship`", "omcore.files.parcel:MAX_FILES", "files", STAYS),
     ("`--files ship`", "omcore.files.parcel:MAX_BYTES", "bytes", STAYS),

@@ -62,14 +62,14 @@ def test_private_results_do_not_come_home_into_another_users_directory(lab):
 
 
 def test_a_job_that_works_in_its_private_directory_does_not_move_into_another_users(lab):
-    script = "mkdir -m700 /tmp/work; cd /tmp/work; echo secret >a; echo up; exec sleep 600"
+    script = "mkdir -m700 /tmp/private; cd /tmp/private; echo secret >a; echo up; exec sleep 600"
     lab.type("ana", f"omview run -d --name works --on node2 -- sh -c '{script}'")
     await_output(lab, "works", "up")
-    lab.type("bob", "mkdir -m777 /tmp/work")
+    lab.type("bob", "mkdir -m777 /tmp/private")
     said = lab.type("ana", "omview migrate works home || :")
-    assert lab.type("bob", "ls /tmp/work; rm -r /tmp/work") == ""
+    assert lab.type("bob", "ls /tmp/private; rm -r /tmp/private") == ""
     assert "another user has that name" in said
-    assert lab.type("ana", "omview migrate works home; omview kill works; cat /tmp/work/a >&2").endswith("secret\n")
+    assert lab.type("ana", "omview migrate works home; omview kill works; cat /tmp/private/a >&2").endswith("secret\n")
 
 
 def test_a_job_ends_although_another_user_has_its_names(lab):
