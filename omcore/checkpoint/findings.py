@@ -119,7 +119,7 @@ class _Examination:
     def _mapped_files(self) -> None:
         """A lease may be held through a mapping alone, or through the descriptor of a parent that stays."""
         found, own = self.found, self._descriptors.leased
-        anybodys = cache(mapped_locks.leased)  # only if needed: the kernel takes milliseconds to list the locks
+        anybodys = cache(procfs.leased)  # only if needed: the kernel takes milliseconds to list the locks
         found.mapped = self._mappings.files(lambda file: file in own or file in anybodys())
         closed = [] if self._glance else mapped_locks.find(self._mappings.lockable, self._pids)
         for file, held in self._mappings.lockable.items():

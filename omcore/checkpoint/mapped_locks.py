@@ -29,11 +29,6 @@ def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
     return list(mapped.values())
 
 
-def leased() -> set[str]:
-    """The files of this machine that cannot be opened without a signal to somebody, as "DEVICE:INODE"."""
-    return {row[5] for row in _rows() if row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
-
-
 def _rows() -> list[list[str]]:
     rows = (line.split() for line in (read_bytes("/proc/locks", _MOST_BYTES) or b"").decode().splitlines())
     return [row for row in rows if len(row) > 5]

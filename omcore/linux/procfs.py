@@ -1,4 +1,4 @@
-"""The one parser of /proc: stat, status, fdinfo, maps, smaps and mountinfo.
+"""The one parser of /proc: stat, status, fdinfo, maps, smaps, mountinfo and locks.
 
 It needs the standard library only, so the shim can use it.  `parse_*` take the bytes of a file.  The readers of one
 file take a PID, a thread ID or "self", and raise OSError if the process has ended or may not be read.  The functions
@@ -295,6 +295,28 @@ def mounts(of: int | str = "self") -> list[Mount]:
 
 
 # -- lists
+
+
+def parse_leased(locks: bytes) -> set[str]:
+    """The files that cannot be opened without a signal to somebody, as `lock_name` names them.
+
+    Of a lease that is being broken the kernel shows only what it shall become, so all of those count.
+    """
+    rows = (line.split() for line in locks.decode().splitlines())
+    return {row[5] for row in rows if len(row) > 5 and row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
+
+
+def leased() -> set[str]:
+    """Those of this machine.  The kernel takes milliseconds to list its locks."""
+    try:
+        return parse_leased(read(".", "locks"))
+    except FileNotFoundError:  # a /proc that shows only processes
+        return set()
+
+
+def lock_name(device: int, inode: int) -> str:
+    """What /proc/locks calls a file."""
+    return f"{os.major(device):02x}:{os.minor(device):02x}:{inode}"
 
 
 def pids() -> list[int]:

@@ -10,7 +10,7 @@ import os
 import stat
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import BinaryIO, Literal, NamedTuple
 
 import msgspec
 
@@ -19,7 +19,17 @@ from omcore.recovery.closed_changes import first_written, was_appended_to, was_r
 from omcore.recovery.directories import is_shared
 from omcore.recovery.inodes import Renamed, untouched
 from omcore.recovery.open_files import writers
-from omcore.recovery.saved_files import Node, Saved, SavedFiles, Stamp, above, content_of, digest_of, tail_of
+from omcore.recovery.saved_files import (
+    Node,
+    Saved,
+    SavedFiles,
+    Stamp,
+    above,
+    check_not_leased,
+    content_of,
+    digest_of,
+    tail_of,
+)
 from omcore.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.shim.scratch.files import place_of
 from omcore.text import clean
@@ -114,7 +124,7 @@ class Planner:
             return filecmp.cmp(content_of(Path(self._restart.images), file.content), now, shallow=False)
         if step.deed not in ("replace", "cut") or os.path.getsize(now) != file.size:
             return False
-        with open(now, "rb") as found:
+        with self._open(now) as found:
             return step.deed == "cut" or digest_of(found.fileno(), file.size) == file.digest
 
     # -- directories and named pipes
@@ -199,11 +209,21 @@ class Planner:
             return False
         believed = file.stamp is not None and untouched(info, file.stamp, renamed and not file.digest)
         if file.digest and (images or not believed):
-            with open(path, "rb") as found:
+            with self._open(path) as found:
                 return digest_of(found.fileno(), file.size) == file.digest
         if file.content is not None and not file.digest:
             return filecmp.cmp(content_of(Path(images), file.content), path, shallow=False)
         return believed or None
+
+    def _has_tail(self, file: Saved, path: str) -> bool:
+        with self._open(path) as log:
+            return tail_of(log.fileno(), file.size) == file.tail
+
+    def _open(self, path: str) -> BinaryIO:
+        """A running job may have taken a lease since the checkpoint.  A restarted one opens these files anyway."""
+        if self._restart.running:
+            check_not_leased(path)
+        return open(path, "rb")
 
     def _exchange(self, file: Saved, text: str, otherwise: str) -> Iterator[Step]:
         """Somebody else may have changed the file on purpose, so only a person has the old one put back."""
@@ -237,7 +257,7 @@ class Planner:
             raise Refused(f"Process {writer} has {name} open for writing.", self._then("End that process"))
         if file.use == "absent":
             yield Step("remove", file)
-        elif file.use == "appends" and _has_tail(file, now):
+        elif file.use == "appends" and self._has_tail(file, now):
             yield Step("cut", file)
         elif file.content is not None:
             yield Step("replace", file)
@@ -310,7 +330,9 @@ class Planner:
         found = self._renamed.find(self.now(path), stamp) if stamp and self._own(path) else ""
         if not found or any(found == self.now(other.path) for other in self._listed()):
             return ""
-        if file and not (_has_tail(file, found) if file.use == "appends" else self._same(file, found, renamed=True)):
+        if file and not (
+            self._has_tail(file, found) if file.use == "appends" else self._same(file, found, renamed=True)
+        ):
             return ""
         self._guard(found)
         carried = ((was, now) for was, now in self._moved.items() if found.startswith(now + "/"))
@@ -387,8 +409,3 @@ def _have_changed(steps: Sequence[Step]) -> str:
 
 def _copied(file: Saved) -> bool:
     return file.content is not None or file.spare is not None
-
-
-def _has_tail(file: Saved, path: str) -> bool:
-    with open(path, "rb") as log:
-        return tail_of(log.fileno(), file.size) == file.tail

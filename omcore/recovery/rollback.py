@@ -13,12 +13,14 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.errors import Refused
 from omcore.protocol.codec import unpack
 from omcore.recovery import file_steps
 from omcore.recovery.file_plan import Planner, Restart, Step
 from omcore.recovery.inodes import entries
 from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp
 from omcore.shim.scratch.files import PLACES, place_of
+from omcore.text import clean
 
 MOST_LOOKED_AT = 5000
 
@@ -43,7 +45,11 @@ class Foresight(msgspec.Struct, frozen=True):
 def foresee(question: Foresight) -> str:
     """Raise as `check` would, without the images; return what there is to say of closed files."""
     planner = Planner(question.restart, question.saved)
-    planner.plan()
+    try:
+        planner.plan()
+    except BlockingIOError as error:
+        text = f"{clean(str(error.filename), 200)} cannot be checked while a program has a lease on it."
+        raise Refused(text, "Try again when it has given up the lease.") from error
     return planner.changed
 
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import errno
+import functools
 import hashlib
 import os
+import time
 from io import FileIO
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
+from omcore.linux import procfs
 from omcore.protocol.codec import pack
 from omcore.types import replace
 
@@ -17,6 +21,7 @@ LIST = "saved-files.img"
 TAIL_BYTES = 65536
 SUMMARY_BYTES = 100_000
 _STEP = 1 << 20
+_LEASES_S = 0.05  # one list of leases serves all files that are opened within this time
 
 Use = Literal["reads", "appends", "writes", "absent"]
 
@@ -96,8 +101,21 @@ def content_of(images: Path, number: int) -> Path:
     return images / f"saved-file-{number}.img"
 
 
+@functools.lru_cache(maxsize=1)
+def _leased(_period: float) -> set[str]:
+    return procfs.leased()
+
+
+def check_not_leased(path: str) -> None:
+    """Raise OSError if opening the file would send a program SIGIO, which ends most programs."""
+    info = os.stat(path)
+    if procfs.lock_name(info.st_dev, info.st_ino) in _leased(time.monotonic() // _LEASES_S):
+        raise BlockingIOError(errno.EAGAIN, "a program has a lease on the file", path)
+
+
 def open_unnoticed(path: str) -> FileIO:
-    """Open a file for reading, and leave its access time alone if it is ours; raises OSError."""
+    """Open a file for reading, break no lease, and leave its access time alone if it is ours; raises OSError."""
+    check_not_leased(path)
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
     try:
         return FileIO(os.open(path, flags | os.O_NOATIME))

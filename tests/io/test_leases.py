@@ -9,7 +9,12 @@ import pytest
 
 from omcore.checkpoint.findings import examine
 from omcore.checkpoint.surroundings import has_ended
+from omcore.errors import Refused
 from omcore.files import checksum_worker
+from omcore.recovery import rollback, saved_files
+from omcore.recovery.closed_logs import Candidates
+from omcore.recovery.file_plan import Restart
+from omcore.recovery.saved_files import Saved, SavedFiles
 
 HOLDER = """
 import ctypes, fcntl, os, sys
@@ -53,3 +58,19 @@ def test_a_leased_file_is_not_shipped(tmp_path):
     checksum_worker._leased.cache_clear()
     with holder(tmp_path / "input"), pytest.raises(checksum_worker.Unfit, match="under a lease"):
         checksum_worker.summed("/", os.path.realpath(tmp_path / "input"), 1 << 20)
+
+
+def test_a_checkpoint_does_not_read_a_neighbours_leased_file(tmp_path):
+    saved_files._leased.cache_clear()
+    (tmp_path / "log").write_text("1\n")
+    with holder(tmp_path / "leased"):
+        recorded = Candidates("", (), 0, True).record([str(tmp_path)], lambda _: False)
+        assert [os.path.basename(file.path) for file in recorded] == ["log"]
+
+
+@pytest.mark.parametrize("use", ["reads", "appends"])
+def test_listing_checkpoints_keeps_a_lease_that_the_job_took_later(tmp_path, use):
+    saved_files._leased.cache_clear()
+    files = SavedFiles((Saved(os.path.realpath(tmp_path / "file"), use, 4096, digest=b"earlier"),), {})
+    with holder(tmp_path / "file"), pytest.raises(Refused, match="while a program has a lease"):
+        rollback.foresee(rollback.Foresight(Restart("", (), same_node=True, as_is=False, running=True), files))

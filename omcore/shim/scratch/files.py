@@ -152,17 +152,6 @@ def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
     return found
 
 
-def leased_on_host(locks: bytes) -> set[tuple[int, int]]:
-    """The same inodes for all programs of a machine, from the text of its /proc/locks."""
-    found = set()
-    for words in (line.split() for line in locks.splitlines()):
-        if words[1] == b"LEASE" and words[2:4] != [b"ACTIVE", b"READ"] and words[5].count(b":") == 2:
-            major, minor, inode = words[5].split(b":")
-            if inode.isdigit():
-                found.add((os.makedev(int(major, 16), int(minor, 16)), int(inode)))
-    return found
-
-
 def tmpdirs_of(pids: Iterable[int]) -> set[str]:
     """Directories in the places that these processes were told to use for what they need for a while."""
     found: set[str] = set()
@@ -233,7 +222,7 @@ class Wanted:
         self.used: set[str] = set()
         self.leased: dict[tuple[int, int], tuple[int, int]] = {}
         self._locks: Callable[[], bytes] = bytes
-        self._leased_on_host: set[tuple[int, int]] | None = None
+        self._leased_on_host: set[str] | None = None
         self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
         self._leads: set[str] = set()  # all above what it uses
@@ -287,8 +276,8 @@ class Wanted:
         if entry.used or entry.inode in self.leased or not stat.S_ISREG(entry.mode):
             return False
         if self._leased_on_host is None:  # only if needed, because the kernel takes milliseconds for it
-            self._leased_on_host = leased_on_host(self._locks())
-        return entry.inode in self._leased_on_host
+            self._leased_on_host = procfs.parse_leased(self._locks())
+        return procfs.lock_name(*entry.inode) in self._leased_on_host
 
     def is_new(self, path: str, info: os.stat_result, inside: bool) -> bool:
         """Whether the job may have made or changed it.
