@@ -35,12 +35,24 @@ def documented(name, expected, got, steps):
         return "TCP connections, with `--tcp close`"
     if name in ("content", "load") and got == "EFAULT" and os.getuid() and _grows_private_mapping(steps):
         return "the unmapped part of a closed, deleted file that is mapped only privately"
+    if (name, expected, got) == ("lease", None, "EAGAIN") and _leases_what_it_mapped(steps):
+        return "through which descriptor a file was mapped, which Linux does not show"
     edges = {step[3] for step in steps if step[1:2] == ("watch",) and step[5] == "edge"}
     edges &= {step[2] for step in steps if step[1:2] == ("timerfd",)}
     if name == "events" and isinstance(got, list) and isinstance(expected, list):
         once = [event for event in got if event in expected or str(event[0]) not in edges]
         return "an epoll event that was reported, and whose file is still ready" if once == expected else ""
     return ""
+
+
+def _leases_what_it_mapped(steps):
+    mapped = set()
+    for step in filter(is_operation, steps):
+        if step[1] == "map_file" or (step[1] == "dup" and mapped & {*step[2:]}):
+            mapped.update(step[2:] if step[1] == "dup" else step[6:7])
+        elif step[1] == "lease" and step[2] in mapped and step[3] == "write":
+            return True
+    return False
 
 
 def _grows_private_mapping(steps):

@@ -144,3 +144,6 @@ def test_only_what_the_manual_names_is_excused():
         assert f"| {documented(name, plain, job, steps) or 'no row'} |" in manual
     for name, plain, job in (("ready", 0xC, 0x4), ("write", 8, "ENOTCONN"), ("events", [], [[12, 1]])):
         assert not documented(name, plain, job, steps)
+    for lease, excused in (("14 write", True), ("14 read", False), ("15 write", False)):
+        row = documented("lease", None, "EAGAIN", parse(f"/ map_file 5 3 shared r 14 0; / lease {lease}"))
+        assert (f"| {row or 'no row'} |" in manual) == excused

@@ -149,6 +149,11 @@ ROWS = (
         "in a lazy move or an adoption, a protection key that no mapping has and to which no thread has a right",
         "It is free after the move.",
     ),
+    unseen(
+        "through which descriptor a file was mapped, which Linux does not show",
+        "The mapping counts as another opening of the file: a later write lease fails with `EAGAIN`, and closing the "
+        "descriptor releases a `flock()` or open file description lock that the mapping would have kept.",
+    ),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",
