@@ -23,3 +23,12 @@ def cover(directory: str | Path) -> str:
     steps += ["umask 022", f"mount -t tmpfs -o mode=755 none {shlex.quote(str(directory))}"]
     steps += [f"mkdir -p {place} && mount -c --rbind /proc/self/fd/{fd} {place}" for fd, place in enumerate(kept, 3)]
     return f'({" && ".join(steps)}) && cd "$PWD"'
+
+
+def accounts(directory: str) -> str:
+    """A shell command that puts the `passwd` and `group` of a directory into a copy of /etc.
+
+    A mount on those two files would be detached when `useradd` replaces them, as it does in another test.
+    """
+    copy = "mount -t tmpfs -o mode=755 none /etc && cp -a /proc/self/fd/3/. /etc"
+    return f'({copy} && cp "{directory}/passwd" "{directory}/group" /etc) 3</etc'

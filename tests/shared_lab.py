@@ -24,20 +24,21 @@ _HOST = """
 mount -t tmpfs -o mode=755 none /var/lib; mount -t tmpfs -o mode=755 none /var/cache
 mkdir -m1777 {disk}/$HOSTNAME; mount --bind {disk}/$HOSTNAME /var/tmp
 umask 022; mkdir /run/etc
-printf %s {passwd} >/run/etc/passwd; mount --bind /run/etc/passwd /etc/passwd
-printf %s {group} >/run/etc/group; mount --bind /run/etc/group /etc/group
+printf %s {passwd} >/run/etc/passwd; printf %s {group} >/run/etc/group
+{accounts}
 printf '%s\\n' 'homes = ["*"]' {settings} >/run/etc/config.toml
 export CONFIGURATION_DIRECTORY=/run/etc
 [ ! -d {criu} ] || export OMVIEW_CRIU=${{OMVIEW_CRIU:-{criu}}}
 ulimit -n 8192
 exec {limited} {python} -m omview serve --system --listen 10.77.0.${{HOSTNAME#node}}
 """
-_EVENTS = """
+_VIEWED = """
 import asyncio, json
 from omcore.client import connect
 async def main():
     async with await connect() as client:
-        print(json.dumps([(event.kind, event.text) for event in (await client.snapshot()).events]))
+        view = await client.snapshot()
+        print(json.dumps({}))
 asyncio.run(main())
 """
 
@@ -64,7 +65,11 @@ class SharedLab:
 
     def events(self, user, node="node1"):
         """Each as [kind, text]."""
-        return json.loads(self.type(user, f"python -c {shlex.quote(_EVENTS)}", node))
+        return self.viewed(user, "[(event.kind, event.text) for event in view.events]", node)
+
+    def viewed(self, user, expression, node="node1"):
+        """Something of the `view` that the app would show this user."""
+        return json.loads(self.type(user, f"python -c {shlex.quote(_VIEWED.format(expression))}", node))
 
     def engine(self, number=1):
         return psutil.Process(self.hosts.status.hosts[number - 1].engine_pid)
@@ -89,6 +94,7 @@ def _lab(name, settings, disk):
     words = {"passwd": PASSWD, "group": GROUP, "criu": str(find_paths().criu), "python": sys.executable}
     quoted = {key: shlex.quote(word) for key, word in words.items()}
     script = "".join(f"{covering.cover(above)}\n" for above in closed if above)
+    quoted["accounts"] = covering.accounts("/run/etc")
     script += _HOST.format(**quoted, disk=disk, settings=shlex.join(settings), limited=shlex.join(LIMITED))
     made = SharedLab(Hosts(name, lab.up(name, 2, engine_command=("sh", "-ec", script))))
     try:

@@ -44,7 +44,7 @@ LIMIT_S = 150.0
 _CAPABILITIES = ",".join(f"+{name}" for name in CAPABILITIES.values())
 _HIDE = "mount -t proc -o hidepid=2 proc /proc && "
 LIMITED = ["setpriv", f"--bounding-set=-all,{_CAPABILITIES}", "--inh-caps=-all", "--no-new-privs"]
-_BIND = 'mount --bind "$0/passwd" /etc/passwd && mount --bind "$0/group" /etc/group && '
+_BIND = covering.accounts("$0") + " && "
 _COVER = (
     "mkdir {0} && {{ for i in $(seq 2000); do [ -e {0}/cover ] && exec mount -t tmpfs none {0}; sleep 0.05; done & }}"
     " && "
