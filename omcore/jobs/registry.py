@@ -173,5 +173,9 @@ class Jobs(JobContext):
     def counts(self) -> tuple[int, int, int]:
         """Jobs at home here, guests, jobs away."""
         own, guests = self.held_roots()
-        away = sum(job.end is None and job.owner != self.context.me for job in self.homes.values())
-        return len(own), len(guests), away
+        return len(own), len(guests), self.away()
+
+    def away(self) -> int:
+        """How many jobs of this home run elsewhere."""
+        me = self.context.me
+        return sum(job.end is None and job.owner != me for job in self.homes.values())

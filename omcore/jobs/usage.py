@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from omcore.jobs.known_settings import KnownSettings
 from omcore.protocol.messages import Figures
 from omcore.sensors.host import HostSensor
@@ -9,6 +11,7 @@ from omcore.sensors.job_usage import JobMeter
 from omcore.types import JobId, Movable
 
 _IDLE_LOAD = 0.01  # the shim of a sleeping job still answers its engine
+_RESTING_TURNS = 5
 
 
 class UsageMeter:
@@ -19,9 +22,22 @@ class UsageMeter:
         self._settings = settings
         self._meters: dict[JobId, JobMeter] = {}
         self._figures: dict[JobId, Figures] = {}
+        self._turn = 0
+        self.resting: dict[JobId, int] = {}
+        """The roots of the jobs that slept when they were last measured."""
+
+    def due(self, jobs: Iterable[JobId], now: float) -> list[JobId]:
+        """Once a second: return those to measure.  One that goes on sleeping has its turn only every few seconds."""
+        self._turn += 1
+        sleeps, turn = self._host.trees.sleeps, self._turn
+        self.resting = {job: pid for job, pid in self.resting.items() if (turn + pid) % _RESTING_TURNS and sleeps(pid)}
+        for job in self.resting:
+            self._meters[job].slept_until(now)
+        return [job for job in jobs if job not in self.resting]
 
     def measure(self, job: JobId, pid: int, stopped: bool, movable: Movable, why_not: str, now: float) -> None:
         """Take the figures of a job on this node; `pid`: its root, 0 where none runs."""
+        self.resting.pop(job, None)
         if not pid:
             self._figures.pop(job, None)
             return
@@ -29,6 +45,7 @@ class UsageMeter:
         idle = last is not None and meter.cpu_percent == 0 and last.load < _IDLE_LOAD and self._host.trees.sleeps(pid)
         if idle and last and (last.pid, last.stopped, last.movable, last.why_not) == (pid, stopped, movable, why_not):
             meter.slept_until(now)
+            self.resting[job] = pid
             return
         figures = meter.update(pid, now)
         self._figures[job] = Figures(
@@ -69,4 +86,5 @@ class UsageMeter:
     def forget(self, job: JobId) -> None:
         """Forget the figures of a job that has left."""
         self._meters.pop(job, None)
+        self.resting.pop(job, None)
         self._figures.pop(job, None)

@@ -85,7 +85,7 @@ class Preflight:
 
     def tick(self, now: float) -> None:
         """Once a second: measure the jobs here, and look whether those can move of which that is not known."""
-        for job in tuple(self._jobs.held):
+        for job in self._jobs.measuring.due(self._jobs.held, now):
             self.measure(job, now)
         if not self._jobs.busy():
             self._quiet = now

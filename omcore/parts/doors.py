@@ -90,7 +90,8 @@ class Doors:
 
     def tick(self, now: float) -> None:
         """Once a second."""
-        for job in {*self._doors, *self._jobs.held}:
+        wanted = (job for job, held in self._jobs.held.items() for pod in held.pods.values() if pod.has_deputies)
+        for job in {*self._doors, *wanted}:
             self.follow(job)
         self.tunnels.tick(now)
 

@@ -208,7 +208,10 @@ class Balancing:
         jobs = self._jobs
         found: list[Candidate] = []
         weighs, speed = self._settings.balances and self._context.sample.load > 1, self._balancer.config.bandwidth
+        resting = () if self._settings.balances else jobs.measuring.resting  # else only their load is wanted
         for job, held in jobs.held.items():
+            if job in resting and jobs.settings.of(job).hint != "cpu":
+                continue
             record, figures = held.record, jobs.measuring.of(job)
             if record is None or record.state is not CopyState.RUNNING or figures is None or figures.stopped:
                 continue

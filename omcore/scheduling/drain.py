@@ -233,7 +233,7 @@ class Draining:
             late=self._late,
             expected_s=takes_s({one.job: one.total_s for one in open_ones}, goals),
             began_s=max(0.0, self._context.now() - self._began) if what == self._what and self._began else 0.0,
-            away=self._jobs.counts()[2],
+            away=self._jobs.away(),
             networks=sum(home.meta.ties.at_home and home.end is None for home in self._jobs.homes.values()),
         )
 

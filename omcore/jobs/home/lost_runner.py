@@ -76,6 +76,8 @@ class RunnerWatch:
 
     def tick(self) -> None:
         """Once a second: say what has changed, and ask a node that is back whether it has the job still."""
+        if self._up and self._missed is None and self._home.owner == self._context.me:
+            return
         home, up, silent_s = self._home, self._state() is NodeState.UP, self.silent_s
         if up and not self._up and home.end is None:
             self._streams.ask_soon()

@@ -44,6 +44,7 @@ from omcore.types import Account, JobId, NodeId, RunSpec, Step
 log = logging.getLogger(__name__)
 
 RECONNECT_S = 2.0
+_ALIVE = (CopyState.RUNNING, CopyState.FROZEN)
 
 
 class LocalCopy(CopyPods):
@@ -424,12 +425,11 @@ class LocalCopy(CopyPods):
 
     def root_pid(self) -> int:
         """PID of the job's root on this node; 0: none runs."""
-        pod, record = self.pod, self.record
         if self.part is not None:
             return self.part.pid
-        if pod is None or record is None or record.state not in (CopyState.RUNNING, CopyState.FROZEN):
-            return 0
-        return pod.root_pid
+        record = self.machine.record
+        pod = self.pods.get(record.pod) if record is not None and record.state in _ALIVE else None
+        return 0 if pod is None else pod.root_pid
 
     @property
     def streaming(self) -> bool:
