@@ -11,8 +11,8 @@ from random import Random
 import msgspec
 
 from omcore.balance import BalanceConfig
-from omcore.errors import UsageError
 from omcore.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.sim.ranges import within
 from omcore.sim.workload import Job, Places, arriving, lengths, together
 from omcore.types import replace
 
@@ -40,13 +40,13 @@ class BalancePlan(msgspec.Struct, frozen=True):
     seed: int = 1
 
     def __post_init__(self) -> None:
-        _within("--nodes", self.nodes, 1, MOST_NODES)
-        _within("--jobs", self.jobs, 1, MOST_JOBS)
-        _within("--busy", self.busy, 0.0, 0.95)
-        _within("--cores", self.cores, 0.1, 1024)
-        _within("--mem", self.rss_bytes / (1 << 20), 0, 1 << 20)
+        within("--nodes", self.nodes, 1, MOST_NODES)
+        within("--jobs", self.jobs, 1, MOST_JOBS)
+        within("--busy", self.busy, 0.0, 0.95)
+        within("--cores", self.cores, 0.1, 1024)
+        within("--mem", self.rss_bytes >> 20, 0, 1 << 20)
         for speed in self.speeds:
-            _within("--speeds", speed, 0.05, 100)
+            within("--speeds", speed, 0.05, 100)
         lengths(self.length)
         Places(self.born_on, self.nodes, Random(0))
         BalanceConfig(margin=self.margin, bandwidth=self.bandwidth)
@@ -87,8 +87,3 @@ def _run(plan: BalancePlan, policy: Policy, jobs: list[Job], say: Say) -> Outcom
     last = max(job.born_s for job in jobs)
     sim.watch = lambda t, sim: say(f"{policy.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
     return sim.run([replace(job) for job in jobs])
-
-
-def _within(flag: str, value: float, low: float, high: float) -> None:
-    if not low <= value <= high:  # NaN fails, too
-        raise UsageError(f"{flag} must be from {low:g} to {high:g}, not {value:g}.")

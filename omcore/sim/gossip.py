@@ -8,7 +8,7 @@ settings but the window.
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import ceil, inf, isfinite, log2
+from math import ceil, inf, log2
 from statistics import fmean
 
 import msgspec
@@ -20,6 +20,7 @@ from omcore.gossip.suspicion import Suspicion, least_s
 from omcore.sim.ages import Ages, measure
 from omcore.sim.clusters import fixed, gossips
 from omcore.sim.net import SimNet
+from omcore.sim.ranges import within
 
 MOST_NODES = 20_000
 MOST_ROUNDS = 100_000
@@ -48,13 +49,13 @@ class Plan(msgspec.Struct, frozen=True):
     split_s: float = 0.0  # how long the network is cut in halves
 
     def __post_init__(self) -> None:
-        _within("-n", self.nodes, 2, MOST_NODES)
+        within("-n", self.nodes, 2, MOST_NODES)
         if self.window is not None:
-            _within("-w", self.window, 1, min(self.nodes, 4096))
-        _within("--rounds", self.rounds, 1, MOST_ROUNDS)
-        _within("--loss", self.loss, 0.0, MOST_LOSS)
-        _within("--dead", self.dead, 0.0, MOST_DEAD)
-        _within("--split", self.split_s, 0.0, MOST_SPLIT_S)
+            within("-w", self.window, 1, min(self.nodes, 4096))
+        within("--rounds", self.rounds, 1, MOST_ROUNDS)
+        within("--loss", self.loss, 0.0, MOST_LOSS)
+        within("--dead", self.dead, 0.0, MOST_DEAD)
+        within("--split", self.split_s, 0.0, MOST_SPLIT_S)
         if self.dead and self.nodes - self.crashes < 2:
             raise UsageError(f"--dead {self.dead:g} leaves fewer than 2 of {self.nodes} nodes.")
 
@@ -271,8 +272,3 @@ class _Run:
         core = self.net.nodes[number].core
         assert isinstance(core, Gossip)
         return core.members.running
-
-
-def _within(flag: str, value: float, low: float, high: float) -> None:
-    if not isfinite(value) or not low <= value <= high:
-        raise UsageError(f"{flag} must be from {low:g} to {high:g}, not {value:g}.")

@@ -18,7 +18,7 @@ from omview.ssh_join import bring_in
 
 AT_ONCE = 8
 MAX_HOSTS = 1000
-MAX_LINE = 1000
+MAX_BYTES = 10 << 20
 MOST_S = 1200.0  # for one machine, an installation over a slow line included
 
 
@@ -36,8 +36,10 @@ def read_hosts(source: BinaryIO) -> tuple[str, ...]:
     Raises UsageError, with the line, for an invalid name.
     """
     found: dict[str, None] = {}
+    if len(data := source.read(MAX_BYTES + 1)) > MAX_BYTES:
+        raise UsageError(f"The list is larger than {MAX_BYTES >> 20} MiB.", "Split it.")
     try:
-        text = decode(source.read(10 * MAX_HOSTS * MAX_LINE))
+        text = decode(data)
     except NotText as error:
         raise UsageError(f"{error}", "Save the list as UTF-8.") from error
     for number, line in enumerate(lines_of(text), 1):

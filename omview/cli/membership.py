@@ -18,6 +18,8 @@ from omview.ssh_join import closed_ways
 
 SHOWN = "Within 15 minutes one machine can `omview join` with this token and then {may}; undo: omview invite --revoke"
 
+MOST_TOKEN_BYTES = 64 << 10
+
 
 @click.command()
 @click.option("--look", is_flag=True, help="It may see figures, and neither jobs move there nor orders come from it.")
@@ -60,7 +62,10 @@ def join(token_file: Path | None, token: str) -> None:
             "Type `omview join` and paste it at the prompt, or use `-` or --token-file.",
         )
     if token_file is not None:
-        text = token_file.read_bytes().decode("utf-8-sig", "replace")
+        with open(token_file, "rb") as file:
+            if len(data := file.read(MOST_TOKEN_BYTES + 1)) > MOST_TOKEN_BYTES:
+                raise UsageError(f"{token_file} is too large for a token.", "Save only what `omview invite` prints.")
+        text = data.decode("utf-8-sig", "replace")
     elif token == "-" or not sys.stdin.isatty():
         text = sys.stdin.read(2048)
     else:

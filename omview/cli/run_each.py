@@ -29,6 +29,7 @@ from omcore.types import Descriptor, NodeState, RunSpec, replace
 from omcore.users.own_files import write_file
 from omview import format as fmt
 from omview.cli.errors import INTERRUPTED
+from omview.cli.input_files import read_at_most
 from omview.terminal.courier import Courier
 from omview.terminal.repeats import Repeats
 
@@ -118,15 +119,9 @@ def read_commands(path: str) -> list[str]:
 
 
 def _read(file: BinaryIO, where: str) -> bytes:
-    """In pieces: one large read would reserve the whole limit, also for a short list."""
-    data = bytearray()
-    while piece := file.read(LINE_MOST):
-        data += piece
-        if len(data) > MOST_BYTES:
-            raise UsageError(f"{where} is larger than {MOST_BYTES >> 20} MiB. Nothing was run.", "Split it.")
-        if len(piece) < LINE_MOST:  # a terminal gives its end only once
-            break
-    return bytes(data)
+    if (data := read_at_most(file, MOST_BYTES)) is None:
+        raise UsageError(f"{where} is larger than {MOST_BYTES >> 20} MiB. Nothing was run.", "Split it.")
+    return data
 
 
 class Each:

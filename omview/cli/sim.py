@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from math import inf
-from pathlib import Path
 
 import click
 
@@ -28,8 +27,11 @@ from omcore.sim import (
     simulate_balance,
 )
 from omcore.text import NotText, decode
+from omview.cli.input_files import read_at_most
 from omview.cli.output import Column, print_json, print_table
 from omview.json_text import Json
+
+MOST_RECORDING_BYTES = 512 << 20
 
 Row = tuple[str, float | None, float | None, float | None]
 
@@ -171,7 +173,12 @@ def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool)
     look busier than they were.
     """
     try:
-        recording = from_json(decode(Path(file).read_bytes()).encode(), Recording)
+        with open(file, "rb") as source:
+            if (data := read_at_most(source, MOST_RECORDING_BYTES)) is None:
+                raise UsageError(f"{file} is larger than {MOST_RECORDING_BYTES >> 20} MiB.", "Record a shorter time.")
+        recording = from_json(decode(data).encode(), Recording)
+    except MemoryError:
+        raise UsageError(f"{file} does not fit into memory.", "Record a shorter time.") from None
     except OSError as error:
         raise UsageError(f"{file} cannot be read: {error.strerror}.") from error
     except (RemoteProtocolError, NotText) as error:
