@@ -95,11 +95,21 @@ def short(lab: Any) -> Iterator[Number]:
     found = []
     for count in (100, SHORT - 100):
         lab.type("bob", f"yes true | head -{count} | omview run --on node1 --each - -j 4")
-        found.append((_idle(lab), lab.engine().num_fds(), lab.engine().num_threads()))
+        found.append((_idle(lab), *_kept(lab.engine())))
     (cpu, descriptors, threads), after = found
     yield Number(f"{SHORT} jobs: idle", after[0], cpu + 0.2, "% of a core", "after 100, and 0.2 for noise")
     yield Number(f"{SHORT} jobs: descriptors", after[1], descriptors, "", "after 100")
     yield Number(f"{SHORT} jobs: threads", after[2], threads, "", "after 100")
+
+
+def _kept(engine: Any) -> tuple[int, int]:
+    """The fewest descriptors and threads in some seconds: periodic work has a few more for a moment."""
+    seen = []
+    for _ in range(100):
+        seen.append((engine.num_fds(), engine.num_threads()))
+        time.sleep(0.11)
+    descriptors, threads = map(min, zip(*seen, strict=True))
+    return descriptors, threads
 
 
 def sleeping(lab: Any) -> Iterator[Number]:

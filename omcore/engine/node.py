@@ -352,6 +352,7 @@ class Node(Parts):
 
     async def _second(self, now: float) -> None:
         """What is done once a second."""
+        self.context.cpu.tick(now)
         self._sense()
         heard = [
             (number, None if state is NodeState.LOST else sample) for number, state, sample, _ in self.gossip.view(now)
@@ -406,7 +407,7 @@ class Node(Parts):
     def _sense(self) -> None:
         now = self.now()
         own, guests = self.jobs.jobs.held_roots()
-        here, guest, away = self.jobs.jobs.counts()
+        here, guest, away = len(own), len(guests), self.jobs.jobs.away()
         sample = self.host.sample(now, own, guests)
         speed = self.context.settings.speed or self.speed
         gpu = gauges.gpu if (gauges := self.gauging.latest) else None

@@ -165,6 +165,7 @@ class JobContext:
         self.ways = Ways(context, self.fork_server)
         self.pod_fork_server = PodForkServer()
         self.image_cleanup = ImageCleanup(busy)
+        self.remembered: dict[int | str, int] = {}  # records of moved jobs: by uid at home, by a guest's user name
         self.reserved: dict[JobId, tuple[str, int]] = {}  # guests on their way: user, and promised bytes of memory
         self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # a user can stop his CRIU
         self.probed: set[Path] = set()  # where it is known what CRIU found out about this kernel

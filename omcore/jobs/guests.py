@@ -21,6 +21,7 @@ The last of ten arrives no sooner with 10 than with 6.  How many of them stand s
 `jobs/freeze_slots.py`.
 """
 MOVES_IN_ALL = 4 * MOVES_IN
+MOST_RECORDS = 10_000
 JOB_DESCRIPTORS = 8  # that the engine holds for a job: journal, logs, pod, terminal
 
 
@@ -45,6 +46,7 @@ def refuse_guest(jobs: Jobs, job: JobId, user: str) -> None:
         guests = {*here, *jobs.coming()} - {job, *jobs.homes}
         users = [jobs.records.about(one).user for one in guests]
         _check_share(context, users.count(user), guests_most(context) - len(users), "guests")
+        _check_records(jobs, user)
 
 
 def refuse_job(jobs: Jobs, uid: int) -> None:
@@ -53,6 +55,14 @@ def refuse_job(jobs: Jobs, uid: int) -> None:
         uids = [home.meta.uid for home in jobs.homes.values() if not home.ended.is_set() or home.needed]
         places = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // JOB_DESCRIPTORS
         _check_share(jobs.context, uids.count(uid), places - len(uids), "jobs")
+        _check_records(jobs, uid)
+
+
+def _check_records(jobs: Jobs, whose: int | str) -> None:
+    """The record of a move cannot be dropped early: it keeps a late message from reviving an old copy."""
+    if (count := jobs.remembered.get(whose, 0)) >= MOST_RECORDS:
+        text = f"{jobs.context.info.name} keeps the records of {count:,} of your jobs that moved in the last hour."
+        raise Refused(text, "Try again in some minutes.")
 
 
 def _check_share(context: Context, own: int, free: int, what: str) -> None:

@@ -81,7 +81,8 @@ def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     if size > room_bytes:
         text = "Your checkpoints would take more than one user's share of the disk."
-        raise Refused(text, "End a job that has some; or root raises user_share in config.toml.")
+        own = "End a job that has some, or delete what restarts have set aside (see omview doctor)"
+        raise Refused(text, f"{own}; or root raises user_share in config.toml.")
 
 
 def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest:

@@ -83,3 +83,12 @@ class Renamed:
             self._near[roots] = {entry.inode(): entry.path for entry in entries(roots)}
         found = self._near[roots].get(stamp.inode, "")
         return found if found and born_ns(found) == stamp.born_ns else ""
+
+
+def bytes_below(top: str) -> int:
+    """Return the room that the `entries` below a directory take on the disk."""
+    blocks = 0
+    for entry in entries([top]):
+        with contextlib.suppress(OSError):
+            blocks += entry.stat(follow_symlinks=False).st_blocks
+    return blocks * 512

@@ -27,7 +27,7 @@ from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
 from omcore.recovery.archive import ARCHIVE, free_bytes, need_room
 from omcore.recovery.calls import ASK_S, Once, ask_long, in_words
-from omcore.recovery.owners import about_of, owner_of, trusted
+from omcore.recovery.owners import about_of, aside_bytes, owner_of, trusted
 from omcore.recovery.prospects import Prospects
 from omcore.recovery.store import Entry, Note, Store, files_of
 from omcore.runtime.handlers import Handlers
@@ -213,12 +213,13 @@ class Keeper:
 
     # -- checkpoints
 
-    def room(self, owner: Owner) -> int:
+    async def room(self, owner: Owner) -> int:
         """Return how many more bytes of checkpoints this owner's share of the disk takes."""
         if owner.account is None:
             return sys.maxsize
+        own = await aside_bytes(self._jobs, owner)
         uid, free = owner.account.uid, free_bytes(self._context.paths.state)
-        own = sum(self.store.size_of(job) for job in self.store.entries if self._about(job).uid == uid)
+        own += sum(self.store.size_of(job) for job in self.store.entries if self._about(job).uid == uid)
         return room_for(own, free, self._context.config.user_share) - self._coming[uid]
 
     @contextlib.asynccontextmanager
@@ -263,7 +264,7 @@ class Keeper:
         async with self.filling(manifest.job, manifest.serial) as place:
             has_base = manifest.base is None or self.store.link_base(manifest.job, manifest.base, place)
             size = manifest.size_bytes + (0 if has_base else manifest.whole.size_bytes)
-            need_room(place, size, self.room(owner))
+            need_room(place, size, await self.room(owner))
             self._coming[uid] += size
             try:
                 await self._fetch(order, place, size, has_base)

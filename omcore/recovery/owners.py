@@ -14,6 +14,7 @@ from omcore.jobs.registry import Jobs
 from omcore.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, make_public
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
+from omcore.recovery.inodes import bytes_below
 from omcore.trust.private_files import sync_path
 from omcore.types import Actor, NodeId
 from omcore.users.rules import ROOT, listed
@@ -70,3 +71,9 @@ def aside_of(jobs: Jobs, owner: Owner) -> Path:
         sync_path(paths.data)
     sync_path(path.parent)
     return path
+
+
+async def aside_bytes(jobs: Jobs, owner: Owner) -> int:
+    """Return what a user of an engine for all keeps in that directory."""
+    path = jobs.context.paths.data / ASIDE / str(owner.account.uid) if owner.account else None
+    return await owner.do(bytes_below, str(path)) if path and path.exists() else 0

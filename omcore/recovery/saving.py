@@ -87,12 +87,12 @@ class Saver:
         if (entry := self._keeper.store.of(job).get(serial)) is not None:
             return entry.manifest
         async with self._turns[uid], self._keeper.filling(job, serial) as place:
-            archive.need_room(place, 0, self._keeper.room(owner))
+            archive.need_room(place, 0, await self._keeper.room(owner))
             async with self._images(self._running(job, home)[1], owner) as images:
                 manifest, at = await self._save(home, order, images, owner, since_ns)
                 about_of(manifest)
                 manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
-                packing = archive.Packing(manifest, self._keeper.room(owner))
+                packing = archive.Packing(manifest, await self._keeper.room(owner))
                 archives = open_archives(place, manifest, new=True)
                 manifest = await owner.do(archive.write, packing, os.dup(images.fd), *archives)
             if manifest.base is None:

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, TypeVar
 
+from omcore.runtime.threads import Threads
 from omcore.runtime.user_shares import Bucket, asking, working_for
 from omcore.users.rules import ROOT
 
@@ -26,6 +27,7 @@ SHARE = 0.25
 ALONE, ALONE_AFTER_S = 3, 2.0
 """He gets so many times as much when the engine has worked for nobody else for so long."""
 BURST_S = 0.25
+TIDY_S = 5.0
 USER_THREADS = 8
 LASTING_THREADS, COMMON_THREADS = 8, 2048
 """For work on jobs; all but the lasting ones end with it.  Each may wait for a step that a user has stopped."""
@@ -39,7 +41,7 @@ class CpuShare:
         self._spent = Bucket(BURST_S, SHARE)
         self.waiting: deque[Callable[[], object]] = deque()
         self._timer: asyncio.TimerHandle | None = None
-        self.threads = ThreadPoolExecutor(USER_THREADS)
+        self.threads = Threads(USER_THREADS)
 
     @property
     def over(self) -> bool:
@@ -110,8 +112,9 @@ class CpuShares(ThreadPoolExecutor):
     """The shares of all users.  As the loop's executor it gives the requests of each their own threads."""
 
     def __init__(self, divided: bool) -> None:
-        super().__init__(LASTING_THREADS)
-        self._lasting: set[Future[Any]] = set()
+        super().__init__(1)  # asyncio insists on this class; its own thread is never started
+        self._lasting = Threads(LASTING_THREADS)
+        self._tidied = 0.0
         self._passing: set[Future[Any]] = set()
         self._divided = divided
         self._shares: dict[int, CpuShare] = defaultdict(lambda: CpuShare(self._worked_for))
@@ -138,12 +141,20 @@ class CpuShares(ThreadPoolExecutor):
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if (user := asking.get()) and (share := self.of(user[0])):
             return share.threads.submit(share.timed()(fn), *args, **kwargs)
-        if len(self._lasting) < LASTING_THREADS or len(self._passing) >= COMMON_THREADS:
-            work, among = super().submit(fn, *args, **kwargs), self._lasting
-        else:
-            once = ThreadPoolExecutor(1)
-            work, among = once.submit(fn, *args, **kwargs), self._passing
-            once.shutdown(wait=False)
-        among.add(work)
-        work.add_done_callback(among.discard)
+        if not self._lasting.full or len(self._passing) >= COMMON_THREADS:
+            return self._lasting.submit(fn, *args, **kwargs)
+        once = ThreadPoolExecutor(1)
+        self._passing.add(work := once.submit(fn, *args, **kwargs))
+        once.shutdown(wait=False)
+        work.add_done_callback(self._passing.discard)
         return work
+
+    def tick(self, now: float) -> None:
+        """End idle threads now and then, or each user who ever came would keep some."""
+        if now - self._tidied >= TIDY_S:
+            self._tidied = now
+            for threads in (self._lasting, *(share.threads for share in self._shares.values())):
+                threads.end_if_idle()
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        self._lasting.end(wait)

@@ -69,6 +69,7 @@ STEPS = {
     "files.scratch:spool": _FREE,
     "files.scratch:unspool": _FREE,
     "recovery.open_files:connections": _FREE_RECOVERY,
+    "recovery.inodes:bytes_below": _FREE_RECOVERY,
     "recovery.open_files:save": _RECOVERY,
     "recovery.open_files:finish": _RECOVERY,
     "recovery.open_files:elsewhere": _RECOVERY,

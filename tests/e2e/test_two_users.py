@@ -8,6 +8,7 @@ import pytest
 
 from omcore.engine.deputy_server import SPARE_OF_USER
 from omcore.pod import limits
+from omcore.sensors.job_trees import FEW_JOBS
 from tests.shared_lab import shared_lab
 from tools.benchlab import wait_for
 
@@ -156,3 +157,37 @@ def test_idle_callers_are_counted_for_their_user(lab):
     said = lab.type("bob", "for i in $(seq 10); do until omview logs c$i | grep open; do :; done; done")
     assert 0 < sum(map(int, said.split()[1::2])) <= SPARE_OF_USER + 10
     lab.type("ana", "omview run -- true")
+
+
+def test_ended_jobs_keep_their_output_but_no_descriptors(lab):
+    lab.type("bob", "for i in 1 2 3; do omview run --name ended$i -- echo $i; done")
+    ids = [job["id"] for job in lab.json("bob", "omview jobs --all") if job["name"].startswith("ended")]
+    assert len(ids) == 3
+    wait_for(lambda: not any(job in file.path for file in lab.engine().open_files() for job in ids))
+    assert lab.type("bob", "omview logs ended2") == "2\n"
+    lab.type("ana", f"omview logs {ids[0]}", fails=True)
+
+
+def test_a_node_is_safe_to_reboot_only_when_files_with_taken_names_are_home(lab):
+    lab.type("bob", "mkdir -m755 /tmp/drained")
+    script = "mkdir /tmp/drained; echo result >/tmp/drained/a; echo up"
+    lab.type("ana", f"omview run -d --name drained --on node2 -- sh -c '{script}'")
+    await_output(lab, "drained", "up")
+    lab.type("root", "pkill -KILL -x sleep || :", "node2")
+    try:
+        assert "safe to reboot" in lab.type("root", "omview drain node2", "node2")
+        assert lab.type("ana", "cat /tmp/drained.job/a") == "result\n"
+    finally:
+        lab.type("root", "omview undrain node2", "node2")
+
+
+def test_a_job_that_wakes_among_many_sleepers_is_measured(lab):
+    def cpu():
+        return lab.viewed("ana", "{job.name: job.cpu_percent for job in view.jobs}")["wakes"]
+
+    lab.type("ana", "mkfifo ~/bell; omview run -d --name wakes -- sh -c 'read word <~/bell; while :; do :; done'")
+    lab.type("bob", f"for i in $(seq {2 * FEW_JOBS}); do omview run -d -- sleep 600; done")
+    wait_for(lambda: cpu() == 0)
+    lab.type("ana", "echo >~/bell")
+    wait_for(cpu)
+    lab.type("ana", "omview kill wakes")

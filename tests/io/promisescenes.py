@@ -268,6 +268,20 @@ async def the_last_places_are_for_others() -> None:
         await omview(ash, ANA, "run", "--on", "cedar", "--", "true")
 
 
+async def records_of_moves_are_counted() -> None:
+    guests.MOST_RECORDS = 1
+    async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, cedar):
+        await omview(ash, BOB, "run", "--on", "birch", "--", "true")
+        await start(ash, BOB, "one", "sleep 600")
+        for node in ("birch", "cedar"):
+            await omview(ash, BOB, "migrate", "one", node)
+        await until(lambda: ash.node.jobs.jobs.remembered and birch.node.jobs.jobs.remembered)
+        await omview(ash, BOB, "run", "--", "true", fails="ash keeps the records of 1 of your jobs")
+        await omview(cedar, BOB, "run", "--on", "birch", "--", "true", fails="birch keeps the records of 1 of")
+        await omview(ash, BOB, "migrate", "one", "home")
+        await omview(ash, ANA, "run", "--on", "birch", "--", "true")
+
+
 async def who_has_used_his_time_waits_alone() -> None:
     """Time that was used hardly comes back here."""
     cpu_shares.SHARE, cpu_shares.ALONE, user_shares.PER_S = 1e-7, 1, 1e6

@@ -83,3 +83,13 @@ async def test_one_users_threads_hold_up_no_others(monkeypatch: pytest.MonkeyPat
     finally:
         free.set()
         await blocked
+
+
+@pytest.mark.parametrize("user", [BOB, None])
+async def test_idle_threads_end_and_later_work_gets_new_ones(user):
+    shares = CpuShares(divided=True)
+    for turn in (1, 2):
+        thread = await shares.run(user, asyncio.to_thread(threading.current_thread))
+        shares.tick(turn * cpu_shares.TIDY_S)
+        thread.join(30)
+        assert not thread.is_alive()

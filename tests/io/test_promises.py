@@ -100,6 +100,11 @@ def test_the_last_places_are_for_other_users() -> None:
 
 
 @pytest.mark.long
+def test_records_of_moves_are_counted_for_their_user():
+    in_own_world(SCENES, "records_of_moves_are_counted")
+
+
+@pytest.mark.long
 def test_who_has_used_his_time_waits_alone() -> None:
     in_own_world(SCENES, "who_has_used_his_time_waits_alone")
 

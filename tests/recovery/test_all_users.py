@@ -15,8 +15,8 @@ import pytest
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import pack
 from omcore.recovery import keeper, protected, saving
-from omcore.recovery.owners import about_of
-from omcore.types import replace
+from omcore.recovery.owners import about_of, aside_of
+from omcore.types import Account, replace
 from tests.io.enginekit import Engine, until
 from tests.io.systemkit import ANA, BOB, as_child, as_user, credentials, in_own_world, omview, system_cluster
 from tests.io.systemscenes import refused
@@ -172,6 +172,10 @@ async def a_small_disk() -> None:
         await jobs[0].checkpoint()
         disk = store.size_of(jobs[0].id) * 9 // 2
         pytest.MonkeyPatch().setattr(keeper, "free_bytes", lambda _: disk - sum(map(store.size_of, store.entries)))
+        aside = aside_of(ash.node.jobs.jobs, ash.node.jobs.jobs.permissions.as_user(Account(BOB, BOB))) / "cut"
+        as_child(Account(BOB, BOB), lambda: aside.write_bytes(os.urandom(4 * disk)))
+        await omview(ash, BOB, "checkpoint", "his1", fails="set aside")
+        as_child(Account(BOB, BOB), aside.unlink)
         for job in jobs[1:3]:
             await job.checkpoint()
         await omview(ash, BOB, "checkpoint", "his3", fails="user_share")

@@ -6,6 +6,7 @@ The other end is `jobs/home/streams.py`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -73,9 +74,11 @@ class RunnerStreams:
 
     def _flush(self) -> None:
         self._flushing, self._flushed = None, self._context.now()
-        record = self._held.record
-        if record is not None:
-            generation, number = record.epoch
+        record, pod = self._held.record, self._held.pod
+        if record is None:
+            return
+        generation, number = record.epoch
+        with pod.cpu_share.timed() if pod and pod.cpu_share else contextlib.nullcontext():
             for stream, offset, data in self._relay.outgoing():
                 message = StreamOut(self._held.id, generation, number, stream, offset, data)
                 self._context.post(record.authority, message)
