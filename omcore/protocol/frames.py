@@ -59,6 +59,8 @@ TTY_FD = 24
 """Descriptor of the new pty's slave, in criu."""
 PAGES_FD, STATUS_FD = 25, 26
 """Descriptors of the page stream of a lazy move and of the pipe on which criu says that it is ready, in criu."""
+GATE_FD = 27
+"""In a restoring criu: a pipe that stands for its configuration file, and ends when it may begin."""
 CHANNEL_FDS = 30
 """The first descriptor, in criu, of the new pipes that stand for the caller's descriptors above 2."""
 

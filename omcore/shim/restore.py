@@ -8,6 +8,7 @@ import time
 
 from omcore import faults
 from omcore.linux import ptrace
+from omcore.protocol.frames import GATE_FD
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
 from omcore.shim.caches import image as network_paths
@@ -90,12 +91,22 @@ class Restoring(JobCopy):
             return  # `_restored` meets it again, and can then empty the pod
 
     def _start_restore(self, call: dict[str, Any], saved: dict[str, Any], images: int, relay: Relay | None) -> int:
-        """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run."""
-        pid = exec.start_criu(self._argv(call), images, relay)
+        """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run.
+
+        On a busy machine criu could make the job's processes before it is traced.  So it first reads an empty
+        configuration from a pipe, whose end comes only then.
+        """
+        argv = [*self._argv(call), "--config", f"/proc/self/fd/{GATE_FD}"]
+        read, gate = os.pipe()
         try:
-            ptrace.watch(pid, births=saved.get("orphans") is True)
-        except ptrace.SeizeError:
-            os.kill(pid, KILL)
+            pid = exec.start_criu(argv, images, relay, more={GATE_FD: read})
+            faults.point("dest.restore.spawned")
+            try:
+                ptrace.watch(pid, births=saved.get("orphans") is True)
+            except ptrace.SeizeError:
+                os.kill(pid, KILL)
+        finally:
+            os.close(gate)
         return pid
 
     def _held_up(self, work: CriuRun, pid: int, status: int) -> None:

@@ -136,6 +136,31 @@ async def test_criu_killed_while_a_signal_stops_it_leaves_nothing_running(monkey
         assert wanted > 1
 
 
+async def test_criu_restores_nothing_until_a_slow_shim_traces_it(monkeypatch):
+    """Else its death would go unnoticed, and so would the birth of the root, which must take in the daemon."""
+    async with home() as here:
+        job = await here.start(["bash", "-c", "setsid -w sh -c 'sleep 1001 &'; echo up; read x; exit 7"])
+        await job.sink.until(job.sink.out)
+        waited = []
+
+        async def hold_up(reader, writer):
+            if (await reader.readline()).startswith(b"dest.restore.spawned"):
+                criu = Path(f"/proc/{_children(pod.shim_pid)[0]}")
+                while not (waited or ") Z" in (criu / "stat").read_text()):
+                    if (criu / "syscall").read_text().split()[0] in ("0", "63"):  # read() on x86-64 and aarch64
+                        waited.append(_children(int(criu.name)))
+            writer.write(b"go")
+            writer.close()
+
+        monkeypatch.setenv("OMVIEW_FAULTS", str(here.path / "faults"))
+        async with await asyncio.start_unix_server(hold_up, here.path / "faults"):
+            pod = await here.pod(job.sink)
+            await job.move_to(pod)
+        assert waited == [[]]
+        job.eof()
+        assert await job.sink.status() == 7
+
+
 def _kill_letting_go(root: int) -> None:
     """Kill CRIU when it has stopped the root for good and let go of it; the others come after it.
 
