@@ -58,6 +58,7 @@ class Descriptors:
         self._seen_files: set[tuple[str, int]] = set()
         self._first_rings: dict[int, tuple[int, int]] = {}  # by inode: PID and descriptor
         self.leased: set[str] = set()  # files that nobody can open unnoticed, as /proc/locks names them
+        self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
         self.mount_ids: set[str] = set()  # that the job sees
@@ -156,6 +157,8 @@ class Descriptors:
                 self.leased.add(lock[5])
                 if not s.st_nlink:
                     found.hold("deleted_lease", who, path.removesuffix(DELETED))
+        if key in ("fd memfd", "fd deleted") and not self.deleted.get((s.st_dev, s.st_ino)):
+            self.deleted[s.st_dev, s.st_ino] = bool(flags & os.O_ACCMODE)
         if key == "fd memfd":
             return
         if "lock" in info and (held := Held(who, path.removesuffix(DELETED))) not in found.locks:

@@ -5,6 +5,8 @@ import select
 
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
+_TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
+
 
 def comparable(steps):
     """The steps without those that the rules below leave out."""
@@ -120,9 +122,17 @@ def _what_is_different_for_a_part(step, left, leaving, steps):
         heirs = {child_of(process_of(one), one[2]) for one in steps if one[1:2] + one[3:] == ("fork", "inheriting")}
         if any(part in heirs and not within(process_of(step), part) for part in leaving):
             return True  # it gets a position of its own in an inherited file that is read or appended to
+    if step[1] in _TAKE_NAMES and any(_held_on_both_sides(path, part, steps) for path in step[2:4] for part in left):
+        return True  # the one that moves next gets a copy of the deleted file
     if _in_tmp(step) and left:  # part and job do not see each other's changes in /tmp
         return len(left) > 1 or not within(process_of(step), left[0]) or not within(left[0], leaving[0])
     return False
+
+
+def _held_on_both_sides(path, part, steps):
+    opening = (one for one in filter(is_operation, steps) if one[1] in ("create", "open", "open_input"))
+    sides = {within(process_of(one), part) for one in opening if f"{one[3]}/".startswith(f"{path}/")}
+    return len(sides) == 2
 
 
 def _without_what_a_restart_cannot_repeat(steps):

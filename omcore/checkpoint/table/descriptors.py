@@ -190,6 +190,13 @@ ROWS = (
         refusal("event_semaphore"),
     ),
     refused(
+        "deleted_shared",
+        "a deleted file that a program outside the job has open too, if one of them can write",
+        "{owner} also has the deleted file {thing} open, and the job would get a separate copy",
+        "It can when one of them has closed that file.",
+        io("shared_deleted", "a_writer_keeps_the_job_here"),
+    ),
+    refused(
         "deleted_lease",
         "a write lease on a deleted file",
         "{owner} has a write lease on the deleted file {thing}, and saving the file would break it",
@@ -262,6 +269,10 @@ ROWS = (
     ),
     unknown("lock DELEG", "a delegation on a file"),
     unseen("Java's lock on its file in `/tmp/hsperfdata_*`", "Another JVM may delete the file; `jstat` needs it."),
+    unseen(
+        "a deleted file that is shared with another node or user, or that one side has only mapped",
+        "The job gets a copy, and neither side sees what the other writes later.",
+    ),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
     unseen(
         "a file lock, while the job is on its way",
