@@ -13,11 +13,11 @@ import resource
 import select
 import stat as st
 import termios
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
-from omcore.checkpoint import shared_files, shell_logs
+from omcore.checkpoint import process_state, shared_files, shell_logs
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
@@ -253,8 +253,8 @@ def _pipes(found: Standing, part: bool) -> None:
     terminals: list[str] = []
     fifos: list[str] = []
     files: list[Position] = []
-    for pid in found.pids:
-        for fd, path in _descriptors(pid):
+    for pid, fd, path in ((owner, *one) for owner in found.pids for one in _descriptors(owner)):
+        with _unless_gone(pid):
             if path.startswith("pipe:["):
                 inode = int(path[6:-1])
                 own.setdefault(inode, set()).add(_reads(pid, fd))
@@ -370,12 +370,25 @@ def _name(pid: int) -> str:
 
 def _descriptors(pid: int) -> list[tuple[str, str]]:
     found = []
-    for fd in os.listdir(f"/proc/{pid}/fd"):
-        try:
-            found.append((fd, _link(f"/proc/{pid}/fd/{fd}")))
-        except FileNotFoundError:
-            continue
+    with _unless_gone(pid):
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            try:
+                found.append((fd, _link(f"/proc/{pid}/fd/{fd}")))
+            except FileNotFoundError:
+                continue
     return found
+
+
+@contextlib.contextmanager
+def _unless_gone(pid: int) -> Iterator[None]:
+    """Skip a descriptor that was closed, or a process that ends; the entries of such a one are root's."""
+    try:
+        yield
+    except (FileNotFoundError, ProcessLookupError):
+        return
+    except PermissionError:
+        if not process_state.ends(pid):
+            raise
 
 
 def _link(path: str) -> str:

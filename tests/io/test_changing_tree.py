@@ -1,0 +1,21 @@
+"""A process whose children come and go, or that opens and closes files, is not taken for one that has ended."""
+
+import subprocess
+
+import pytest
+
+from omcore.checkpoint.surroundings import look_at
+
+
+@pytest.mark.parametrize("turn", ["/bin/true", "exec 3</etc/passwd; exec 3<&-"])
+def test_it_is_alive_and_readable_at_every_look(turn):
+    null = subprocess.DEVNULL
+    words = ["sh", "-c", f"echo; exec >/dev/null; while :; do {turn}; done"]
+    with subprocess.Popen(words, stdin=null, stdout=subprocess.PIPE, stderr=null) as shell:
+        try:
+            shell.stdout.read()
+            looks = [look_at(shell.pid) for _ in range(500)]
+        finally:
+            shell.kill()
+    assert {(look.alive, look.unreadable) for look in looks} == {(True, False)}
+    assert not look_at(shell.pid).alive
