@@ -504,9 +504,7 @@ class DemoClient(Client):
 
     async def plan_process(self, pid: int, container: bool = False) -> MovePlan:
         self.calls.append(("plan_process", pid))
-        return replace(
-            plan_for(self.shown.jobs[0]), job=JobId(""), source=1, checks=self.process_checks, name="sshd", pid=pid
-        )
+        return replace(plan_for(JOBS[0]), job=JobId(""), source=1, checks=self.process_checks, name="sshd", pid=pid)
 
     async def alerts(self, rule: str = "") -> tuple[RuleView, ...]:
         return self.ruled
