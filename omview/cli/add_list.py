@@ -14,6 +14,7 @@ from omcore.launch import connect_or_start
 from omcore.remote.bring_criu import Supply
 from omcore.ssh import check_host
 from omcore.text import NotText, clean, decode, lines_of
+from omview.cli.input_files import read_at_most
 from omview.ssh_join import bring_in
 
 AT_ONCE = 8
@@ -36,7 +37,7 @@ def read_hosts(source: BinaryIO) -> tuple[str, ...]:
     Raises UsageError, with the line, for an invalid name.
     """
     found: dict[str, None] = {}
-    if len(data := source.read(MAX_BYTES + 1)) > MAX_BYTES:
+    if (data := read_at_most(source, MAX_BYTES)) is None:
         raise UsageError(f"The list is larger than {MAX_BYTES >> 20} MiB.", "Split it.")
     try:
         text = decode(data)

@@ -14,6 +14,7 @@ from omcore.errors import UsageError
 from omcore.launch import connect_or_start
 from omcore.types import NodeView
 from omview.cli.find import find_node
+from omview.cli.input_files import read_at_most
 from omview.ssh_join import closed_ways
 
 SHOWN = "Within 15 minutes one machine can `omview join` with this token and then {may}; undo: omview invite --revoke"
@@ -63,7 +64,7 @@ def join(token_file: Path | None, token: str) -> None:
         )
     if token_file is not None:
         with open(token_file, "rb") as file:
-            if len(data := file.read(MOST_TOKEN_BYTES + 1)) > MOST_TOKEN_BYTES:
+            if (data := read_at_most(file, MOST_TOKEN_BYTES)) is None:
                 raise UsageError(f"{token_file} is too large for a token.", "Save only what `omview invite` prints.")
         text = data.decode("utf-8-sig", "replace")
     elif token == "-" or not sys.stdin.isatty():
