@@ -41,7 +41,7 @@ MEDIA = (
         about="ffmpeg, live H.264 with two threads",
         packages="ffmpeg",
         alive=("ffmpeg",),
-        command="ffmpeg -nostdin -v error -re -f lavfi -i testsrc2=s=640x360:d=10 -threads 2 -bitexact out.mkv",
+        command="ffmpeg -nostdin -v error -re -f lavfi -i testsrc2=s=640x360:d=30 -threads 2 -bitexact out.mkv",
     ),
     Program(
         name="imagemagick",
@@ -936,6 +936,7 @@ int f$n(int a) { return printf(\\"%d\\", a + $n); }" >f$n.c; echo "build f$n.o: 
         prepare='printf \'package main\\nimport "net/http"\\nfunc main() { http.ListenAndServe(":1", nil) }\\n\' >w.go',
         command="HOME=$PWD go build -trimpath -p 2 w.go",
         compare="md5sum w",
+        seconds=600.0,
     ),
     Program(
         name="cargo",
