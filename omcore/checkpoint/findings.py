@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable
 from functools import cache
 
-from omcore.checkpoint import losses, mapped_locks, priorities, process_state, shared_deleted, unopened_paths
+from omcore.checkpoint import losses, mapped_locks, outsiders, priorities, process_state, unopened_paths
 from omcore.checkpoint.descriptors import Descriptors
 from omcore.checkpoint.job_facts import Findings, Held, Task
 from omcore.checkpoint.mappings import Mappings
@@ -111,8 +111,10 @@ class _Examination:
         unopened_paths.add_watched(found, pids)
         unopened_paths.add_places_of_sockets(found)
         if found.in_pod and not self._glance:
-            for pid, path in shared_deleted.find(self._descriptors.deleted, root):
+            for pid, path in outsiders.of_deleted(self._descriptors.deleted, root):
                 found.hold("deleted_shared", _name(pid), path)
+            for key, pid, path in outsiders.of_pipes(self._descriptors.pipes, root):
+                found.hold(key, _name(pid), path)
         if self._mappings.shared:
             sharers = list(find_sharers(self._mappings.shared, self._pids))
             born = set(tree(root)) if sharers else set()  # a server's next child is no stranger

@@ -194,7 +194,21 @@ ROWS = (
         "a deleted file that a program outside the job has open too, if one of them can write",
         "{owner} also has the deleted file {thing} open, and the job would get a separate copy",
         "It can when one of them has closed that file.",
-        io("shared_deleted", "a_writer_keeps_the_job_here"),
+        io("outsiders", "a_writer_keeps_the_job_here"),
+    ),
+    refused(
+        "pipe_shared",
+        "a named pipe that a program outside the job has open too",
+        "{owner} also has the named pipe {thing} open, which cannot connect two nodes",
+        "Run both as one job, or let your shell open the pipe: omview run -- COMMAND <PIPE",
+        io("outsiders", "a_named_pipe_to_the_outside_keeps_the_job_here"),
+    ),
+    refused(
+        "pipe_end",
+        "a named pipe to another user, or one that was opened again after its last writer had closed it",
+        "{owner} has the named pipe {thing} open, and the other end is not in the job",
+        "It can when it has closed that.",
+        io("outsiders", "the_pipe_tells_of_an_end_that_cannot_be_seen"),
     ),
     refused(
         "deleted_lease",
@@ -272,6 +286,10 @@ ROWS = (
     unseen(
         "a deleted file that is shared with another node or user, or that one side has only mapped",
         "The job gets a copy, and neither side sees what the other writes later.",
+    ),
+    unseen(
+        "a named pipe that a program outside opens later; another user's end of one that the job reads and writes",
+        "The pipe does not connect two nodes, so both sides wait. `omview run -- COMMAND <PIPE` works everywhere.",
     ),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
     unseen(

@@ -11,7 +11,7 @@ import struct
 import termios
 
 from omcore.linux import io_uring, procfs, syscalls
-from omcore.shim import processes
+from omcore.shim import pipe_ends, processes
 from omcore.shim.scratch.state import ACLS, attributes_of
 
 Facts = dict[str, str]
@@ -141,7 +141,8 @@ def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
         if facts["file"] == "pipe" and _events(ours) & select.POLLERR:
             return {"unread bytes": "0"}  # it has no reader, and no name by which one could come
         if kind == "p":
-            return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours)}
+            named = {} if facts["file"] == "pipe" else {"other end": pipe_ends.other_end(ours)}
+            return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours), **named}
         return _of_socket(pid, ours) if kind == "s" else {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
     finally:
         os.close(ours)
