@@ -60,6 +60,7 @@ class Descriptors:
         self.leased: set[str] = set()  # files that nobody can open unnoticed, as /proc/locks names them
         self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self.pipes: set[tuple[tuple[int, int], str]] = set()  # named ones: device and inode, and link
+        self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp and its like
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
         self.mount_ids: set[str] = set()  # that the job sees
@@ -150,6 +151,8 @@ class Descriptors:
         flags = int(info.get("flags", "0"), 8)
         if flags & os.O_PATH:
             found.hold("fd path", who)
+        elif key == "fd file" and place_of(path):
+            self.scratch.add(((s.st_dev, s.st_ino), path))
         elif key == "fd fifo":
             self.pipes.add(((s.st_dev, s.st_ino), path))
         if strange := flags & ~(_OPEN_FLAGS | _KERNELS_FLAGS):

@@ -113,6 +113,8 @@ class _Examination:
         if found.in_pod and not self._glance:
             for pid, path in outsiders.of_deleted(self._descriptors.deleted, root):
                 found.hold("deleted_shared", _name(pid), path)
+            for pid, path in outsiders.of_scratch(self._descriptors.scratch, root):
+                found.hold("scratch_shared", _name(pid), path)
             for key, pid, path in outsiders.of_pipes(self._descriptors.pipes, root):
                 found.hold(key, _name(pid), path)
         if self._mappings.shared:

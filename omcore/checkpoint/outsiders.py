@@ -1,4 +1,4 @@
-"""Who outside a job uses its deleted files and named pipes.  A move would give the job separate ones.
+"""Who outside a job uses its deleted files, files in /tmp and named pipes.  A move would give it separate ones.
 
 The processes of the job's own pod are left to the rules for parts.
 """
@@ -32,6 +32,14 @@ def of_deleted(written: Mapping[File, bool], root: int) -> Iterator[tuple[int, s
     """Yield such a process and the file's name, if one side can write.  `written`: whether the job can."""
     for one in _holders(lambda link: link.endswith(procfs.DELETED), root) if written else ():
         if not one.in_pod and one.file in written and (written[one.file] or one.flags & os.O_ACCMODE):
+            yield one.pid, one.name
+
+
+def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, str]]:
+    """Yield each such process that can write to one of these files in /tmp, and the file's name."""
+    links = {link for _, link in files}
+    for one in _holders(lambda link: link in links, root) if files else ():
+        if not one.in_pod and (one.file, one.name) in files and one.flags & os.O_ACCMODE:
             yield one.pid, one.name
 
 

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import tempfile
 from io import FileIO
 
 import pytest
@@ -24,6 +25,16 @@ async def test_a_writer_keeps_the_job_here(tmp_path, job_has, other_has, stays):
             file.unlink()
             assert (str(os.getpid()) in str(examine(job.pod.root_pid).holds.get("deleted_shared"))) == stays
         assert "deleted_shared" not in examine(job.pod.root_pid).holds
+
+
+@pytest.mark.parametrize(("other_has", "named"), [("ab", True), ("rb", False)])
+async def test_a_writer_of_a_file_in_tmp_is_named(other_has, named):
+    async with home() as here:
+        with tempfile.NamedTemporaryFile(dir="/tmp") as made, FileIO(made.name, other_has):
+            made.file.close()
+            job = await here.start(["sh", "-c", f"exec 3<>{made.name}; echo up; read x"])
+            await job.sink.until(job.sink.out)
+            assert (str(os.getpid()) in str(examine(job.pod.root_pid).holds.get("scratch_shared"))) == named
 
 
 async def _refusals(pipe, job_has, others_name):

@@ -267,6 +267,13 @@ ROWS = (
         loss("inotify_unread"),
     ),
     lost(
+        "scratch_shared",
+        "what another program of the user writes to a file in `/tmp` that both have open",
+        "{owner} also has {thing} open for writing, and the job gets a separate copy on another node",
+        "Keep that file on a disk that all nodes share, or run both as one job.",
+        io("outsiders", "a_writer_of_a_file_in_tmp_is_named"),
+    ),
+    lost(
         "dnotify",
         "a directory watched by dnotify (`F_NOTIFY`)",
         "{owner} gets a signal when {thing} changes (dnotify), but no longer after the move",
