@@ -61,6 +61,7 @@ class Descriptors:
         self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self.pipes: set[tuple[tuple[int, int], str]] = set()  # named ones: device and inode, and link
         self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp and its like
+        self.locked: dict[str, str] = {}  # paths, by what /proc/locks calls them
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
         self.mount_ids: set[str] = set()  # that the job sees
@@ -159,6 +160,7 @@ class Descriptors:
             found.hold(f"open {strange:#o}", who, path)
         for lock in (value.split() for name, value in rows if name == "lock"):
             found.hold(f"lock {lock[1]}", who, path)
+            self.locked[lock[5]] = path.removesuffix(DELETED)
             if lock[1] == "LEASE" and lock[2:4] != ["ACTIVE", "READ"]:
                 self.leased.add(lock[5])
                 if not s.st_nlink:

@@ -111,17 +111,24 @@ class _Examination:
         unopened_paths.add_watched(found, pids)
         unopened_paths.add_places_of_sockets(found)
         if found.in_pod and not self._glance:
-            for pid, path in outsiders.of_deleted(self._descriptors.deleted, root):
-                found.hold("deleted_shared", _name(pid), path)
-            for pid, path in outsiders.of_scratch(self._descriptors.scratch, root):
-                found.hold("scratch_shared", _name(pid), path)
-            for key, pid, path in outsiders.of_pipes(self._descriptors.pipes, root):
-                found.hold(key, _name(pid), path)
+            self._outsiders(root)
         if self._mappings.shared:
             sharers = list(find_sharers(self._mappings.shared, self._pids))
             born = set(tree(root)) if sharers else set()  # a server's next child is no stranger
             found.sharers += [Held(_name(pid), name.removesuffix(DELETED)) for pid, name in sharers if pid not in born]
         return found
+
+    def _outsiders(self, root: int) -> None:
+        held = self._descriptors
+        for key, sharers in (
+            ("deleted_shared", outsiders.of_deleted(held.deleted, root)),
+            ("scratch_shared", outsiders.of_scratch(held.scratch, root)),
+            ("lock_awaited", outsiders.of_locks(held.locked, root)),
+        ):
+            for pid, path in sharers:
+                self.found.hold(key, _name(pid), path)
+        for key, pid, path in outsiders.of_pipes(held.pipes, root):
+            self.found.hold(key, _name(pid), path)
 
     def _mapped_files(self) -> None:
         """A lease may be held through a mapping alone, or through the descriptor of a parent that stays."""

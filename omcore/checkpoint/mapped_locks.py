@@ -11,13 +11,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from omcore.checkpoint.job_facts import Held
 from omcore.linux import procfs
-from omcore.linux.proc import read_bytes, visible_pids
+from omcore.linux.proc import lock_rows, visible_pids
 
 _KINDS = ("FLOCK", "OFDLCK", "LEASE")
 _LOOKS = 4  # an ordinary lock that is released while we look seems to have no descriptor either
 _OF_JAVA = re.compile(r"/hsperfdata_[^/]*/\d+$")
 """Java's counters.  Their lock only keeps another JVM from clearing the file away, and the program needs neither."""
-_MOST_BYTES = 1 << 24
 
 
 def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
@@ -29,13 +28,8 @@ def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
     return list(mapped.values())
 
 
-def _rows() -> list[list[str]]:
-    rows = (line.split() for line in (read_bytes("/proc/locks", _MOST_BYTES) or b"").decode().splitlines())
-    return [row for row in rows if len(row) > 5]
-
-
 def _without_descriptor(mapped: Collection[str], pids: Collection[int]) -> Iterator[str]:
-    locks = {(row[1], row[5]): int(row[4]) for row in _rows() if row[1] in _KINDS and row[5] in mapped}
+    locks = {(row[1], row[5]): int(row[4]) for row in lock_rows() if row[1] in _KINDS and row[5] in mapped}
     for lock in sorted(locks.keys() - _by_descriptors(pids if locks else ())):
         # The kernel names who took the lock.  That one may have ended, and of an OFDLCK it names nobody.
         taker = locks[lock]

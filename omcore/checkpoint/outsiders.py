@@ -1,4 +1,4 @@
-"""Who outside a job uses its deleted files, files in /tmp and named pipes.  A move would give it separate ones.
+"""Who outside a job uses its deleted files, files in /tmp, named pipes and locks.  A move would separate the two.
 
 The processes of the job's own pod are left to the rules for parts.
 """
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from omcore.linux import procfs
-from omcore.linux.proc import visible_pids
+from omcore.linux.proc import lock_rows, tree, visible_pids
 from omcore.shim import pipe_ends
 from omcore.shim.processes import borrow
 
@@ -41,6 +41,14 @@ def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, s
     for one in _holders(lambda link: link in links, root) if files else ():
         if not one.in_pod and (one.file, one.name) in files and one.flags & os.O_ACCMODE:
             yield one.pid, one.name
+
+
+def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:
+    """Yield each such process that waits for a lock on one of these files, and the path that `locked` has for it."""
+    for row in lock_rows() if locked else ():
+        waits = row[1] == "->" and row[2] in ("POSIX", "FLOCK") and row[6] in locked
+        if waits and (pid := int(row[5])) > 0 and pid not in tree(root):
+            yield pid, locked[row[6]]
 
 
 def of_pipes(pipes: set[tuple[File, str]], root: int) -> Iterator[tuple[str, int, str]]:

@@ -195,3 +195,9 @@ def inside_job() -> bool:
     """Whether this process is in a pod, known by the /run that its shim has mounted; it can reach no engine there."""
     with open("/proc/self/mounts", "rb") as mounts:
         return b"\nomview-run /run " in mounts.read()
+
+
+def lock_rows() -> list[list[str]]:
+    """The words of each line of /proc/locks; the kernel takes milliseconds to list them."""
+    rows = (line.split() for line in (read_bytes("/proc/locks", 1 << 24) or b"").decode().splitlines())
+    return [row for row in rows if len(row) > 7]

@@ -1,15 +1,19 @@
-"""A job stays while it shares a named pipe with another program, or a deleted file that one of them can write."""
+"""What a job shares with another program keeps it on its node, or is named as a loss."""
 
+import asyncio
 import os
 import subprocess
+import sys
 import tempfile
 from io import FileIO
 
 import pytest
 
 from omcore.checkpoint.findings import examine
+from omcore.linux.proc import lock_rows
 from omcore.shim.proof import descriptors
 from tests.io.podkit import CRIU, home
+from tools.benchlab import wait_for
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
@@ -35,6 +39,27 @@ async def test_a_writer_of_a_file_in_tmp_is_named(other_has, named):
             job = await here.start(["sh", "-c", f"exec 3<>{made.name}; echo up; read x"])
             await job.sink.until(job.sink.out)
             assert (str(os.getpid()) in str(examine(job.pod.root_pid).holds.get("scratch_shared"))) == named
+
+
+@pytest.mark.parametrize("call", ["flock", "lockf"])
+async def test_a_lock_that_another_waits_for_keeps_the_job_here(tmp_path, call):
+    (file := tmp_path / "lock").touch()
+    lock = f"f = open('{file}', 'w'); fcntl.{call}(f, fcntl.LOCK_EX); input()"
+
+    def waiting():
+        return sum(row[1] == "->" and row[6].endswith(f":{file.stat().st_ino}") for row in lock_rows())
+
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", f"import fcntl, os; os.fork(); {lock}"])
+        wait_for(lambda: waiting() == 1)
+        assert "lock_awaited" not in examine(job.pod.root_pid).holds
+        other = await asyncio.create_subprocess_exec(sys.executable, "-c", f"import fcntl; {lock}")
+        try:
+            wait_for(lambda: waiting() == 2)
+            assert str(other.pid) in str(examine(job.pod.root_pid).holds["lock_awaited"])
+        finally:
+            other.kill()
+            await other.wait()
 
 
 async def _refusals(pipe, job_has, others_name):

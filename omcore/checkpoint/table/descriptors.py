@@ -197,6 +197,13 @@ ROWS = (
         io("outsiders", "a_writer_keeps_the_job_here"),
     ),
     refused(
+        "lock_awaited",
+        "a lock of `flock()` or `lockf()` for which another program on the node waits",
+        "{owner} waits for a lock on {thing}, and would get the job's during the move",
+        "It can when it has released the lock.",
+        io("outsiders", "a_lock_that_another_waits_for_keeps_the_job_here"),
+    ),
+    refused(
         "pipe_shared",
         "a named pipe that a program outside the job has open too",
         "{owner} also has the named pipe {thing} open, which cannot connect two nodes",
@@ -297,6 +304,9 @@ ROWS = (
     unseen(
         "a named pipe that a program outside opens later; another user's end of one that the job reads and writes",
         "The pipe does not connect two nodes, so both sides wait. `omview run -- COMMAND <PIPE` works everywhere.",
+    ),
+    unseen(
+        "a lock on a file in `/tmp`, while the job is away", "It is on the job's copy, and holds nobody back at home."
     ),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
     unseen(

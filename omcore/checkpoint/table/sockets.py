@@ -202,6 +202,9 @@ ROWS = (
     ),
     unknown("socket inet/dgram/136", "a UDP-Lite socket"),
     unknown("ulp tls", "a connection that the kernel encrypts (kTLS)"),
+    unseen(
+        "programs outside that call the job's unix socket later, or send datagrams to it", "They get `ECONNREFUSED`."
+    ),
     unseen("a unix datagram socket whose peer is closed", "The first write fails with `ENOTCONN`, not `ECONNREFUSED`."),
     unseen(
         "an empty message at the end of others in a unix socket", "It is gone. Any other empty one rolls the move back."
