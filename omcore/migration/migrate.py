@@ -352,6 +352,7 @@ class Migrator:
             files_bytes=parcel.lacking_bytes,
             ahead=track.ahead,
             verified=terms.pace.verify,
+            losses=tuple(check.text for check in (*examined.checks, *answer.checks) if check.loss),
         )
 
     async def _closed_home(

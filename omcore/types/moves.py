@@ -113,6 +113,7 @@ class MoveResult(msgspec.Struct, frozen=True):
     files_bytes: int = 0  # of files that were taken along; those that were there already do not count
     ahead: CopiedAhead | None = None
     verified: bool = False  # all of its memory was compared with the original's
+    losses: tuple[str, ...] = ()  # what `can-move` would have named
 
 
 class Forecast(msgspec.Struct, frozen=True):

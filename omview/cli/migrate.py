@@ -13,6 +13,7 @@ import click
 from omcore.client import Client
 from omcore.errors import OmError, UsageError
 from omcore.protocol import requests
+from omcore.text import clean
 from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client
@@ -174,6 +175,8 @@ def migrate(
         click.echo(f"adopted {name} on {result.dest}  frozen {result.freeze_s or 0:.2f} s  {SHOW.format(result.job)}")
     elif result.ok:
         click.echo(_summary(name, result))
+        for loss in result.losses:
+            click.echo(f"omview: warning: {clean(loss, 400)}.", err=True)
     else:
         raise OmError(result.error or f"{name} was not moved, and no reason was given.", result.hint)
     return 0 if result.ok else 1
@@ -194,7 +197,7 @@ async def _adopt(
 
 
 def move_fields(name: str, result: MoveResult) -> Json:
-    """A move for --json; `error` and `hint` are there only where it failed."""
+    """A move for --json; `error` and `hint` are there only where it failed, and `losses` where it had some."""
     fields: dict[str, Json] = {
         "job": result.job or name,
         "from": result.source,
@@ -209,6 +212,8 @@ def move_fields(name: str, result: MoveResult) -> Json:
         "ahead_bytes": result.ahead.bytes_done if result.ahead else 0,
         "ahead_rounds": result.ahead.rounds if result.ahead else 0,
     }
+    if result.losses:
+        fields["losses"] = list(result.losses)
     if not result.ok:
         fields["error"] = result.error
         fields["hint"] = result.hint

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import subprocess
@@ -63,6 +64,21 @@ def test_unknown_names(cluster: Cluster, ticker: str) -> None:
     refused(cluster.omview("node1", "kill", "nobody"), "nobody")
     assert cluster.omview("node1", "frobnicate").returncode == 2
     assert cluster.omview("node1", "migrate").returncode == 2
+
+
+def test_a_move_names_what_it_loses(cluster: Cluster) -> None:
+    job = cluster.start("node1", "--name", "limited", "--", "sh", "-c", "ulimit -t 999; echo up; exec sleep 600")
+    try:
+        job.stdout.readline()
+        moved = cluster.omview("node1", "migrate", "limited", "node2")
+        assert moved.returncode == 0
+        assert moved.stderr.startswith("omview: warning: ")
+        assert "ulimit -t" in moved.stderr
+        (loss,) = json.loads(cluster.omview("node1", "migrate", "limited", "home", "--json").stdout)["losses"]
+        assert "ulimit -t" in loss
+    finally:
+        cluster.omview("node1", "kill", "limited")
+        finish(job)
 
 
 @pytest.mark.long
