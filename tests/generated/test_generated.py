@@ -54,9 +54,10 @@ def test_a_difference_is_found_and_shrunk():
 
 
 FOUND = (
-    "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / close 15; / open 16 tmp/b r; move node3 plain",
+    "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / close 15; / open 16 tmp/b r; move node3 plain; "
+    "/ close 11; move node2 plain; move node1 plain",
     "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / write 15 8 4; / close 15; / open 16 tmp/b r; "
-    "/ close 11; move node3 plain",
+    "/ close 11; move node3 plain; / read 16 99; move node2 plain; move node1 plain",
     "/ named_pipe tmp/b; / open 10 tmp/b rw; / write 10 8 4; / open 10 tmp/b append; checkpoint; restart; "
     "/ open 11 tmp/b r; / read 11 8",
     "/ named_pipe work/b; / open 10 work/b rw; / write 10 8 4; / open 10 work/b append; rollback node2 restored; "
