@@ -2,7 +2,9 @@
 
 import os
 import select
+from collections import defaultdict
 
+from tests.generated.program.table import OPERATIONS, Makes
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
 _TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
@@ -37,7 +39,9 @@ def documented(name, expected, got, steps):
         return "TCP connections, with `--tcp close`"
     if name in ("content", "load") and got == "EFAULT" and os.getuid() and _grows_private_mapping(steps):
         return "the unmapped part of a closed, deleted file that is mapped only privately"
-    if (name, expected, got) == ("lease", None, "EAGAIN") and _leases_what_it_mapped(steps):
+    no_lease = (name, expected, got) == ("lease", None, "EAGAIN") and _leases_what_it_mapped(steps)
+    lock_free = name in ("flock", "lock_range") and (expected, got) == ("EAGAIN", None)
+    if no_lease or (lock_free and _closes_what_it_locked_and_mapped(steps, name)):
         return "through which descriptor a file was mapped, which Linux does not show"
     edges = {step[3] for step in steps if step[1:2] == ("watch",) and step[5] == "edge"}
     edges &= {step[2] for step in steps if step[1:2] == ("timerfd",)}
@@ -54,6 +58,21 @@ def _leases_what_it_mapped(steps):
             mapped.update(step[2:] if step[1] == "dup" else step[6:7])
         elif step[1] == "lease" and step[2] in mapped and step[3] == "write":
             return True
+    return False
+
+
+def _closes_what_it_locked_and_mapped(steps, lock):
+    """Whether only a mapping may be left to keep a lock of this operation."""
+    done = defaultdict(set)  # to the open file of each descriptor
+    for _, name, *words in filter(is_operation, steps):
+        made = [word for word, kind in zip(words, OPERATIONS[name].arguments, strict=True) if isinstance(kind, Makes)]
+        for fd in words[:1] if name == "close" else () if name.startswith("map_") else made:
+            if done.pop(fd, None) == {"map_file", lock}:
+                return True
+        if name == "dup":
+            done[words[1]] = done[words[0]]
+        elif name == "map_file" or (name == lock and not {"process", "unlock"} & {*words}):
+            done[words[4 if name == "map_file" else 0]].add(name)
     return False
 
 

@@ -151,3 +151,7 @@ def test_only_what_the_manual_names_is_excused():
     for lease, excused in (("14 write", True), ("14 read", False), ("15 write", False)):
         row = documented("lease", None, "EAGAIN", parse(f"/ map_file 5 3 shared r 14 0; / lease {lease}"))
         assert (f"| {row or 'no row'} |" in manual) == excused
+    for then, excused in (("close 14", True), ("open 14 tmp/a r", True), ("close 15", False)):
+        steps = parse(f"/ map_file 5 3 shared r 14 0; / flock 14 write; / {then}")
+        assert (f"| {documented('flock', 'EAGAIN', None, steps) or 'no row'} |" in manual) == excused
+        assert not documented("lock_range", "EAGAIN", None, steps)
