@@ -280,7 +280,9 @@ for line in sys.stdin:
     [go.release() for _ in range(5)]
     while total.value < before + 100 or memory.buf[0] % 5:
         pass
-    print(memory.buf[0], os.pread(memory._fd, 1, 0)[0], open(f"/proc/{workers[0].pid}/stat").read().split()[2] == "T")
+    while (state := open(f"/proc/{workers[0].pid}/stat").read().split()[2]) == "R":
+        os.sched_yield()
+    print(memory.buf[0], os.pread(memory._fd, 1, 0)[0], state == "T")
     sys.stdout.flush()
 memory.buf[1 << 20] = 1
 [worker.join() for worker in workers]

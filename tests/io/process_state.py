@@ -204,7 +204,9 @@ def child(*signals, collect=False):
     return pid
 def news(pid):
     seen = os.waitid(os.P_PID, pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG)
-    return seen and seen.si_status, open(f"/proc/{pid}/stat").read().split()[2] == "T"
+    while (state := open(f"/proc/{pid}/stat").read().split()[2]) == "R":  # a tracer has just let go of it
+        os.sched_yield()
+    return seen and seen.si_status, state == "T"
 def scene():
     children = [child(SIGTSTP), child(SIGTTIN), child(SIGSTOP), child(SIGTSTP, collect=True)]
     children += [child(SIGSTOP, SIGCONT), child(SIGSTOP, SIGCONT, collect=True)]
