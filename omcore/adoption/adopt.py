@@ -52,6 +52,7 @@ from omcore.pod.spawn import STANDALONE
 from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.frames import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
+from omcore.shim.carried import interrupted_calls
 from omcore.text import clean
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
 from omcore.users.accounts import account_of_process
@@ -72,6 +73,7 @@ class Look(msgspec.Struct, frozen=True):
     standing: Standing
     looked: Looked
     checks: tuple[Check, ...]
+    waits: interrupted_calls.Seen = ()
 
     @property
     def fatal(self) -> Check | None:
@@ -105,7 +107,7 @@ class Adoptions:
         if seen is None:
             raise UsageError(f"{rails[-1].text}.", rails[-1].hint)
         looked = self._examining.answered(seen)
-        return Look(account, standing, looked, (*rails, *stood.checks, *looked.checks))
+        return Look(account, standing, looked, (*rails, *stood.checks, *looked.checks), stood.waits)
 
     async def _stand(self, pid: int, account: Account | None) -> Stood:
         question = replace(await self._examining.question(pid), spaces=machine_spaces())
@@ -250,7 +252,7 @@ class Adoptions:
             undo.push_async_callback(asyncio.to_thread, freezer.scatter, place, adopted.back)
             frozen_at = self._context.now()
             standing = await self._freeze(place, look)
-            saved = await self._save(images, standing, place, account)
+            saved = await self._save(images, standing, place, look)
             if saved.shared:
                 undo.push_async_callback(self._jobs.permissions.as_user(account).do, shared_ports.keep, saved.shared)
 
@@ -336,11 +338,12 @@ class Adoptions:
             raise Refused(f"{_name(standing)} cannot be adopted now: {fatal.text}.", fatal.hint)
         return now
 
-    async def _save(self, images: Path, standing: Standing, place: Path, account: Account | None) -> Saved:
+    async def _save(self, images: Path, standing: Standing, place: Path, look: Look) -> Saved:
+        account = look.account
         if self._jobs.criu is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
         probes = str(self._jobs.records.user_directory(account) / "adopting") if account else ""
-        question = Save(self._jobs.criu, standing, str(images), str(place), probes)
+        question = Save(self._jobs.criu, standing, str(images), str(place), probes, look.waits)
         return await self._jobs.permissions.as_user(account).do(save, question)
 
     async def _replace(

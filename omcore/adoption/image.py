@@ -38,7 +38,7 @@ def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> lis
     return argv + criu_words(procfs.stats(standing.pids), standing.pid)
 
 
-def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
+def finish(images: Path, standing: Standing, shut_in: bool = False, seen: interrupted_calls.Seen = ()) -> int:
     """Make CRIU's image of the frozen tree one of a pod; returns its bytes.  Raises OSError or ValueError.
 
     `shut_in`: of a pod with a user namespace, in which no job can gain rights.
@@ -58,7 +58,7 @@ def finish(images: Path, standing: Standing, shut_in: bool = False) -> int:
             for paper in papers.values():
                 paper[_PAPER:] = ["1"] if paper else []
         clock = clocks.Clock(clocks.offset(), standing.pid)
-        waits = interrupted_calls.Waits(standing.pids, clock)
+        waits = interrupted_calls.Waits(standing.pids, clock, seen=seen)
         waits.use_remainders()
         carried = CarriedState(standing.pid, frozen=True)
         carried.collect(found, waits, settings.usual())

@@ -23,6 +23,7 @@ from omcore.checkpoint.steps import Look, Seen, judged
 from omcore.checkpoint.surroundings import End, Standing, has_ended, look_at, neighbours
 from omcore.errors import CheckpointFailed
 from omcore.linux import freezer
+from omcore.shim.carried import interrupted_calls
 from omcore.shim.exec import CRIU_ENVIRONMENT
 from omcore.shim.images import log_of
 from omcore.types import Check
@@ -35,6 +36,7 @@ class Stood(msgspec.Struct, frozen=True):
     standing: Standing
     checks: tuple[Check, ...] = ()
     seen: Seen | None = None
+    waits: interrupted_calls.Seen = ()
 
 
 class Save(msgspec.Struct, frozen=True):
@@ -45,6 +47,7 @@ class Save(msgspec.Struct, frozen=True):
     images: str
     place: str  # the cgroup that holds it still
     probes: str = ""  # where CRIU may keep what it finds out about this kernel; "": where root's does
+    waits: interrupted_calls.Seen = ()
 
 
 def stand(question: Look) -> Stood:
@@ -66,7 +69,8 @@ def stand(question: Look) -> Stood:
                 findings.hold("tty_keys", held.owner)
     rules = may_leave(standing, findings, os.uname().machine) if question.part else replaceable(standing, findings)
     checks = tuple(rules) if findings.alive else ()
-    return Stood(standing, checks, judged(findings, question))
+    waits = () if question.part else interrupted_calls.before_freeze(standing.pids)
+    return Stood(standing, checks, judged(findings, question), waits)
 
 
 class Saved(msgspec.Struct, frozen=True):
@@ -101,7 +105,7 @@ def save(question: Save) -> Saved:
         raise _why_not_saved(images)
     freezer.hold(place)
     try:
-        size = image.finish(images, question.standing, shut_in)
+        size = image.finish(images, question.standing, shut_in, question.waits)
         return Saved(size, shared_ports.share(question.standing.pids))
     except (OSError, ValueError) as error:
         raise CheckpointFailed(f"Its image cannot be finished: {error}.") from error

@@ -155,6 +155,10 @@ class Pod(PodConnection):
         handed = await self._handed_over("tap", 3)
         return [os.dup(self._pidfd), *handed]
 
+    async def before_freeze(self) -> None:
+        """Let it see what a cgroup is about to hide.  An older pod says no, and does without."""
+        await self._call("before_freeze")
+
     async def quick_images(self) -> int:
         """Return a directory in memory for the next `dump`; it ends with the descriptor.  Raises OmError or OSError."""
         if not (handed := await self._handed_over("quick_images", 1)):

@@ -45,6 +45,7 @@ _NEEDED = {
     "memory": "running",
     "ahead": "running",
     "quick_images": "running",
+    "before_freeze": "running",
     "dump": "running",
     "part": "running",
     "deputies": "running",

@@ -43,6 +43,11 @@ class Dumping(JobCopy):
 
     quick = -1  # the directory for the next dump that names none
     has_failed = False  # perhaps over a mapping that the job made after we had looked
+    seen: interrupted_calls.Seen = ()  # for the next dump
+
+    def _before_freeze(self, call: dict[str, Any]) -> None:
+        self.seen = interrupted_calls.before_freeze(task.pid for task in processes.tasks())
+        self._answer(call, ok=True)
 
     def _quick_images(self, call: dict[str, Any]) -> None:
         """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
@@ -86,8 +91,8 @@ class Dumping(JobCopy):
         lookups = self.carried.memory.lookups(self.root, found, thorough=self.has_failed)
         began = time.monotonic()  # the job stands still for this, too
         pids, clock = [task.pid for task in found], self._clock()
-        waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting())
-        self.rounds.waits = interrupted_calls.Waits()
+        waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting(), self.seen)
+        self.rounds.waits, self.seen = interrupted_calls.Waits(), ()
         skipping = Skipping(self.rounds.watches) if call.get("ahead") and not criu_calls.filtered(found) else None
         if call["lazy"]:
             waits.use_remainders()

@@ -54,6 +54,7 @@ def test_a_difference_is_found_and_shrunk():
 
 
 FOUND = (
+    "/ begin_wait w poll forever; / fork a bare; part /a node1; move node2 lazy",
     "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / close 15; / open 16 tmp/b r; move node3 plain; "
     "/ close 11; move node2 plain; move node1 plain",
     "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / write 15 8 4; / close 15; / open 16 tmp/b r; "

@@ -18,7 +18,7 @@ import pytest
 from omcore.adoption import adopt, deputy_frames, deputy_registry, image
 from omcore.adoption.deputy_program import Program
 from omcore.errors import CheckpointFailed, NotMovable, Refused
-from omcore.linux import ptrace, seizure, systemd
+from omcore.linux import procfs, ptrace, seizure, systemd
 from omcore.protocol import frames, requests
 from omcore.types import JobState
 from tests.io.adoptkit import Shell, asking, is_deputy, maps_of, no_group_left, parent_of, pss_bytes
@@ -390,6 +390,20 @@ async def test_a_deputy_that_is_stopped_stops_its_job(root: Path, ash: Engine, s
     shell.type("on\n")
     await shell.see(rf"got on {pid}")
     shell.type("quit\n")
+    await shell.ends_with("42")
+
+
+async def test_a_wait_that_was_once_stopped_goes_on(ash: Engine, shell: Shell) -> None:
+    code = "import ctypes as c, os; poll = c.CDLL(None).poll; print('ready', os.getpid()); "
+    pid = await shell.run(f'{sys.executable} -c "{code}os._exit(41 + poll((c.c_int * 2)(0, 1), 1, -1))"')
+    await until(lambda: b"poll" in procfs.read(pid, "wchan"))
+    shell.type("\x1a")
+    await shell.see("Stopped")
+    await shell.see(r"\$ ")
+    shell.type("fg\n")
+    await until(lambda: b"poll" in procfs.read(pid, "wchan"))
+    await adopted(ash, pid, "home")
+    shell.type("\n")
     await shell.ends_with("42")
 
 

@@ -257,6 +257,10 @@ ROWS = (
         "A new handler gets it with the next period, as before Linux 6.13.",
     ),
     unseen("bytes that it stored in a shared mapping beyond the end of the file", "They are zeros, as POSIX allows."),
+    unseen(
+        "a sleep, `poll()` or timed wait in which a process has been stopped twice, if it moves while it is stopped",
+        "The call fails with `EINTR`. Linux does not show which call it is.",
+    ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )

@@ -153,6 +153,7 @@ class Source:
             await self._held.network.cut(pod, self._held.machine.patience)
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
+        await pod.before_freeze()
         cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
         try:
             report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)

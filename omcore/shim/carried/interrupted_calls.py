@@ -60,16 +60,35 @@ _OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of n
 
 Call = tuple[int, list[int]]
 """A system call's number and its first four arguments."""
+Seen = tuple[tuple[int, ...], ...]
+"""Rows of a thread, the number of its call, and those arguments."""
+
+
+def before_freeze(pids: Iterable[int]) -> Seen:
+    """The calls in which these processes wait.  Once a cgroup has frozen them, a restarted call cannot be told."""
+    rows = []
+    for thread in (thread for pid in pids for thread in procfs.threads(pid)):
+        try:
+            if (call := _call_of(thread)) and call[0] == _RESTART:
+                call = _restarted(thread, call[1])
+        except OSError:
+            continue  # it has ended
+        if call:
+            rows.append((thread, call[0], *call[1]))
+    return tuple(rows)
 
 
 class Waits:
     """The blocking call of each thread of a job, and its deadline by the job's own clock.
 
     A thread that was stopped earlier is in restart_syscall(), which hides the original call: poll(), futex() or a
-    sleep.  `before`, the result of a look a moment ago, says which.
+    sleep.  `before`, the result of a look a moment ago, says which; or `seen`, from `before_freeze`.
     """
 
-    def __init__(self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None) -> None:
+    def __init__(
+        self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None, seen: Seen = ()
+    ) -> None:
+        self._seen = {thread: (number, arguments) for thread, number, *arguments in seen}
         self._calls: dict[int, Call] = {}  # by thread
         self._ends: dict[int, int] = {}
         self._sleeps: dict[int, int] = {}  # how often each had gone to sleep when we looked
@@ -109,7 +128,8 @@ class Waits:
                     self._ends[thread] = before._ends[thread]
                 return
             if call and call[0] == _RESTART:
-                call = _restarted(thread, call[1])
+                seen = self._seen.get(thread)
+                call = seen if seen and seen[1] == call[1] else _restarted(thread, call[1])
             if call is None:
                 return
             length = _length(thread, *call)
