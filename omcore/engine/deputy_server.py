@@ -96,7 +96,8 @@ class Deputies:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         stranger = self._deputies.job_of(peer_pid(writer.get_extra_info("socket"))) is None
-        if stranger or len(self._writers) >= MAX_DEPUTIES:  # or a moment too early: then it comes again
+        closed = self._server is None or not self._server.is_serving()
+        if stranger or closed or len(self._writers) >= MAX_DEPUTIES:  # or a moment too early: then it comes again
             writer.close()
             return
         self._writers.add(writer)

@@ -362,6 +362,8 @@ async def test_a_deputy_outlives_its_engine(root: Path, ash: Engine, shell: Shel
     await adopted(ash, pid, "home")
     pods = [pod for held in ash.node.jobs.held.values() for pod in held.pods.values()]
     assert pods
+    shell.type("before\n")
+    await shell.see(rf"got before {pid}")
     await ash.client.close()
     await ash.node.close()
     assert is_deputy(pid)
