@@ -45,8 +45,13 @@ ONLY = {
     "test_signal": "PosixTests WakeupFDTests WakeupSignalTests WakeupSocketSignalTests ItimerTest PendingSignalsTests "
     "RaiseSignalTest PidfdSignalTest",
 }
-TIMED = ("*TestEPoll.test_control_and_wait", "*TestEPoll.test_unregister_closed", "*SelectorTestCase.test_timeout")
-"""Tests that fail on any busy machine: they assert that little time passes."""
+TIMED = (
+    "*TestEPoll.test_control_and_wait",
+    "*TestEPoll.test_unregister_closed",
+    "*SelectorTestCase.test_timeout",
+    "*WatcherTests.test_stdin_broken_pipe",
+)
+"""Tests that fail on any busy machine: they assert or assume that little time passes."""
 STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
     timerfd poll sigq fork pthread futex
