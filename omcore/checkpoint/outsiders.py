@@ -45,9 +45,11 @@ def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, s
 
 def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:
     """Yield each such process that waits for a lock on one of these files, and the path that `locked` has for it."""
-    for row in lock_rows() if locked else ():
-        waits = row[1] == "->" and row[2] in ("POSIX", "FLOCK") and row[6] in locked
-        if waits and (pid := int(row[5])) > 0 and pid not in tree(root):
+    rows = lock_rows() if locked else ()
+    waiting = [row for row in rows if row[1] == "->" and row[2] in ("POSIX", "FLOCK") and row[6] in locked]
+    own = set(tree(root)) if waiting else set()
+    for row in waiting:
+        if (pid := int(row[5])) > 0 and pid not in own:
             yield pid, locked[row[6]]
 
 
