@@ -60,7 +60,7 @@ class Descriptors:
         self.leased: set[str] = set()  # files that nobody can open unnoticed, as /proc/locks names them
         self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self.pipes: set[tuple[tuple[int, int], str]] = set()  # named ones: device and inode, and link
-        self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp and its like
+        self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp, /dev/shm and so on
         self.locked: dict[str, str] = {}  # paths, by what /proc/locks calls them
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
