@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import re
-import signal
 
 from omcore.transfer.frames import TransferError
 from omcore.transfer.memory import Room
@@ -152,8 +151,12 @@ class Writer:
             self._room.cut(self._size)
         self.sizes[self._name] = self._size
         self._left, self.growing = 0, False
-        os.close(self._fd)
-        self._fd = -1
+        self._close_file()
+
+    def _close_file(self) -> None:
+        fd, self._fd = self._fd, -1  # first, or after a signal `remove` would close it again, and fail
+        if fd >= 0:
+            os.close(fd)
 
     def whole(self) -> bool:
         """True if all announced bytes are written."""
@@ -161,14 +164,11 @@ class Writer:
 
     def close(self) -> None:
         """Close the files."""
-        if self._fd >= 0:
-            os.close(self._fd)
-            self._fd = -1
+        self._close_file()
         self._room.close()
 
     def remove(self) -> None:
         """Delete all files that were written."""
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)
         self.close()
         for name in self.sizes:
             with contextlib.suppress(FileNotFoundError):

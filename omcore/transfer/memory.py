@@ -131,5 +131,5 @@ class Room:
         self._enough.set()
         if self._fd >= 0:
             self._taking.join()
-            os.close(self._fd)
-            self._fd = -1
+            fd, self._fd = self._fd, -1  # first: a signal may end this call, which is then made again
+            os.close(fd)

@@ -52,8 +52,10 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
             link.send(READY, compression.NAME if compression.known() else b"")
             say("connected")
             try:
-                total, extra, digest = _receive_files(link, writer, task, say)
-                signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the images are the engine's now
+                try:
+                    total, extra, digest = _receive_files(link, writer, task, say)
+                finally:
+                    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the images are the engine's now, or are deleted
             except BaseException:  # also when cancelled by signal: no image is ever left behind
                 writer.remove()
                 raise
