@@ -1,7 +1,7 @@
 """Get CRIU from Debian, with its own C library, into a directory of this user; the system's packages stay as they are.
 
-apt does the work: it knows the mirror, the proxy and Debian's signing keys, and it checks every package against
-them.  It is told to think that nothing is installed (so that it fetches the whole closure, libc included) and to
+apt does the work: it knows the mirror and the proxy, and it checks every package against Debian's signing
+keys.  It is told to think that nothing is installed (so that it fetches the whole closure, libc included) and to
 keep its lists elsewhere, so an ordinary user may run it.  The result is a small file system that is run by its own
 dynamic loader.  About 8 s and 25 MB.  passt, for `--net home`, lies in the same tree.
 """
@@ -28,6 +28,7 @@ SUITES = ("forky", "sid")  # the first Debian releases whose CRIU is new enough
 KEYRINGS = (
     Path("/usr/share/keyrings/debian-archive-keyring.gpg"),
     Path("/usr/share/keyrings/debian-archive-keyring.pgp"),
+    Path(__file__).with_name("debian-keys.asc"),  # other systems have none, or only those of old releases
 )
 LICENCES = Path("/usr/share/common-licenses")
 BY_HAND = "install CRIU 4.2 or newer yourself and set OMVIEW_CRIU to its path"
@@ -56,10 +57,10 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
         for program in ("apt-get", "dpkg-deb"):
             if shutil.which(program) is None:
                 raise NoCriu(f"CRIU comes through apt, and there is no {program} here", _elsewhere())
-        mirror, keyring = find_mirror(), _keyring()
+        mirror = find_mirror()
         for suite in SUITES:
             say(f"getting CRIU from Debian {suite} (about 10 MB) ...")
-            if _install(scratch, target, mirror, suite, keyring):
+            if _install(scratch, target, mirror, suite):
                 say(f"CRIU {'.'.join(map(str, prefix_version(target)))} is in {target}")
                 return target
     raise NoCriu(f"the Debian mirror {mirror} has no CRIU 4.2 yet", BY_HAND)
@@ -74,7 +75,7 @@ def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
         say(f"getting passt from Debian {SUITES[0]} ...")
         fresh = scratch / "fresh"
         if shutil.which("apt-get"):
-            _install(scratch, fresh, find_mirror(), SUITES[0], _keyring())
+            _install(scratch, fresh, find_mirror(), SUITES[0])
         if not prefix_command(fresh, PASST[-1]):
             raise NoCriu("apt has no passt from Debian here", remedies.install("passt"))
         for name in PASST:
@@ -175,14 +176,16 @@ def _kind(program: Path) -> bytes:
     return head[4:6] + head[18:] if head.startswith(b"\x7fELF") else b""
 
 
-def _install(work: Path, target: Path, mirror: str, suite: str, keyring: Path) -> bool:
+def _install(work: Path, target: Path, mirror: str, suite: str) -> bool:
     """Fetch and unpack one suite's CRIU; False when it is too old. The target changes in one rename."""
-    for folder in ("lists", "cache", "criu"):
+    for folder in ("lists", "cache", "criu", "keys"):
         shutil.rmtree(work / folder, ignore_errors=True)  # of the suite before
-    for folder in ("lists/partial", "cache/archives/partial", "criu/root"):
+    for folder in ("lists/partial", "cache/archives/partial", "criu/root", "keys"):
         (work / folder).mkdir(parents=True)
     (work / "status").touch()
-    (work / "sources.list").write_text(f"deb [signed-by={keyring}] {mirror} {suite} main\n")
+    for number, keyring in enumerate(filter(Path.is_file, KEYRINGS)):
+        shutil.copyfile(keyring, work / f"keys/{number}{keyring.suffix.replace('pgp', 'gpg')}")  # names that apt reads
+    (work / "sources.list").write_text(f"deb {mirror} {suite} main\n")
     _apt_run(work, "update")
     try:
         _apt_run(work, "--download-only", "install", "criu")
@@ -219,9 +222,13 @@ def _apt_run(work: Path, *arguments: str) -> None:
         "Dir::Etc::sourcelist": work / "sources.list",
         "Dir::Etc::sourceparts": "/dev/null",
         "Dir::Etc::preferencesparts": "/dev/null",
+        "Dir::Etc::trusted": work / "none.gpg",
+        "Dir::Etc::trustedparts": work / "keys",  # signed-by cannot name a path with a space
         "Dir::State::lists": work / "lists",
         "Dir::State::status": work / "status",  # empty: so the whole closure is fetched, libc too
         "Dir::Cache": work / "cache",
+        "Acquire::AllowInsecureRepositories": "0",  # whatever this machine allows for its own packages
+        "APT::Get::AllowUnauthenticated": "0",
         "APT::Sandbox::User": "root",
         "APT::Install-Recommends": "0",
         "APT::Update::Error-Mode": "any",
@@ -272,7 +279,7 @@ def _run(command: list[str]) -> subprocess.CompletedProcess[str]:
 def _explain(complaint: str) -> NoCriu:
     """Condense apt's error output into one sentence."""
     hints = (
-        ("NO_PUBKEY|not signed|signatures", "as root: apt-get install --only-upgrade debian-archive-keyring"),
+        ("NO_PUBKEY|not signed|signatures", "if that is a Debian mirror, update omview or debian-archive-keyring"),
         ("resolve|connect|timed out|Failed to fetch|unreachable", "is there a network, and does apt-get update work?"),
         (_ABSENT, BY_HAND),
         ("No space left|free space", "make room on that disk"),
@@ -284,13 +291,6 @@ def _explain(complaint: str) -> NoCriu:
 def _last(complaint: str) -> str:
     lines = [line.removeprefix("E: ").strip() for line in complaint.splitlines() if line.startswith("E: ")]
     return (lines or complaint.strip().splitlines() or ["no reason given"])[0][:300]
-
-
-def _keyring() -> Path:
-    for path in KEYRINGS:
-        if path.is_file():
-            return path
-    raise NoCriu("Debian's signing keys are not here", remedies.install("debian-archive-keyring"))
 
 
 def _codename() -> str:

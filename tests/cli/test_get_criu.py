@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from omcore.checkpoint.get_criu import (
+    KEYRINGS,
     MINIMUM,
     NoCriu,
     _thin_out,
@@ -135,3 +138,26 @@ def test_a_suite_without_criu_leads_to_the_next(tmp_path: Path, monkeypatch: pyt
     with pytest.raises(NoCriu, match="has no CRIU 4.2"):
         get_criu(tmp_path / "criu", said.append)
     assert "sid" in said[-1]
+
+
+@pytest.mark.skipif(not shutil.which("apt-get"), reason="there is no apt here")
+def test_an_unsigned_mirror_is_refused_also_where_apt_allows_one(tmp_path, monkeypatch):
+    suite = tmp_path / "debian/dists/forky"
+    suite.mkdir(parents=True)
+    (suite / "Release").write_text("Suite: forky\n")
+    (tmp_path / "apt.conf").write_text('Acquire::AllowInsecureRepositories "true";\n')
+    monkeypatch.setenv("APT_CONFIG", str(tmp_path / "apt.conf"))
+    monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", f"file:{tmp_path}/debian")
+    with pytest.raises(NoCriu, match="is not signed"):
+        get_criu(tmp_path / "criu")
+
+
+@pytest.mark.skipif(not shutil.which("gpg"), reason="there is no gpg here")
+def test_the_keys_that_omview_brings_are_those_of_debian_12_and_13(tmp_path):
+    command = ["gpg", "--homedir", tmp_path, "--no-autostart", "--with-colons", "--show-keys", KEYRINGS[-1]]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    keys = ["\n".join(lines[at:]) for at, line in enumerate(lines) if line.startswith("pub:")]
+    assert [key.partition("\nfpr:")[2].lstrip(":")[:40] for key in keys] == [
+        "B8B80B5B623EAB6AD8775C45B7C5D7D6350947F8",
+        "04B54C3CDCA79751B16BC6B5225629DF75B188BD",
+    ]
