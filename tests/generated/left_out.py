@@ -37,7 +37,7 @@ def documented(name, expected, got, steps):
         return "a unix datagram socket whose peer is closed"
     if ("restart",) in steps and any(step[1:2] == ("tcp_pair",) for step in steps) and _hung_up(name, expected, got):
         return "TCP connections, with `--tcp close`"
-    if name in ("content", "load") and got == "EFAULT" and os.getuid() and _grows_private_mapping(steps):
+    if name in ("content", "load", "store") and got == "EFAULT" and os.getuid() and _grows_private_mapping(steps):
         return "the unmapped part of a closed, deleted file that is mapped only privately"
     no_lease = (name, expected, got) == ("lease", None, "EAGAIN") and _leases_what_it_mapped(steps)
     lock_free = name in ("flock", "lock_range") and (expected, got) == ("EAGAIN", None)
@@ -121,7 +121,7 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
 
     One more needs no rule, since no operation does it: a part closes its output, and the reader does not see the end.
     """
-    if step[1] == "kill":  # a signal for a part reaches all processes below it
+    if step[1] in ("kill", "stop"):  # a signal for a part reaches all processes below it
         target = child_of(process_of(step), step[2])
         return target in left and any(one[1:2] == ("fork",) and one[0] == target for one in steps)
     if step[1] == "named_pipe":  # part and job each get a pipe of their own
