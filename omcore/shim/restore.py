@@ -198,6 +198,7 @@ class Restoring(JobCopy):
         self.carried.load(saved, self._clock())
         self.carried.give(self.missing)
         self.unread = inner_terminals.load(saved.get("terminals", []))
+        inner_terminals.hang_up(self.unread)
         if not self._proven(work, comparison, found):
             return
         if rehearsed:

@@ -12,6 +12,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
 _WINSIZE = struct.Struct("HHHH")
 _QUIET_IN = termios.ICRNL | termios.INLCR | termios.IGNCR | termios.IXON | termios.ISTRIP
 _QUIET_LOCAL = termios.ECHO | termios.ECHONL | termios.ISIG | termios.IEXTEN

@@ -413,6 +413,44 @@ while sys.stdin.readline():
 """Leaves bytes unread in a terminal in packet mode, in both directions, and fills another one to the brim."""
 
 
+HUNG_UP = """
+import ctypes, os, pty, select, sys
+def closed(printed=b"", typed=b""):
+    master, slave = os.openpty()
+    os.write(slave, printed), os.write(master, typed), os.close(slave)
+    return master
+def ended():
+    pid, master = pty.fork()
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT) if pid else os._exit(0)
+    return master
+def unopened(locked):
+    master = os.open("/dev/ptmx", os.O_RDWR | os.O_NOCTTY)
+    locked or ctypes.CDLL(None).unlockpt(master)
+    return master
+def hung_up(fd):
+    (watcher := select.poll()).register(fd, select.POLLHUP)
+    return len(watcher.poll(0))
+def orphan():
+    master, slave = os.openpty()
+    os.close(master)
+    return slave
+ends = ended(), closed(), closed(b"out"), closed(typed=b"in"), os.openpty()[0]
+ends += unopened(True), unopened(False), orphan()
+while sys.stdin.readline():
+    print(*map(hung_up, ends), flush=True)
+"""
+
+
+async def hangups() -> None:
+    """By a hangup script and expect learn that their program has ended."""
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", HUNG_UP])
+        assert await says(job, 1) == "1 1 1 1 0 0 0 1"
+        for count, moves in enumerate((False, True, True), 2):
+            await (job.hop() if moves else undone(job))
+            assert (said := await says(job, count)) == "1 1 1 1 0 0 0 1", (count, said)
+
+
 async def terminals() -> None:
     async with home() as here:
         job = await here.start([sys.executable, "-c", TERMINALS])

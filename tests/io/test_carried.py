@@ -23,6 +23,7 @@ SCENES = {
     "elsewhere": [MANY],
     "unnoticed": [],
     "terminals": [],
+    "hangups": [],
 }
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 Unread = tuple[int, int, bytes, bytes]
 """PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""
 
-_MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
 _TIOCGPTN, _TIOCGPKT, _TIOCGPTPEER = 0x80045430, 0x80045438, 0x5441
 _ROOM_MS, _TRIES = 10, 100  # a kernel thread makes room in a terminal, and wakes nobody for it
 _SMALL, _LARGE = 256, 1792
@@ -34,23 +33,36 @@ _SMALL, _LARGE = 256, 1792
 
 def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
     """PID and descriptor of every terminal master that these processes hold."""
-    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in _MASTERS]
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in terminal.MASTERS]
 
 
 def empty(pids: list[int]) -> list[Unread]:
-    """Take the unread bytes out of the terminals of these stopped processes."""
+    """Take the unread bytes out of the terminals of these stopped processes; one that has hung up gets a row too."""
     opened = {target for _, _, target in procfs.descriptors(pids)}
     found = []
     for pid, fd in masters(pids):
         try:
             with _Borrowed(pid, fd) as pty:
+                hung_up = _ready(pty.master, select.POLLHUP, 0)
                 # To open and close a slave that nobody has opened yet would look like a hangup to its master.
-                if pty.path() in opened or _ready(pty.master, select.POLLIN, 0):
+                if hung_up or pty.path() in opened or _ready(pty.master, select.POLLIN, 0):
                     typed = terminal.take_input(pty.slave())
-                    found.append((pid, fd, terminal.read_all(pty.master), typed))
+                    printed = terminal.read_all(pty.master)
+                    if hung_up or printed or typed:
+                        found.append((pid, fd, printed, typed))
         except (OSError, termios.error):
             continue  # CRIU saves it in its own way
-    return [one for one in found if one[2] or one[3]]
+    return found
+
+
+def hang_up(unread: list[Unread]) -> None:
+    """Open and close these slaves, so that a restored master sees a hangup if nobody else has its slave open.
+
+    CRIU leaves such a slave unopened, and the master's reader would wait for ever.  Raises OSError.
+    """
+    for pid, fd, _, _ in unread:
+        with _Borrowed(pid, fd) as pty:
+            pty.slave()
 
 
 def refill(unread: list[Unread]) -> None:

@@ -11,7 +11,7 @@ import struct
 import termios
 
 from omcore.linux import io_uring, procfs, syscalls
-from omcore.shim import pipe_ends, processes
+from omcore.shim import pipe_ends, processes, terminal
 from omcore.shim.scratch.state import ACLS, attributes_of
 
 Facts = dict[str, str]
@@ -132,12 +132,14 @@ def _of_kernel_object(rows: list[tuple[str, str]]) -> Facts:
 
 def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
     """What only a call on the open file itself tells."""
-    kind = facts.get("type")
-    if kind not in ("p", "s") and not facts["file"].startswith("/memfd:") or int(facts["flags"], 8) & os.O_PATH:
+    kind, master = facts.get("type"), facts["file"] in terminal.MASTERS
+    if not (kind in ("p", "s") or master or facts["file"].startswith("/memfd:")) or int(facts["flags"], 8) & os.O_PATH:
         return {}
     if (ours := processes.borrow(pid, fd)) < 0:
         return {}
     try:
+        if master:
+            return {"terminal": "hung up" if _events(ours) & select.POLLHUP else "open"}
         if facts["file"] == "pipe" and _events(ours) & select.POLLERR:
             return {"unread bytes": "0"}  # it has no reader, and no name by which one could come
         if kind == "p":
