@@ -121,6 +121,8 @@ def retype(master: int, slave: int, data: bytes, write: Callable[[int, bytes], o
     quiet = list(saved)
     quiet[0] &= ~_QUIET_IN
     quiet[3] &= ~_QUIET_LOCAL
+    quiet[6] = list(saved[6])
+    quiet[6][termios.VERASE] = quiet[6][termios.VKILL] = b"\0"  # those that are still in the input are data
     termios.tcsetattr(slave, termios.TCSANOW, quiet)
     try:
         write(master, data)

@@ -402,7 +402,7 @@ while sys.stdin.readline():
         said = shown, read(slave), read(reader) == full.replace(b"\\n", b"\\r\\n")
         read(master)
     os.write(slave, b"out\\n")
-    os.write(master, b"in\\nhalf")
+    os.write(master, b"in\\x16\\x7f\\x16\\x15\\nhalf")  # ^V quotes the keys that erase
     full = b""
     while select.select([], [writer], [], 0.02)[1]:
         line = b"%d\\n" % len(full)
@@ -457,7 +457,8 @@ async def terminals() -> None:
         assert await says(job, 1) == "up"
         for count, moves in enumerate((False, True, True), 2):
             await (job.hop() if moves else undone(job))
-            assert (said := await says(job, count)) == str((b"\0out\r\nin\r\nhalf", b"in\nhalfway\n", True)), said
+            said = await says(job, count)
+            assert said == str((b"\0out\r\nin^\b^?^\b^U\r\nhalf", b"in\x7f\x15\nhalfway\n", True)), said
 
 
 def use(processors: set[int]) -> None:

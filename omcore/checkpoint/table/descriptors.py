@@ -317,4 +317,8 @@ ROWS = (
         "in a terminal that the job made: a stop by ^S, an unread status byte of packet mode",
         "They are gone. Unread text and packet mode itself come along.",
     ),
+    unseen(
+        "a NUL or a quoted ^D in an unread line of a terminal",
+        "It acts as a typed ^D.",
+    ),
 )
