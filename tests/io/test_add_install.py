@@ -274,8 +274,8 @@ async def test_one_that_is_the_same_file_for_file_is_used(mine: Engine, there: T
 
 
 async def test_a_machine_where_nothing_can_move_joins_with_a_warning(mine, there):
-    (there.place / "tools/omview").symlink_to(OMVIEW)
-    (there.place / "tools/sleep").symlink_to("/bin/false")  # the program of the trial
+    (there.place / "tools/omview").write_text(f'#!/bin/sh\nPATH=/none exec {OMVIEW} "$@"\n')  # the trial needs `sleep`
+    (there.place / "tools/omview").chmod(0o755)
     said = await admit(program=None)
     assert said.startswith(f"{DONE} But a trial move failed there: ")
     assert said.endswith("omview --host cedar doctor")
