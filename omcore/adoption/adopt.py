@@ -16,6 +16,7 @@ import contextlib
 import logging
 import os
 import platform
+import random
 import secrets
 import shutil
 import signal
@@ -330,7 +331,8 @@ class Adoptions:
                 text = f"{_name(standing)} cannot be adopted: it holds a lock all the time, which two cannot have."
                 raise Refused(text, lock.hint)
             await asyncio.to_thread(freezer.scatter, place, back)
-            await asyncio.sleep(LOCK_PAUSE_S)
+            # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
+            await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
         now = stood.standing
         if not now.alive or _stands(now) != _stands(standing):
             raise Refused(f"{_name(standing)} has just changed what it is connected to.", "Try again.")
