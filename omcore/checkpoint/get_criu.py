@@ -30,6 +30,8 @@ KEYRINGS = (
     Path("/usr/share/keyrings/debian-archive-keyring.pgp"),
     Path(__file__).with_name("debian-keys.asc"),  # other systems have none, or only those of old releases
 )
+MIRROR_NAMED_IN = (Path("/usr/share/python-apt/templates/Debian.info"), Path("/usr/sbin/debootstrap"))
+"""Ubuntu comes with the first; Fedora and EPEL offer the second."""
 LICENCES = Path("/usr/share/common-licenses")
 BY_HAND = "install CRIU 4.2 or newer yourself and set OMVIEW_CRIU to its path"
 _ABSENT = "Unable to locate package|no installation candidate"
@@ -89,8 +91,8 @@ def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
 def _elsewhere() -> str:
     """Return how a machine without a Debian mirror gets CRIU."""
     brought = "`omview add` on a node that has one brings it along, or set OMVIEW_CRIU"
-    tools = "" if shutil.which("apt-get") else ", with the packages apt and dpkg"
-    brought += f"; or take Debian's from one of its mirrors{tools}: OMVIEW_DEBIAN_MIRROR=URL omview doctor --fix"
+    tools = "python-apt-common" if shutil.which("apt-get") else "apt, dpkg and debootstrap"
+    brought += f"; or install {tools}, and `omview doctor --fix` takes Debian's (from OMVIEW_DEBIAN_MIRROR=URL, if set)"
     return f"{remedies.install('criu')}; where that is older than 4.2, {brought}"
 
 
@@ -122,7 +124,7 @@ def prefix_version(prefix: Path) -> tuple[int, ...]:
 
 
 def find_mirror() -> str:
-    """The Debian mirror that the user names, or else apt's own.  Raises NoCriu where there is none."""
+    """The Debian mirror that the user names, or apt's own, or one that a tool here knows.  Raises NoCriu."""
     if named := os.environ.get("OMVIEW_DEBIAN_MIRROR"):
         if not re.fullmatch(r"(https?|file):\S+", named):
             raise NoCriu("OMVIEW_DEBIAN_MIRROR is no URL", "It looks like http://HOST/debian")
@@ -137,6 +139,9 @@ def find_mirror() -> str:
         os.mkdir(f"{empty}/partial")
         planned = _apt_text("-o", f"Dir::State::lists={empty}", "--print-uris", "update")
     found = re.search(rf"'(\S+?/debian/?)dists/{_codename() or '[a-z]+'}/InRelease'", planned)
+    for path in MIRROR_NAMED_IN:
+        with suppress(OSError, ValueError):
+            found = found or re.search(r'^(?:BaseURI: |DEF_MIRROR=")(https?://\S+/debian)/?"?$', path.read_text(), re.M)
     if found is None:
         raise NoCriu("apt is not configured with a Debian mirror here", _elsewhere())
     return found[1]

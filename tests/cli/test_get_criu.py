@@ -100,12 +100,16 @@ def test_licences_stay_and_other_documents_go(tmp_path: Path) -> None:
     assert {path.name for path in (tmp_path / "usr/share").iterdir()} <= {"doc", "common-licenses"}
 
 
-def test_another_distribution_is_told_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_distribution_finds_a_mirror_or_is_told_how(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_program(tmp_path / "bin", "apt-get", "echo \"'http://mirror/ubuntu/dists/noble/InRelease' x 0\"")
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
+    monkeypatch.setattr("omcore.checkpoint.get_criu.MIRROR_NAMED_IN", (tmp_path / "none", tmp_path / "tool"))
     with pytest.raises(NoCriu, match="not configured with a Debian mirror") as caught:
         find_mirror()
     assert "OMVIEW_DEBIAN_MIRROR=" in caught.value.hint
+    for line in ("BaseURI: https://main/debian/", 'DEF_MIRROR="https://main/debian"'):
+        (tmp_path / "tool").write_text(f"BaseURI: https://security/\n{line}\n")
+        assert find_mirror() == "https://main/debian"
     monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", "http://mirror/debian")
     assert find_mirror() == "http://mirror/debian"
     monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", "[trusted=yes] http://mirror/debian")
