@@ -264,12 +264,12 @@ class Mount:
         number, parent, device, root, point, options, *_ = left.split(b" ")
         kind, source, super_options = right.split(b" ", 2)
         self.id, self.parent, self.device = int(number), int(parent), device.decode()
-        self.root, self.point, self.kind, self.source = map(_unescape, (root, point, kind, source))
+        self.root, self.point, self.kind, self.source = map(unescape, (root, point, kind, source))
         self.options = os.fsdecode(options).split(",")
-        self.super_options = [_unescape(option) for option in super_options.split(b",")]
+        self.super_options = [unescape(option) for option in super_options.split(b",")]
 
 
-def _unescape(word: bytes) -> str:
+def unescape(word: bytes) -> str:
     """The kernel writes a blank, a tab, a newline and a backslash as a backslash with three octal digits."""
     first, *rest = word.split(b"\\")
     for piece in rest:

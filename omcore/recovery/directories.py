@@ -7,9 +7,10 @@ import os
 import stat
 from collections.abc import Iterable
 
-from omcore.files.volumes import identity
+from omcore.files.volumes import identity, is_served, servers
 from omcore.recovery.inodes import entries, stamp_of
 from omcore.recovery.saved_files import Node, Saved, above
+from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.types import replace
 
 MOST_CLOSED, MOST_CLOSED_BYTES = 500, 32 << 20
@@ -22,6 +23,8 @@ class Directories:
         self._root = root
         self._local = local
         self._volumes: dict[int, str] = {}
+        self._servers: dict[int, tuple[str, ...]] = {}
+        self._network = NetworkMounts(None if local else [])
         self.nodes: dict[str, Node] = {}
         self.closed: list[Saved] = []
 
@@ -54,6 +57,10 @@ class Directories:
             if stat.S_ISDIR(info.st_mode):
                 if info.st_dev not in self._volumes:
                     self._volumes[info.st_dev] = identity(there).rpartition(" ")[0]
+                if self._network.kind_at(path):
+                    if info.st_dev not in self._servers:
+                        self._servers[info.st_dev] = servers(path)
+                    node = replace(node, servers=self._servers[info.st_dev])
                 self.nodes[path] = replace(node, identity=f"{self._volumes[info.st_dev]} {info.st_ino}")
             elif stat.S_ISLNK(info.st_mode):
                 self.nodes[path] = replace(node, target=os.readlink(there))
@@ -94,6 +101,8 @@ def is_shared(directory: str, nodes: dict[str, Node]) -> bool:
     volume = own.identity.rpartition(" ")[0]
     for path in (directory, *above(directory)):
         node, words = nodes.get(path), identity(path)
+        if node and node.identity.rpartition(" ")[0] == volume and is_served(path, node.identity, node.servers):
+            return True
         if node is None or any(one and one.rpartition(" ")[0] != volume for one in (node.identity, words)):
             return False
         if words and words == node.identity:

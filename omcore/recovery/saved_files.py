@@ -61,6 +61,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     identity: str = ""  # of a directory: see `omcore.files.volumes`
     partial: bool = False  # it has entries of which nothing is recorded
     target: str = ""
+    servers: tuple[str, ...] = ()  # like `identity`
 
 
 class SavedFiles(msgspec.Struct, frozen=True):

@@ -7,10 +7,12 @@ import time
 import pytest
 
 from omcore.checkpoint import shell_logs
+from omcore.files import volumes
 from omcore.linux import procfs, syscalls
 from omcore.paths import find_paths
-from omcore.setup.doctor_site import site_lines
-from omcore.shim.caches import image, used
+from omcore.recovery.directories import Directories, is_shared
+from omcore.setup.doctor_site import account_lines, site_lines
+from omcore.shim.caches import image, network_mounts, used
 from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.shim.caches.watch import SKEW_S, Watch
 from omcore.types import replace
@@ -114,3 +116,40 @@ def test_the_doctor_names_the_mount_and_what_is_in_the_way(share):
     assert "nfs4 from server:/x" in named.text
     assert "local_lock=all" in locks.text
     assert "stalls" in state.text
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [("files systemd # sss", []), ("files [NOTFOUND = continue] ldap", ["from ldap"]), ("sss files", ["from sss;"])],
+)
+def test_the_doctor_names_where_accounts_come_from(tmp_path, line, said):
+    (tmp_path / "nsswitch").write_text(f"#passwd: nis\npasswd:\t{line}\ngroup: winbind\n")
+    assert [one.text[:9] for one in account_lines(tmp_path / "nsswitch")] == said
+
+
+def test_what_this_node_serves_counts_under_each_of_its_names(tmp_path, monkeypatch):
+    (tmp_path / "etab").write_text("/export/our\\040home\t*(rw)\n/srv/data\ta(rw)\n/srv/data\tb(ro)\n")
+    monkeypatch.setattr(network_mounts, "EXPORTS", str(tmp_path / "etab"))
+    places = ("8:1 / /", "8:1 /home /export/our\\040home", "8:1 /srv/data/a /a", "8:1 /srv/x /x", "8:2 / /home/own")
+    mounts = procfs.parse_mounts("\n".join(f"1 0 {one} rw - ext4 disk rw" for one in places).encode())
+    network = NetworkMounts(mounts)
+    assert network.exported == ["/a", "/export/our home", "/home", "/srv/data"]
+    assert [network.kind_at(path) for path in ("/home/ana", "/home/own/x", "/srv/database")] == ["nfs", "", ""]
+    (named,) = site_lines(replace(find_paths(), state="/home/ana"), mounts)
+    assert "/home (served by this node)" in named.text
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["to the client", "to the server"])
+@pytest.mark.parametrize(("address", "shared"), [("10.0.0.1", True), ("10.0.0.2", False)])
+def test_a_server_and_its_client_know_that_they_share_a_directory(tmp_path, monkeypatch, order, address, shared):
+    (place := tmp_path.resolve() / "share").mkdir()
+    device = f"{os.major(place.stat().st_dev)}:{os.minor(place.stat().st_dev)}"
+    server, client = f"1 0 {device} / / rw - ext4 disk rw", f"1 0 {device} / / rw - nfs4 s:/ rw,addr={address}"
+    (tmp_path / "etab").write_text(f"{place}\t*(rw)\n")
+    monkeypatch.setattr(network_mounts, "EXPORTS", str(tmp_path / "etab"))
+    monkeypatch.setattr(volumes, "interface_addresses", lambda: [("eth0", "10.0.0.1")])
+    source, destination = (server, client)[::order]
+    monkeypatch.setattr(procfs, "mounts", lambda *_: procfs.parse_mounts(source.encode()))
+    (saved := Directories("", True)).record([str(place)], set(), 1 << 62)
+    monkeypatch.setattr(procfs, "mounts", lambda *_: procfs.parse_mounts(destination.encode()))
+    assert is_shared(str(place), saved.nodes) == shared
