@@ -11,6 +11,7 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from omcore.checkpoint import process_state
 from omcore.linux import procfs
 from omcore.shim.caches import network_mounts
 from omcore.shim.scratch.files import place_of
@@ -39,9 +40,10 @@ class Shared(NamedTuple):
 def find(part: tuple[int, ...], others: Iterable[int], carried: set[str]) -> Iterator[Shared]:
     """The files that these processes share with `others`, but for outputs that a deputy will write (`carried`)."""
     mounts = procfs.mounts(part[0])
+    network = network_mounts.NetworkMounts(mounts)
     at_risk: dict[tuple[str, int], tuple[bool, bool]] = {}
-    for use in (use for pid in part for use in _uses(pid) if use.path not in carried):
-        on_network = bool(network_mounts.kind_of(use.device, mounts))
+    for use in (use for pid in part for use in _unless_ended(pid) if use.path not in carried):
+        on_network = bool(network_mounts.kind_of(use.device, mounts) or network.kind_at(use.path))
         if (on_network or use.unlinked or place_of(use.path)) and (use.writes or (use.path, use.inode) not in at_risk):
             at_risk[use.path, use.inode] = use.writes, on_network
     for pid in others if at_risk else ():
@@ -49,6 +51,15 @@ def find(part: tuple[int, ...], others: Iterable[int], carried: set[str]) -> Ite
             for use in _uses(pid):
                 if (mine := at_risk.get((use.path, use.inode))) and (mine[0] or use.writes):
                     yield Shared(os.fsencode(use.path).decode("utf-8", "replace"), pid, mine[1])
+
+
+def _unless_ended(pid: int) -> set[Use]:
+    try:
+        return _uses(pid)
+    except OSError:
+        if process_state.ends(pid):
+            return set()
+        raise
 
 
 def _uses(pid: int) -> set[Use]:

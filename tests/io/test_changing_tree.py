@@ -8,13 +8,14 @@ from omcore.checkpoint.surroundings import look_at
 
 
 @pytest.mark.parametrize("turn", ["/bin/true", "exec 3</etc/passwd; exec 3<&-"])
-def test_it_is_alive_and_readable_at_every_look(turn):
+@pytest.mark.parametrize(("part", "times"), [(False, 500), (True, 100)])
+def test_it_is_alive_and_readable_at_every_look(turn, part, times):
     null = subprocess.DEVNULL
     words = ["sh", "-c", f"echo; exec >/dev/null; while :; do {turn}; done"]
     with subprocess.Popen(words, stdin=null, stdout=subprocess.PIPE, stderr=null) as shell:
         try:
             shell.stdout.read()
-            looks = [look_at(shell.pid) for _ in range(500)]
+            looks = [look_at(shell.pid, part=part) for _ in range(times)]
         finally:
             shell.kill()
     assert {(look.alive, look.unreadable) for look in looks} == {(True, False)}
