@@ -12,7 +12,7 @@ STAMP := .venv/.installed
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -85,6 +85,9 @@ bench-checkpoint: venv apt criu ## What checkpoints cost: freeze, CPU, and the t
 bench-shares: venv apt criu ## What one user can do to another, and what jobs leave in an engine (root): PARTS="abuse short sleeping"
 	@$(BIN)/python -m tools.bench_shares $(PARTS)
 
+bench-caches: venv apt criu ## What the caches of a network file system add to the end of a part
+	@$(BIN)/python -m tools.bench_caches
+
 bench-gossip: venv ## Simulate the gossip at full size, beside published figures; serf where it is installed
 	@$(BIN)/python -m tools.bench_gossip
 
@@ -108,7 +111,7 @@ monkey: venv ## 5,000 random keys, clicks and sizes, a seed after the other: SEE
 test-kinds: venv apt criu ## Move programs that people run, as root and as a user; writes docs/what-moves.md: KINDS="redis java"
 	@$(BIN)/python -m tools.kinds $(KINDS)
 	@[ -n "$(KINDS)" ] || $(MAKE) test-suites
-	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py; }
+	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py tests/e2e/test_cached.py; }
 
 test-generated: venv apt criu ## Random programs, plainly and moved, must do the same: MINUTES=60 AS=games SEEDS=1-20
 	@$(BIN)/python -m tests.generated $(if $(MINUTES),--minutes $(MINUTES)) $(if $(AS),--user $(AS)) $(if $(SEEDS),--seeds $(SEEDS))

@@ -27,7 +27,7 @@ OWNERS = {
     "rich": ("omview/",),
     "plotext": ("omview/",),
     "click": ("omview/cli/",),
-    "mfusepy": ("omview/cli/classic/proc.py",),
+    "mfusepy": ("omview/cli/classic/proc.py", "omcore/lab/cached_view.py"),
     "platformdirs": (),
 }
 FRONT_END_MAY = {

@@ -95,11 +95,16 @@ class Hosts:
 
 @contextmanager
 def hosts(
-    name: str, count: int, cpu: float | None = None, settings: Sequence[str] = (), memory_bytes: int | None = None
+    name: str,
+    count: int,
+    cpu: float | None = None,
+    settings: Sequence[str] = (),
+    memory_bytes: int | None = None,
+    cached: str = "",
 ) -> Iterator[Hosts]:
-    """A lab for one measurement; `cpu`, `settings` and `memory_bytes` as `lab.up` takes them."""
+    """A lab for one measurement; the arguments are those of `lab.up`."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # who ends a measurement that takes long ends its lab
-    made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes))
+    made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes, cached=cached))
     try:
         # joining is not measured
         wait_for(lambda: made.on("node1", OMVIEW, "nodes", "--json").count('"up"') == count)

@@ -39,6 +39,7 @@ class Plan(msgspec.Struct, frozen=True):
     cpu: float | None = None
     memory_bytes: int | None = None
     settings: tuple[str, ...] = ()  # more lines for each config.toml
+    cached: str = ""  # see `cached_view.py`
 
     @property
     def numbers(self) -> range:
@@ -144,6 +145,7 @@ def kept_directories(plan: Plan) -> tuple[str, ...]:
         str(Path(omcore.__file__).parents[1]),
         plan.environ.get("HOME", ""),
         plan.cwd,
+        plan.cached,
         _tree_of(criu) if os.path.isabs(criu) else "",
     ]
     paths = {path for one in wanted if one for path in (os.path.abspath(one), os.path.realpath(one))}

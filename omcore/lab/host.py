@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from omcore.errors import OmError
+from omcore.lab import cached_view
 from omcore.lab.cluster import (
     COVERED,
     ENGINE_LOG,
@@ -62,6 +63,8 @@ def _furnish(plan: Plan, number: int) -> None:
         state = os.open(os.path.join(stage, name), os.O_PATH | os.O_DIRECTORY)
         ns.unmount(stage)  # no host may see another's keys
     _mount(kept_directories(plan))
+    if plan.cached:
+        cached_view.mount(plan.cached)
     run_ip(
         plan.ip,
         [

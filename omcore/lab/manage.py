@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import select
+import shlex
 import shutil
 import signal
 import socket
@@ -21,7 +22,7 @@ import omcore
 from omcore import remedies
 from omcore.errors import LabError
 from omcore.lab import record
-from omcore.lab.cluster import ENGINE_LOG, MAX_HOSTS, Plan, check_settings, engine_socket, host_environment
+from omcore.lab.cluster import COVERED, ENGINE_LOG, MAX_HOSTS, Plan, check_settings, engine_socket, host_environment
 from omcore.lab.plumbing import PROCESS_NAME, name_of
 from omcore.lab.record import DEFAULT_NAME, LabStatus
 from omcore.linux import namespaces as ns
@@ -43,14 +44,18 @@ def up(
     memory_bytes: int | None = None,
     say: Callable[[str], None] = lambda _line: None,
     settings: Sequence[str] = (),
+    cached: str = "",
 ) -> LabStatus:
     """Make a lab of `n` hosts (1..100), each limited to `cpu` cores and `memory_bytes` where cgroups allow.
 
     `settings` are more lines for each host's config.toml.  `engine_command` takes the place of `omview serve` (the
     hosts then get neither keys nor settings).  Returns when all engines run, and the real ones answer.  Raises
     LabError, ConfigError, and KeyboardInterrupt after ^C; nothing is left in any case.
+
+    Each host sees the directory `cached` through a cache of its own, as an NFS client would.
     """
     plan = replace(_plan(name, n, cpu, tuple(engine_command or ()), memory_bytes), settings=tuple(settings))
+    plan = replace(plan, cached=_cacheable(cached))
     check_settings(plan)
     directory, lock = record.claim(name)
     with contextlib.ExitStack() as undo:  # of what was begun, if it comes to nothing
@@ -119,6 +124,17 @@ def _plan(name: str, n: int, cpu: float | None, engine_command: tuple[str, ...],
         cpu=cpu,
         memory_bytes=memory_bytes,
     )
+
+
+def _cacheable(directory: str) -> str:
+    if not directory:
+        return ""
+    path = Path(os.path.realpath(directory))
+    if not os.path.isdir(path):
+        raise LabError(f"{directory} is no directory", f"mkdir -p {shlex.quote(directory)}")
+    if any(Path(own).is_relative_to(path) for own in (*COVERED, "/proc", "/sys")):
+        raise LabError(f"{directory} cannot be cached: hosts do not share all of it", "name a directory in your home")
+    return str(path)
 
 
 def _start_keeper(directory: Path, lock: int) -> tuple[socket.socket, int]:

@@ -49,6 +49,7 @@ def lab() -> None:
     metavar="LINE",
     help="A line for each host's config.toml, e.g. 'balance = true'; may be given several times.",
 )
+@click.option("--cached", default="", metavar="DIR", help="Give each host its own cache of DIR, as on NFS. Needs FUSE.")
 @click.option("--engine-command", default="", metavar="CMD", help="Run this in each host instead of the engine.")
 @name_option
 def up(
@@ -57,6 +58,7 @@ def up(
     memory: int | None,
     jobs: bool,
     settings: tuple[str, ...],
+    cached: str,
     engine_command: str,
     name: str,
 ) -> None:
@@ -74,6 +76,7 @@ def up(
         memory_bytes=None if memory is None else memory * MIB,
         say=_progress,
         settings=settings,
+        cached=cached,
     )
     _progress("")
     started: Mapping[str, Sequence[str]] | None = None

@@ -31,15 +31,15 @@ def cluster(shared: Path) -> Iterator[Cluster]:
     yield from lab_of_three(shared)
 
 
-def lab_of_three(shared: Path) -> Iterator[Cluster]:
+def lab_of_three(shared: Path, cached: str = "") -> Iterator[Cluster]:
     """For tests that need one of their own."""
     if find_criu() is None:
         pytest.skip("no CRIU: make criu")
     name = f"e2e-{uuid.uuid4().hex[:8]}"
     try:
-        lab.up(name, 3, cpu=2.0)
+        lab.up(name, 3, cpu=2.0, cached=cached)
     except LabError as error:
-        if "user namespaces" in error.text or "iproute2" in error.hint:
+        if "user namespaces" in error.text or "iproute2" in error.hint or "/dev/fuse" in error.text:
             pytest.skip(f"{error.text}: {error.hint}")
         raise
     made = Cluster(name, shared)

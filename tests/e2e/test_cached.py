@@ -1,0 +1,123 @@
+"""Jobs in a directory that each host sees through a cache of its own, as on NFS."""
+
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.e2e.conftest import lab_of_three
+from tests.e2e.kit import finish
+from tools.machines.nfs_scenes import JOBS
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+
+AWAY = "while [ $(uname -n) = node1 ]; do sleep 0.1; done"
+
+
+@pytest.fixture(scope="module")
+def cached(shared):
+    (shared / "cached").mkdir(exist_ok=True)
+    yield from lab_of_three(shared, str(shared / "cached"))
+
+
+@pytest.fixture
+def place(cached, request):
+    (made := cached.shared / "cached" / re.sub(r"\W", "_", request.node.name)).mkdir()
+    yield made
+    cached.end_jobs()
+
+
+def shell(cached, place, node, line):
+    done = cached.on(node, "sh", "-c", f"cd '{place}' || exit; {line}")
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def start(cached, place, *command):
+    words = cached.words("node1", "omview", "run", "--name", "job", "--", *command)
+    return subprocess.Popen(words, cwd=place, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+
+def test_the_view_has_stale_names_and_sizes_until_they_are_opened(cached, place):
+    look = "stat -c %s grown; test -e new; echo $?"
+    (place / "grown").write_text("a")
+    assert shell(cached, place, "node1", look) == "1\n1\n"
+    shell(cached, place, "node2", "touch new; printf b >>grown")
+    assert shell(cached, place, "node1", look) == "1\n1\n"
+    assert shell(cached, place, "node1", f"cat grown; : <.; {look}") == "ab2\n0\n"
+
+
+def test_the_view_loses_appends(cached, place):
+    words = cached.words("node1", "sh", "-c", "exec 3>>log; echo open; read go; echo one >&3")
+    with subprocess.Popen(words, cwd=place, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
+        first.stdout.readline()
+        shell(cached, place, "node2", "echo two >>log")
+    assert (place / "log").read_text() == "one\n"
+
+
+def test_a_parent_sees_what_its_part_did(cached, place):
+    job = start(cached, place, "python3", "-S", shutil.copy(JOBS, cached.shared), "parent")
+    cached.migrate(f"job/{int(job.stdout.readline().split()[1])}", "node2")
+    assert finish(job) == (0, b"right\n", b"")
+
+
+def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):
+    script = f"""mkdir out; exec 3>>out/log; test -e out/new; test -e out/new; echo ready; {AWAY}
+    mv out/log out/log.1; exec 3>>out/log; echo found >out/new; echo changed
+    {AWAY.replace("node1", "node2")}; echo last >&3; cat out/new"""
+    job = start(cached, place, "sh", "-c", script)
+    for node in ("node2", "node1"):
+        job.stdout.readline()
+        cached.migrate("job", node)
+    assert finish(job) == (0, b"found\n", b"")
+    assert [(place / "out" / name).read_text() for name in ("log", "log.1")] == ["last\n", ""]
+
+
+@pytest.mark.parametrize(
+    "script", ["exec 3>log; sleep 600", "while sleep 1; do echo >>log; done"], ids=["open", "shut"]
+)
+def test_a_child_that_could_lose_lines_stays(cached, place, script):
+    job = start(cached, place, "sh", "-c", f"{script} & echo $!; wait")
+    refused = cached.omview("node1", "migrate", f"job/{int(job.stdout.readline())}", "node2")
+    assert refused.returncode
+    assert "over the network" in " ".join(refused.stderr.split())
+    cached.end_jobs()
+    finish(job)
+
+
+def test_make_links_what_other_nodes_have_made(cached, place):
+    (place / "lib").mkdir()
+    rule = "lib/%.o: source\n\tomview run --on node$* -- sh -c 'cat source >$@; uname -n >>$@'\n"
+    (place / "Makefile").write_text(f"all: lib/2.o lib/3.o\n\tcat $^ >$@\n{rule}")
+    for word in ("old", "newer"):
+        shell(cached, place, "node1", f"echo {word} >source; make -sj2 </dev/null")
+        assert (place / "all").read_text().split() == [word, "node2", word, "node3"]
+
+
+BUILDS = {
+    "make -sj2": ("Makefile", "all: lib/a lib/b\n\tcat $^ >$@\nlib/%: source\n\tsh recipe $@ </dev/null\n"),
+    "snakemake -c2 --latency-wait 0": (
+        "Snakefile",
+        'rule all:\n input: "lib/a", "lib/b"\n output: "all"\n shell: "cat {input} >all"\n'
+        'rule one:\n input: "source"\n output: "lib/{name}"\n shell: "sh recipe {output}"\n',
+    ),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("build", BUILDS, ids=lambda line: line.split()[0])
+def test_a_build_whose_recipes_leave_gives_the_files_of_one_machine(cached, place, build):
+    if not shutil.which(build.split()[0]):
+        pytest.skip("make test-kinds installs it")
+    (place / "lib").mkdir()
+    (place / BUILDS[build][0]).write_text(BUILDS[build][1])
+    (place / "recipe").write_text(f"echo recipe $$; {AWAY}; cat source >$1")
+    for word in ("old", "newer"):
+        job = start(cached, place, "sh", "-c", f"echo {word} >source; {build}")
+        pids = (int(line.split()[1]) for line in job.stdout if line.startswith(b"recipe"))
+        for node in ("node2", "node3"):
+            cached.migrate(f"job/{next(pids)}", node)
+        status, _, err = finish(job)
+        assert status == 0, err.decode()
+        assert (place / "all").read_text().split() == [word, word]
