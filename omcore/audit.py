@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from omcore.file_server import deferred
 from omcore.text import clean
 
 AUDIT = "audit.log"
@@ -67,6 +68,10 @@ class Audit:
         line: dict[str, Value] = {"time": round(self._clock(), 3), "event": event}
         line.update((name, clean(value, 400) if isinstance(value, str) else value) for name, value in fields.items())
         data = json.dumps(line).encode() + b"\n"
+        self._write(source, event, data)
+
+    @deferred
+    def _write(self, source: str, event: str, data: bytes) -> None:
         try:
             if event in CHANGES_RIGHTS:
                 self._append(self._path, data, self._max_bytes)

@@ -21,6 +21,7 @@ from omcore import paths, startup
 from omcore.client import SocketClient, connect
 from omcore.config import Config, load_config
 from omcore.errors import ConfigError, EngineUnreachable, OmError
+from omcore.file_server import deferred
 from omcore.linux import procfs, systemd
 from omcore.linux.proc import inside_job
 from omcore.patience import patience
@@ -44,6 +45,7 @@ def log_to(path: Path | None, level: str) -> None:
 
         handler = RotatingFileHandler(path, maxBytes=5_000_000, backupCount=2)
         os.chmod(path, 0o600)
+        handler.handle = deferred(handler.handle)  # type: ignore[method-assign, assignment]
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s"))
     root = logging.getLogger("omcore")
     root.handlers[:] = [handler]

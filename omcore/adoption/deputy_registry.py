@@ -20,6 +20,7 @@ import msgspec
 from omcore.adoption.deputy_program import DEPUTY
 from omcore.checkpoint.preflight import DEPUTY as SMALL
 from omcore.errors import PodError, RemoteProtocolError
+from omcore.file_server import bounded, deferred
 from omcore.handoff.records import FIRST
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
@@ -100,7 +101,7 @@ class DeputyRegistry:
         """The deputy is gone: that is how the job ended, or else somebody killed it, and meant the job."""
         self._unwatch(job)
         self._standing.pop(job, None)
-        (self._jobs.homes_store.directory(job) / ADOPTED).unlink(missing_ok=True)
+        deferred((self._jobs.homes_store.root / job / ADOPTED).unlink)(missing_ok=True)
         home = self._jobs.homes.get(job)
         if home is not None and home.end is None:
             self._context.spawn(self._follow(home))
@@ -190,6 +191,7 @@ class DeputyRegistry:
         self._jobs.homes_store.forget(job)
         log.info("adoption taken back job=%s pid=%d", job[:8], adopted.pid)
 
+    @bounded
     def write(self, job: JobId, adopted: Adopted) -> None:
         """Write it down; raises OSError."""
         replace_file(self._jobs.homes_store.directory(job) / ADOPTED, to_json(adopted))

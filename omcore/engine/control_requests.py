@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from omcore.engine import stalls
 from omcore.errors import Refused
 from omcore.protocol import requests
 from omcore.runtime.context import Context
@@ -29,7 +30,8 @@ class FrontEnds:
         user = channel.share.user if channel.share.limited else None
         with self._context.audit.request(actor, request):
             self._allow(actor, request, channel.confinement.sandbox)
-            await self._context.cpu.run(user, self._answers.to_front_end(caller, request))
+            async with stalls.answering(self._context, request):
+                await self._context.cpu.run(user, self._answers.to_front_end(caller, request))
 
     def _allow(self, actor: Actor, request: Any, sandbox: str) -> None:
         """Whether this user may ask that of a system engine at all; raises `Refused`."""

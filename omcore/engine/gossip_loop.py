@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 
+from omcore.file_server import Stalled
 from omcore.gossip.codec import without_gpus
 from omcore.gossip.look_only import modest
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
@@ -106,5 +107,7 @@ def going_on(what: str) -> Iterator[None]:
     """One round that fails is logged; the next one comes all the same."""
     try:
         yield
+    except Stalled:
+        pass
     except Exception:
         log.exception("%s failed", what)

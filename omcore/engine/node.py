@@ -7,17 +7,19 @@ in `parts.py`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import platform
 import socket
 import time
 from typing import Any
 
-from omcore import __version__
+from omcore import __version__, file_server
 from omcore.audit import Audit
 from omcore.checkpoint.criu import Criu, find_criu
 from omcore.config import Config, open_ports
 from omcore.discovery.map_file import find_map
+from omcore.engine import stalls
 from omcore.engine.assembly import Parts
 from omcore.engine.control_requests import FrontEnds
 from omcore.engine.deputy_server import Deputies
@@ -89,6 +91,7 @@ class Node(Parts):
         self.guard.on_drop = lambda node, why: self.transport.dropped(node, DROPS.get(why, Drop.NOT_ALLOWED))
         self.guard.on_cut = self._cut_off
         self.speed = 1.0  # of a core, as measured
+        self._watching = contextlib.ExitStack()
 
     # -- life
 
@@ -142,6 +145,7 @@ class Node(Parts):
             self.context.spawn(self._await_criu())
         if self.config.metrics:
             self.context.spawn(MetricsServer(self.context, self.news).run())
+        self._watching.enter_context(file_server.watching(stalls.places_on_servers(self.places)))
         log.info("started name=%s number=%d kind=%s", self.info.name, self.info.number, self.kind)
 
     def handlers(self) -> Handlers:
@@ -209,6 +213,7 @@ class Node(Parts):
 
     async def close(self) -> None:
         """Stop: peers see us leave, shims and jobs go on."""
+        self._watching.close()
         await self.control.close()
         await self.deputies.close()
         await self.context.tasks.end()
@@ -331,7 +336,8 @@ class Node(Parts):
             case messages.DeputyBytes():
                 self.jobs.part_runner.doors.tunnels.received(sender, message)
             case _:
-                self.jobs.received(sender, message)
+                with contextlib.suppress(file_server.Stalled):  # its sender repeats it
+                    self.jobs.received(sender, message)
 
     def _unreachable(self, failure: Failure) -> None:
         self.signers.refusing[failure.node] = failure.refused
@@ -368,8 +374,10 @@ class Node(Parts):
         self.greeting.tick(now)
         self.roster_news.tick()
         self.address_lookup.tick(now)
-        self.roster_freshness.tick(now)
-        self.pass_renewal.tick(now)
+        stalls.tick(self.context)
+        if not file_server.stalled():  # these read the cluster key
+            self.roster_freshness.tick(now)
+            self.pass_renewal.tick(now)
         for refusal in self.transport.refusals():
             self.context.audit.refused(refusal.key, refusal.address)
         self.context.audit.dropped(self.guard.dropped)
@@ -418,7 +426,8 @@ class Node(Parts):
 
     async def _answer(self, sender: NodeId, question: Any) -> object:
         with self.context.audit.order(sender, question):
-            return await self.answers.to_node(sender, question)
+            async with stalls.answering(self.context, question):
+                return await self.answers.to_node(sender, question)
 
 
 def own_info(

@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from omcore.file_server import bounded
 from omcore.handoff.records import Epoch
 from omcore.trust.private_files import sync_path
 from omcore.types import JobId
@@ -36,6 +37,7 @@ class Grants:
     def __init__(self, state: Path) -> None:
         self.root = state / "granted"
 
+    @bounded
     def load(self, job: JobId) -> Notes:
         """The epochs of this job that were granted here, and those whose grant is written before the job goes on."""
         lines = self._lines(job)

@@ -5,8 +5,13 @@ from __future__ import annotations
 import errno
 import os
 import threading
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
+from omcore.file_server import bounded, deferred, stalled
+
+T = TypeVar("T")
 _FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
@@ -25,6 +30,11 @@ class HeldFile:
         """The descriptor; a released file is opened again."""
         with self._lock:
             return self._opened()
+
+    @bounded
+    def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call a function whose first argument is the descriptor."""
+        return function(self.fd, *arguments)
 
     def _opened(self) -> int:
         if self._closed:
@@ -48,6 +58,11 @@ class HeldFile:
 
     def release(self) -> None:
         """Give up the descriptor until the next use, unless a sync needs it."""
+        if self._fd >= 0 and not stalled():
+            self._release()
+
+    @deferred
+    def _release(self) -> None:
         with self._lock:
             if self._fd >= 0 and not self._syncs:
                 fd, self._fd = self._fd, -1
@@ -56,4 +71,4 @@ class HeldFile:
     def close(self) -> None:
         """Give it up for good."""
         self._closed = True
-        self.release()
+        self._release()

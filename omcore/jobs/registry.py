@@ -10,6 +10,7 @@ from random import Random
 
 from omcore.checkpoint.criu import Criu
 from omcore.errors import UsageError
+from omcore.file_server import bounded
 from omcore.handoff.records import CopyState
 from omcore.jobs.context import JobContext, JobEvents
 from omcore.jobs.home.home_job import HomeJob
@@ -60,7 +61,7 @@ class Jobs(JobContext):
 
     def is_stored(self, job: JobId) -> bool:
         """Test if this home has anything of a job, even if it cannot read it."""
-        return job in self.homes or (self.homes_store.root / job).exists()
+        return job in self.homes or bounded((self.homes_store.root / job).exists)()
 
     def forget_home(self, home: HomeJob) -> None:
         """Remove a job from its home, with its kept output."""

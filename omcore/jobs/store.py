@@ -19,6 +19,7 @@ import msgspec
 
 from omcore import stored
 from omcore.errors import RemoteProtocolError
+from omcore.file_server import bounded, deferred
 from omcore.files.placement import Places
 from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
 from omcore.handoff.records import NEVER, Epoch, Journal, Record
@@ -98,6 +99,7 @@ def valid_job_id(word: str) -> bool:
 class JournalFile:
     """Two slots in one preallocated file; a torn write leaves the other slot valid (HANDOFF section 3)."""
 
+    @bounded
     def __init__(self, path: Path) -> None:
         fresh = not path.exists()
         self.file = HeldFile(path)
@@ -119,7 +121,7 @@ class JournalFile:
         """One `pwrite` into the slot that is not the last synced one; raises OSError."""
         self._sequence += 1
         slot = encode_slot(self._sequence, pack(journal))
-        if os.pwrite(self.file.fd, slot, self._slots.next_offset()) != len(slot):
+        if self.file.call(os.pwrite, slot, self._slots.next_offset()) != len(slot):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.journal = journal
 
@@ -140,12 +142,14 @@ class HomeStore:
         self.root = state / "jobs"
         self.root.mkdir(mode=0o700, exist_ok=True)
 
+    @bounded
     def directory(self, job: JobId) -> Path:
         """The job's directory, made if it is new."""
         path = self.root / job
         path.mkdir(mode=0o700, exist_ok=True)
         return path
 
+    @bounded
     def save(self, meta: Meta, sync: bool = False) -> None:
         """Write what the job is; wait for the disk with `sync`, and for a job that shall outlive a power failure."""
         replace_file(self.directory(meta.id) / META, stored.encode(meta), sync or meta.checkpoints is not None)
@@ -175,6 +179,7 @@ class HomeStore:
             if meta is not None and meta.id == path.name:
                 yield meta
 
+    @deferred
     def forget(self, job: JobId) -> None:
         """Remove an ended job with its kept output."""
         shutil.rmtree(self.root / job, ignore_errors=True)

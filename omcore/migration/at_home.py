@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import signal_name
-from omcore.jobs.home.terminal import MOST_SIGNALS
+from omcore.jobs.home.stream_files import MOST_SIGNALS
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner

@@ -10,6 +10,7 @@ from pathlib import Path
 from omcore.checkpoint.needs import Needs
 from omcore.config import move_ports
 from omcore.errors import Refused
+from omcore.file_server import bounded, deferred
 from omcore.files.home_mount import LEASE, close_door, hidden, open_door
 from omcore.files.missing import find_lacking
 from omcore.jobs.home.home_job import HomeJob
@@ -68,19 +69,25 @@ class HomeFiles:
     def settle(self, home: HomeJob, dest: NodeId, token: bytes, ok: bool) -> None:
         """After a move: shut what nobody goes through any more."""
         if ok:
-            for lease in self._leases(home.id):
-                if lease.name != f"{LEASE}{token.hex()}":
-                    close_door(lease)
+            self._close_others(home.id, token)
         elif token and not home.moving and home.owner != dest:  # else it may yet come to run there
-            close_door(self._directory(home.id) / f"{LEASE}{token.hex()}")
+            deferred(close_door)(self._directory(home.id) / f"{LEASE}{token.hex()}")
 
+    @deferred
+    def _close_others(self, job: JobId, token: bytes) -> None:
+        for lease in self._leases(job):
+            if lease.name != f"{LEASE}{token.hex()}":
+                close_door(lease)
+
+    @deferred
     def ended(self, job: JobId) -> None:
         """The job has ended."""
         for lease in self._leases(job):
             close_door(lease)
 
     def _directory(self, job: JobId) -> Path:
-        return self._jobs.homes_store.directory(job)
+        return self._jobs.homes_store.root / job
 
+    @bounded
     def _leases(self, job: JobId) -> list[Path]:
         return list(self._directory(job).glob(f"{LEASE}*"))

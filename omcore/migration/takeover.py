@@ -10,6 +10,7 @@ import time
 
 from omcore import faults
 from omcore.errors import PodError, Refused, UsageError
+from omcore.file_server import patiently
 from omcore.handoff.inputs import HomeClaimed, TakeOver
 from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import CopyState, Journal, Record
@@ -129,11 +130,13 @@ class Takeovers:
 
     # -- what the machine asks for
 
+    @patiently()
     def unfinished(self, record: Record) -> Journal | None:
         """A claim that an engine before wrote down, of which the record does not know yet."""
         journal = self._jobs.homes_store.journal(record.job) if may_take(record, self._context.me) else None
         return journal if journal is not None and journal.generation > record.generation else None
 
+    @patiently()
     def claim(self, held: LocalCopy, journal: Journal) -> None:
         """J5: on the disk, with what the job is."""
         old = self._jobs.homes.pop(held.id, None)
@@ -152,7 +155,7 @@ class Takeovers:
                 await asyncio.to_thread(_write, file, journal)
                 faults.point("home.takeover.after_sync")
         except OSError as error:
-            known = self._jobs.homes_store.journal(held.id)
+            known = await asyncio.to_thread(self._jobs.homes_store.journal, held.id)
             nothing = not written and (known is None or known.generation < journal.generation)
             held.feed(HomeClaimed(False, error.strerror or str(error), nothing))
         else:
@@ -168,6 +171,7 @@ class Takeovers:
             meta = replace(meta, uid=account.uid, gid=account.gid)
         return replace(meta, began=held.streams.acked)
 
+    @patiently()
     def failed(self, held: LocalCopy, action: ClaimFailed) -> None:
         """The disk refused."""
         name = self._jobs.records.about(held.id).name or held.id[:8]
@@ -188,6 +192,7 @@ class Takeovers:
         else:
             self._jobs.homes[job] = HomeJob(self._jobs, meta, journal, new=False)
 
+    @patiently()
     def become(self, held: LocalCopy, journal: Journal) -> None:
         """This node is the home now."""
         meta = self._meta(held)

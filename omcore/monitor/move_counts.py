@@ -9,6 +9,7 @@ from collections.abc import Iterable
 import msgspec
 
 from omcore import stored
+from omcore.file_server import deferred
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import replace_file
 from omcore.migration.migrate import Migrator
@@ -69,7 +70,7 @@ class MoveCounts:
             self._count(move)
         self._rows = dict(list(self._rows.items())[-MOST_ROWS:])
         try:
-            replace_file(self._path, stored.encode(Stored(tuple(self._rows.values()))))
+            deferred(replace_file)(self._path, stored.encode(Stored(tuple(self._rows.values()))))
         except OSError as error:
             log.warning("move counts not written error=%s", error)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from omcore import stored
 from omcore.errors import OmError
+from omcore.file_server import Stalled, bounded
 from omcore.jobs.home.doubts import homeless_view
 from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
@@ -178,8 +179,14 @@ class Overview:
             moves=self.moves(now),
             events=self._context.cluster.events(now),
             serial=self._serial,
-            warnings=(*self._context.warnings, *stored.warnings(self._context.paths.state)),
+            warnings=(*self._context.warnings, *self._put_aside()),
         )
+
+    def _put_aside(self) -> tuple[str, ...]:
+        try:
+            return bounded(stored.warnings)(self._context.paths.state)
+        except Stalled:
+            return ()
 
     def nodes(self, jobs: Iterable[JobView] = ()) -> tuple[NodeView, ...]:
         """See `node_views`."""

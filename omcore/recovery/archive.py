@@ -19,6 +19,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import NotTrusted, Refused, RemoteProtocolError
+from omcore.file_server import bounded
 from omcore.linux import syscalls
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Base, Manifest
@@ -69,6 +70,7 @@ def path_of(directory: int) -> Path:
     return Path(f"/proc/self/fd/{directory}")
 
 
+@bounded
 def free_bytes(disk: Path | int) -> int:
     """Return how much checkpoints may take of the disk that has this directory or descriptor."""
     info = os.statvfs(disk)

@@ -16,6 +16,7 @@ from pathlib import Path
 from omcore import faults
 from omcore.config import move_ports
 from omcore.errors import OmError, Refused
+from omcore.file_server import bounded
 from omcore.handoff.records import CopyState, How
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
@@ -228,7 +229,7 @@ class Keeper:
         if len(self.store.of(job)) >= 2 * MOST_KEPT:
             raise Refused(f"{self._context.info.name} keeps too many checkpoints of that job.")
         place = self.store.place(job, serial)
-        place.mkdir(mode=0o700)
+        bounded(place.mkdir)(mode=0o700)
         try:
             yield place
         finally:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from pathlib import Path
 
 import msgspec
 
 from omcore.errors import OmError, PeerUnreachable
+from omcore.file_server import bounded
 from omcore.handoff.records import End, Epoch, How
 from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import TELL_S, HomeJob
@@ -49,6 +51,11 @@ class Ledger(msgspec.Struct, frozen=True):
     restarts: int = 0  # since the last checkpoint
 
 
+@bounded
+def _read(path: Path) -> Ledger:
+    return unpack(path.read_bytes(), Ledger) if path.exists() else Ledger()
+
+
 class Protected:
     """One such job; `taking.py` and `restart.py` act on it, one at a time."""
 
@@ -58,7 +65,7 @@ class Protected:
         self._context = jobs.context
         self._shared = jobs.permissions.system
         self._path = jobs.homes_store.directory(home.id) / LEDGER
-        self.ledger = unpack(self._path.read_bytes(), Ledger) if self._path.exists() else Ledger()
+        self.ledger = _read(self._path)
         self.taking: asyncio.Task[str] | None = None
         self.restarting = False
         self.alone = False  # people were told that no second node could run it

@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import OmError
+from omcore.file_server import bounded, deferred
 from omcore.jobs.store import replace_file
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Base, Manifest, Serial
@@ -80,6 +81,7 @@ class Store:
         """The jobs of which only an expired note is left.  Blocking."""
         return [job for note in self._root.glob(f"*/{NOTE}") if self._is_old(job := JobId(note.parent.name))]
 
+    @deferred
     def forget_if_old(self, job: JobId) -> None:
         """Delete one of those, unless the job was heard of meanwhile."""
         if self._is_old(job):
@@ -93,6 +95,7 @@ class Store:
         except OSError:
             return False
 
+    @bounded
     def note(self, job: JobId) -> Note | None:
         """Raises OSError or OmError where there is one that cannot be read: it may tell of an end."""
         try:
@@ -100,6 +103,7 @@ class Store:
         except FileNotFoundError:
             return None
 
+    @bounded
     def write_note(self, job: JobId, note: Note) -> None:
         """Synced; raises OSError."""
         for directory in (self._root, self._root / job):
@@ -123,8 +127,8 @@ class Store:
         for serial in self.users_of(job, base):
             path = self.place(job, serial) / files_of(self.of(job)[serial].manifest)[-1]
             with contextlib.suppress(OSError):
-                if path.stat().st_size == base.size_bytes:
-                    os.link(path, place / BASE)
+                if bounded(path.stat)().st_size == base.size_bytes:
+                    bounded(os.link)(path, place / BASE)
                     return True
         return False
 
@@ -165,7 +169,7 @@ class Store:
         self.of(job).pop(serial, None)
         if not self.of(job):
             self.entries.pop(job, None)
-        (self.place(job, serial) / ENTRY).unlink(missing_ok=True)
+        deferred((self.place(job, serial) / ENTRY).unlink)(missing_ok=True)
         return self.place(job, serial)
 
 
@@ -174,6 +178,7 @@ def files_of(manifest: Manifest) -> tuple[str, ...]:
     return (ARCHIVE, BASE) if manifest.base else (ARCHIVE,)
 
 
+@bounded
 def open_archives(place: Path, manifest: Manifest, new: bool = False) -> list[int]:
     """Return descriptors of them, for a user who may not look into the store; `new` creates the first."""
     found = []
@@ -186,6 +191,7 @@ def open_archives(place: Path, manifest: Manifest, new: bool = False) -> list[in
     return found
 
 
+@bounded
 def write_synced(path: Path, data: bytes) -> None:
     """Replace a private file so that it outlives a power failure; raises OSError."""
     replace_file(path, data, sync=True)

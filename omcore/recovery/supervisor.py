@@ -8,6 +8,7 @@ import logging
 from collections import Counter
 
 from omcore.errors import OmError, PeerUnreachable
+from omcore.file_server import Stalled
 from omcore.handoff.records import How
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
@@ -68,6 +69,8 @@ class Supervisor:
             return None
         try:
             return Protected(self._jobs, home, home.meta.checkpoints)
+        except Stalled:
+            return None  # until the next tick
         except (OSError, OmError) as error:
             home.note = f"the list of its checkpoints cannot be read: {error}"
             return None

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.file_server import deferred
 from omcore.language.node_names import usable_name
 from omcore.language.node_settings import checked as settings_within
 from omcore.linux.firewall import FIREWALLS, PORTS, firewall_here, opening
@@ -117,7 +118,7 @@ class Cluster:
         self.infos[node] = replace(old, addresses=good[:MAX_ADDRESSES])
         self.on_address(node)
         with contextlib.suppress(OSError):
-            save_known(self._state, self.infos.values())
+            deferred(save_known)(self._state, tuple(self.infos.values()))
 
     def update_me(self, me: NodeInfo) -> None:
         """Set this node's own info."""
@@ -139,7 +140,7 @@ class Cluster:
         if info.addresses != old.addresses:
             self.on_address(info.id)
         with contextlib.suppress(OSError):
-            save_known(self._state, self.infos.values())
+            deferred(save_known)(self._state, tuple(self.infos.values()))
         if old.serial == 0:
             self.event("joined", self.name(info.id), f"number {info.number}, omview {info.version}")
         if info.proto != old.proto and (text := self.other_version(info.id)):

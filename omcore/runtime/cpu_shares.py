@@ -30,7 +30,7 @@ BURST_S = 0.25
 TIDY_S = 5.0
 USER_THREADS = 8
 LASTING_THREADS, COMMON_THREADS = 8, 2048
-"""For work on jobs; all but the lasting ones end with it.  Each may wait for a step that a user has stopped."""
+"""For work on jobs; all but the lasting ones end with it.  Each may wait for a stopped step or a file server."""
 
 
 class CpuShare:
@@ -119,8 +119,7 @@ class CpuShares(ThreadPoolExecutor):
         self._divided = divided
         self._shares: dict[int, CpuShare] = defaultdict(lambda: CpuShare(self._worked_for))
         self._last: tuple[object, float] = None, 0.0  # for whom the engine has worked, and since when
-        if divided:
-            asyncio.get_running_loop().set_default_executor(self)
+        asyncio.get_running_loop().set_default_executor(self)
 
     def _worked_for(self, share: object) -> bool:
         """Note for whom the engine works; True if he has it to himself."""

@@ -7,12 +7,13 @@ A file of its own, rewritten as each job leaves: the engine, or the whole machin
 from __future__ import annotations
 
 import logging
-import os
 from pathlib import Path
 
 import msgspec
 
 from omcore import stored
+from omcore.file_server import deferred
+from omcore.jobs.store import replace_file
 from omcore.types import Actor, JobId, NodeId
 
 log = logging.getLogger(__name__)
@@ -79,10 +80,8 @@ class Departed:
 
     def write(self) -> None:
         """Keep it; a full disk keeps no job from leaving."""
-        temporary = self._path.with_suffix(".new")
         written = Written(tuple(self.jobs.values()), self.what, self.until, self.stayed, tuple(self.sent.values()))
         try:
-            temporary.write_bytes(stored.encode(written))
-            os.replace(temporary, self._path)
+            deferred(replace_file)(self._path, stored.encode(written))
         except OSError as error:
             log.error("drained jobs not written down path=%s error=%s", self._path, error)

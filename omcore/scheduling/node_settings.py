@@ -7,12 +7,13 @@ heed what it told them last; where they have not heard yet, its own refusal deci
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Callable
 
 from omcore import stored
 from omcore.errors import Refused, UsageError
+from omcore.file_server import deferred
+from omcore.jobs.store import replace_file
 from omcore.language.node_settings import changed, checked
 from omcore.membership.greeting import Greeting
 from omcore.protocol import messages, requests
@@ -125,10 +126,8 @@ class NodeSettingsStore:
 
     def _write(self, settings: NodeSettings) -> None:
         path = self._context.paths.state / FILE
-        temporary = path.with_suffix(".new")
         try:
-            temporary.write_bytes(stored.encode(settings))
-            os.replace(temporary, path)
+            deferred(replace_file)(path, stored.encode(settings))
         except OSError as error:
             text = f"That cannot be written down in {path.parent}: {error.strerror}."
             raise UsageError(text, "Is the disk full, or not yours?") from error

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import math
 import os
 import signal
 import socket
@@ -18,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from omcore import faults
+from omcore import faults, file_server
 from omcore.errors import PeerUnreachable, TransportError
 from omcore.types import Account
 
@@ -135,6 +136,7 @@ class ForkServer:
             return ours
 
     async def _start(self) -> None:
+        await file_server.answers(math.inf)  # a new process closes our files, and the loop would wait for that
         self._close()
         ours, theirs = socket.socketpair()
         with theirs:

@@ -9,6 +9,7 @@ import stat
 from pathlib import Path
 
 from omcore.errors import NotTrusted
+from omcore.file_server import bounded
 
 
 def _owner_problem(path: Path, info: os.stat_result, mode: str) -> NotTrusted | None:
@@ -44,6 +45,7 @@ def private_directory(path: Path) -> Path:
     return path
 
 
+@bounded
 def read_private(path: Path, max_bytes: int) -> bytes:
     """The content of a file that is ours, 0600, regular and at most `max_bytes` long.
 
@@ -95,6 +97,7 @@ def sync_path(path: Path) -> None:
         os.close(fd)
 
 
+@bounded
 def replace_private(path: Path, data: bytes) -> None:
     """Write `data` to `path` (0600) so that a crash leaves the old content or the new one, whole."""
     temporary = _write_new(path, data)

@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import NotTrusted
+from omcore.file_server import bounded
 from omcore.trust.invites import Invites
 from omcore.trust.keys import (
     ClusterKey,
@@ -39,6 +40,7 @@ class State(msgspec.Struct):
         """The name of this node: its first key in this cluster, not always its present one."""
         return self.roster.name(self.key.id)
 
+    @bounded
     def cluster_key(self) -> ClusterKey | None:
         """Read the cluster key, each time anew so that it does not stay in memory; None if this is no keyholder."""
         key = load_cluster_key(self.directory)

@@ -9,6 +9,7 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Protocol
 
+from omcore.file_server import bounded, deferred
 from omcore.handoff import outputs
 from omcore.handoff.home import Home
 from omcore.handoff.home_state import HomeState
@@ -163,7 +164,7 @@ class HomeBook(ABC):
         """Write down what people are shown of it; a full disk must not hold up what the journal has decided."""
         self.meta = meta
         try:
-            self._jobs.homes_store.save(meta)
+            deferred(self._jobs.homes_store.save)(meta)
         except OSError as error:
             log.warning("not written down job=%s error=%s", self.id[:8], error)
 
@@ -171,8 +172,9 @@ class HomeBook(ABC):
 
     def parking_place(self, epoch: Epoch) -> Path:
         """Where the images of one move lie on this disk, if they are parked."""
-        return self._jobs.homes_store.directory(self.id) / f"{PARKED}{epoch.generation}.{epoch.number}"
+        return self._jobs.homes_store.root / self.id / f"{PARKED}{epoch.generation}.{epoch.number}"
 
+    @bounded
     def _find_parked(self) -> Epoch | None:
         places = self._jobs.homes_store.directory(self.id).glob(f"{PARKED}*")
         numbers = (path.name.removeprefix(PARKED).split(".") for path in places if path.suffix != NEW)
@@ -181,7 +183,7 @@ class HomeBook(ABC):
     def unpark(self) -> None:
         """The job runs, has ended, or is given up: its parked images go."""
         if self.parked is not None:
-            self.parking_place(self.parked).unlink(missing_ok=True)
+            deferred(self.parking_place(self.parked).unlink)(missing_ok=True)
             self.parked = None
 
     @property

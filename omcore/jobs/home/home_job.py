@@ -11,6 +11,7 @@ from typing import Any
 
 from omcore import faults
 from omcore.errors import MigrationError, Refused
+from omcore.file_server import Stalled
 from omcore.handoff import inputs, outputs
 from omcore.handoff.home_end import ITS_NODE
 from omcore.handoff.home_move import can_cancel
@@ -75,7 +76,7 @@ class HomeJob(HomeBook):
         """Give the machine an input and carry out what it says, in order."""
         self._driver.feed(item)
 
-    def _act(self, action: outputs.Output) -> None:
+    def _act(self, action: outputs.Output) -> bool:
         match action:
             case outputs.Send():
                 faults.sending("home", action.message)
@@ -83,7 +84,7 @@ class HomeJob(HomeBook):
             case outputs.WriteJournal():
                 # While a move is open nothing typed is forgotten: a person may still go back to the source's copy.
                 self.terminal.moving = action.journal.move is not None
-                self._write(action)
+                return self._write(action)
             case outputs.OwnerIs():
                 self.owner_is(action.owner, action.epoch)
             case outputs.Progress():
@@ -106,6 +107,7 @@ class HomeJob(HomeBook):
                 log.debug("dropped job=%s kind=%s reason=%s", self.id[:8], action.kind, action.reason)
             case _:
                 log.error("home machine asked for %s", type(action).__name__)
+        return True
 
     # -- doubt
 
@@ -177,19 +179,22 @@ class HomeJob(HomeBook):
         self.machine.become(HomeState.OPENING)
         self.feed(inputs.Opened(journal, True))
 
-    def _write(self, action: outputs.WriteJournal) -> None:
+    def _write(self, action: outputs.WriteJournal) -> bool:
         try:
             if not action.sync:
                 faults.noting(action.journal)
             self._file.write(action.journal)
+        except Stalled:
+            return False  # the driver tries again
         except OSError as error:
             if action.sync:
                 asyncio.get_running_loop().call_soon(
                     self.feed, inputs.JournalSynced(action.sequence, False, str(error))
                 )
-            return
+            return True
         if action.sync:
             self.context.spawn(self._sync(action.sequence))
+        return True
 
     async def _sync(self, sequence: int) -> None:
         try:
@@ -367,6 +372,7 @@ class HomeJob(HomeBook):
         """Once a second: repeat what the owner has not taken, ask an owner that says nothing."""
         self._say_waiting(now)
         self.hearing.tick()
+        self.terminal.feed_all()
         if self.end is None and not self.moving and not self.launching:
             self.streams.tick(now)
         self.release_files()

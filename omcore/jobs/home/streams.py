@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
+from omcore.file_server import Stalled, stalled
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
 from omcore.jobs.home.book import HomeBook
@@ -31,6 +32,7 @@ from omcore.types import NodeId, replace
 SYNC_S = 0.2
 """Least pause between two syncs of a log that nobody reads; what the disk does not have yet is not acknowledged."""
 FAILED_S = 1.0
+STALLED = f"its output waits: {Stalled().strerror}"
 ASK_OWNER_S = 10.0
 """How often a remote owner that said nothing is asked whether it still has the job."""
 ASKS_HERE_PER_S = 8
@@ -79,6 +81,8 @@ class HomeStreams:
         except OSError as error:  # disk full: nothing is acknowledged, so the job waits and loses nothing
             self._waits(error)
             return
+        if self._home.note == STALLED and not stalled():
+            self._home.note = ""
         if message.stream in self.closed:  # the owner has not heard of it: lost, or said while the job moved
             self.tell_owner(StreamClose(self._home.id, message.stream))
         self._check_output()

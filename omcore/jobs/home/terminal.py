@@ -15,15 +15,14 @@ restarts or a terminal reconnects:
 from __future__ import annotations
 
 import contextlib
-import ctypes
-import os
 import signal
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from omcore.jobs.held_file import HeldFile
+from omcore.file_server import Stalled
+from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile, SignalFile
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.frames import STREAMS
@@ -31,92 +30,8 @@ from omcore.protocol.frames import STREAMS
 WINDOW = 256 * 1024
 """Bytes of a stream that may be under way between two parties."""
 
-MOST_SIGNALS = 256
-"""Signals that may wait for the owner."""
-
 MOST_LOST = 1 << 30
 """More than a machine's page cache holds back of one file when it goes down."""
-
-_PUNCH_HOLE_KEEP_SIZE = 0x03
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-class LogFile:
-    """One output stream on disk: file offset = stream offset; the oldest part is freed as a hole."""
-
-    def __init__(self, path: Path, keep_bytes: int, floor: int = 0) -> None:
-        """`floor`: nothing before it was ever here; a file that ends before it goes on there.  Raises OSError."""
-        self.file = HeldFile(path)
-        self._keep = keep_bytes
-        self.end = os.fstat(self.file.fd).st_size
-        data_start = 0
-        with contextlib.suppress(OSError):
-            data_start = os.lseek(self.file.fd, 0, os.SEEK_DATA) if self.end else 0
-        self.floor = min(max(data_start, floor), self.end)
-        if floor > self.end:
-            self.skip(floor)
-
-    def append(self, data: bytes | memoryview) -> None:
-        """Write at the end; raises OSError (disk full) with nothing counted that was not written."""
-        view = memoryview(data)
-        while view:
-            done = os.pwrite(self.file.fd, view, self.end)
-            self.end += done
-            view = view[done:]
-
-    def skip(self, offset: int) -> None:
-        """Go on at a later offset; what would be between is nowhere.  Raises OSError."""
-        os.ftruncate(self.file.fd, offset)
-        self.end = self.floor = offset
-
-    def rewind(self, offset: int) -> None:
-        """Forget what is after an earlier offset: it is written again.  Raises OSError."""
-        os.ftruncate(self.file.fd, offset)
-        os.fsync(self.file.fd)
-        self.end, self.floor = offset, min(self.floor, offset)
-
-    def read(self, offset: int, size: int) -> bytes:
-        """At most `size` bytes from `offset` on."""
-        return os.pread(self.file.fd, max(0, min(size, self.end - offset)), offset)
-
-    def trim(self, before: int) -> None:
-        """Free what is older than the kept amount and before `before`, in steps of a quarter of it."""
-        limit = min(before, self.end - self._keep) & ~0xFFFF
-        if limit - self.floor < self._keep // 4:
-            return
-        length = ctypes.c_long(limit)
-        if _libc.fallocate(self.file.fd, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), length) == 0:
-            self.floor = limit
-
-    def sync(self) -> None:
-        """Wait until the disk has it (in a thread); raises OSError when that is not certain."""
-        self.file.sync()
-
-    def close(self) -> None:
-        """Close the file; it stays on disk."""
-        self.file.close()
-
-
-class SignalFile:
-    """Signals that the owner has not taken: (number, signal) each, number 0 while it is not known what comes next."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-
-    def load(self) -> list[tuple[int, int]]:
-        """What an engine before left; nothing where that makes no sense."""
-        try:
-            words = [line.split() for line in self._path.read_text("ascii").splitlines()[:MOST_SIGNALS]]
-            found = [(int(seq), int(signum)) for seq, signum in words]
-        except (OSError, ValueError):
-            return []
-        return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and 1 <= signum <= 64]
-
-    def save(self, signals: Iterable[tuple[int, int]]) -> None:
-        """Write them; no sync, for what is meant is the death of an engine.  Raises OSError."""
-        temporary = self._path.with_name(self._path.name + ".new")
-        temporary.write_text("".join(f"{seq} {signum}\n" for seq, signum in signals), "ascii")
-        os.replace(temporary, self._path)
 
 
 class Viewer(Protocol):
@@ -231,10 +146,19 @@ class Terminal:
             seat.sent[stream] = end
             seat.consumed[stream] = min(seat.consumed[stream], end)
 
+    def feed_all(self) -> None:
+        """Send deputies what could not be read while the file server stalled."""
+        for seat in self._seats.values():
+            for stream in STREAMS:
+                self._feed(seat, stream)
+
     def _feed(self, seat: _Seat, stream: str) -> None:
         log = self.logs[stream]
         while seat.sent[stream] < log.end and seat.sent[stream] - seat.consumed[stream] < WINDOW:
-            data = log.read(seat.sent[stream], CHUNK)
+            try:
+                data = log.read(seat.sent[stream], CHUNK)
+            except Stalled:
+                return  # until `feed_all`
             seat.viewer.write(requests.Output(stream, seat.sent[stream], data))
             seat.sent[stream] += len(data)
 

@@ -1,0 +1,155 @@
+"""Keeps the event loop from hanging with the file server that has the engine's state or code.
+
+While `watching`, one thread does the loop's file work, in order, and the loop waits at most `WAIT_S` for it.  After
+that, and until the server has answered, `bounded` work fails at once as on a full disk, and `deferred` work is queued.
+Work that has timed out may still take effect, like a write whose sync has failed; so it must change only files.
+
+In other threads, and where all is on local disks, the work is simply called.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import functools
+import os
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from typing import Any, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+WAIT_S = 2.0
+ASK_S = 5.0
+MOST_DEFERRED = 20_000
+
+
+class Stalled(OSError):
+    """The file server does not answer."""
+
+    def __init__(self) -> None:
+        super().__init__(errno.ETIMEDOUT, "the file server does not answer")
+
+
+class _Worker:
+    def __init__(self, places: Sequence[str]) -> None:
+        self.places = places
+        self.queue: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
+        self.last: Future[Any] = Future()
+        self.last.set_result(None)
+        self.began = 0.0  # when the thread last went from idle to busy
+        threading.Thread(target=self._run, name="file server", daemon=True).start()
+
+    @property
+    def left_s(self) -> float:
+        """How long the loop may still wait."""
+        return WAIT_S if self.last.done() else max(0.0, self.began + WAIT_S - time.monotonic())
+
+    def submit(self, work: Callable[[], T]) -> Future[T]:
+        if self.last.done():
+            self.began = time.monotonic()
+        self.last = Future()
+        self.queue.put((work, self.last))
+        return self.last
+
+    def ask(self) -> Future[Any]:
+        """Send a question that no cache answers, unless something is under way already."""
+        return self.submit(lambda: list(map(os.statvfs, self.places))) if self.last.done() else self.last
+
+    def _run(self) -> None:
+        for work, result in iter(self.queue.get, None):
+            try:
+                result.set_result(work())
+            except Exception as error:
+                result.set_exception(error)
+            del work, result  # it may be a key
+
+
+class _Local(threading.local):
+    worker: _Worker | None = None
+
+
+_local = _Local()
+
+
+@contextlib.contextmanager
+def watching(places: Sequence[str]) -> Iterator[None]:
+    """Protect this thread from the servers of these directories.  The end waits for what was deferred."""
+    if not places:
+        yield
+        return
+    worker = _local.worker = _Worker(places)
+    try:
+        yield
+    finally:
+        _local.worker = None
+        worker.queue.put(None)
+        wait([worker.last])
+
+
+def stalled() -> bool:
+    """Test if the server owes an answer."""
+    return _local.worker is not None and not _local.worker.left_s
+
+
+def tick() -> None:
+    """Ask the server now and then, so that a stall is usually known before the loop needs a file."""
+    if (worker := _local.worker) and time.monotonic() - worker.began > ASK_S:
+        worker.ask()
+
+
+async def answers(within_s: float) -> None:
+    """Return when the server has just answered; raises `Stalled`."""
+    until, pause = time.monotonic() + within_s, 0.001
+    asked = _local.worker.ask() if _local.worker else None
+    while asked is not None and (not asked.done() or stalled()):
+        if time.monotonic() > until:
+            raise Stalled
+        await asyncio.sleep(pause := min(2 * pause, 0.5))
+
+
+def bounded(work: Callable[P, T]) -> Callable[P, T]:
+    """Make file work raise `Stalled` instead of hanging."""
+
+    @functools.wraps(work)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        if (worker := _local.worker) is None:
+            return work(*args, **kwargs)
+        if wait([worker.last], worker.left_s).done:
+            result = worker.submit(lambda: work(*args, **kwargs))
+            if wait([result], WAIT_S).done:
+                return result.result()
+        raise Stalled
+
+    return call
+
+
+def deferred(work: Callable[P, object]) -> Callable[P, None]:
+    """Make file work happen later instead of hanging.  Its error is then lost, so the caller must not depend on it."""
+
+    @functools.wraps(work)
+    def call(*args: P.args, **kwargs: P.kwargs) -> None:
+        if (worker := _local.worker) is None:
+            work(*args, **kwargs)
+        elif worker.queue.qsize() < MOST_DEFERRED:
+            result = worker.submit(lambda: work(*args, **kwargs))
+            if wait([result], worker.left_s).done:
+                result.result()
+
+    return call
+
+
+@contextlib.contextmanager
+def patiently() -> Iterator[None]:
+    """Let a rare step hang with the server, because to fail halfway would be worse.  It must not await."""
+    worker, _local.worker = _local.worker, None
+    try:
+        wait([worker.last] if worker else [])
+        yield
+    finally:
+        _local.worker = worker

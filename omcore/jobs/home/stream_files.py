@@ -1,0 +1,101 @@
+"""The files in which a job's home keeps its output, and the signals that it must still get."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+from omcore.file_server import Stalled, bounded, deferred, patiently
+from omcore.jobs.held_file import HeldFile
+
+MOST_SIGNALS = 256
+"""Signals that may wait for the owner."""
+
+_PUNCH_HOLE_KEEP_SIZE = 0x03
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class LogFile:
+    """One output stream on disk: file offset = stream offset; the oldest part is freed as a hole."""
+
+    @bounded
+    def __init__(self, path: Path, keep_bytes: int, floor: int = 0) -> None:
+        """`floor`: nothing before it was ever here; a file that ends before it goes on there.  Raises OSError."""
+        self.file = HeldFile(path)
+        self._keep = keep_bytes
+        self.end = os.fstat(self.file.fd).st_size
+        data_start = 0
+        with contextlib.suppress(OSError):
+            data_start = os.lseek(self.file.fd, 0, os.SEEK_DATA) if self.end else 0
+        self.floor = min(max(data_start, floor), self.end)
+        if floor > self.end:
+            self.skip(floor)
+
+    def append(self, data: bytes | memoryview) -> None:
+        """Write at the end; raises OSError (disk full) with nothing counted that was not written."""
+        view = memoryview(data)
+        while view:
+            done = self.file.call(os.pwrite, view, self.end)
+            self.end += done
+            view = view[done:]
+
+    def skip(self, offset: int) -> None:
+        """Go on at a later offset; what would be between is nowhere.  Raises OSError."""
+        self.file.call(os.ftruncate, offset)
+        self.end = self.floor = offset
+
+    @patiently()
+    def rewind(self, offset: int) -> None:
+        """Forget what is after an earlier offset: it is written again.  Raises OSError."""
+        self.file.call(os.ftruncate, offset)
+        self.file.call(os.fsync)
+        self.end, self.floor = offset, min(self.floor, offset)
+
+    def read(self, offset: int, size: int) -> bytes:
+        """At most `size` bytes from `offset` on."""
+        return self.file.call(os.pread, max(0, min(size, self.end - offset)), offset)
+
+    def trim(self, before: int) -> None:
+        """Free what is older than the kept amount and before `before`, in steps of a quarter of it."""
+        limit = min(before, self.end - self._keep) & ~0xFFFF
+        if limit - self.floor < self._keep // 4:
+            return
+        with contextlib.suppress(Stalled):  # the hole may still come, and must not be read as output
+            if self.file.call(_libc.fallocate, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), ctypes.c_long(limit)):
+                return
+        self.floor = limit
+
+    def sync(self) -> None:
+        """Wait until the disk has it (in a thread); raises OSError when that is not certain."""
+        self.file.sync()
+
+    def close(self) -> None:
+        """Close the file; it stays on disk."""
+        self.file.close()
+
+
+class SignalFile:
+    """Signals that the owner has not taken: (number, signal) each, number 0 while it is not known what comes next."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    @bounded
+    def load(self) -> list[tuple[int, int]]:
+        """What an engine before left; nothing where that makes no sense."""
+        try:
+            words = [line.split() for line in self._path.read_text("ascii").splitlines()[:MOST_SIGNALS]]
+            found = [(int(seq), int(signum)) for seq, signum in words]
+        except (OSError, ValueError):
+            return []
+        return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and 1 <= signum <= 64]
+
+    @deferred
+    def save(self, signals: Iterable[tuple[int, int]]) -> None:
+        """Write them; no sync, for what is meant is the death of an engine.  Raises OSError."""
+        temporary = self._path.with_name(self._path.name + ".new")
+        temporary.write_text("".join(f"{seq} {signum}\n" for seq, signum in signals), "ascii")
+        os.replace(temporary, self._path)
