@@ -15,11 +15,17 @@ import sys
 import time
 from collections.abc import Callable
 
-from tools.machines import nfs_scenes, qemu, scenes, service_scenes
+from tools.machines import directory_scenes, nfs_scenes, qemu, scenes, service_scenes
 from tools.machines.ahead_scene import ahead
 
 Scene = Callable[[qemu.Machine, qemu.Machine], None]
-SCENES: tuple[Scene, ...] = (*scenes.SCENES, ahead, *service_scenes.SCENES, *nfs_scenes.SCENES)
+SCENES: tuple[Scene, ...] = (
+    *scenes.SCENES,
+    ahead,
+    *service_scenes.SCENES,
+    *nfs_scenes.SCENES,
+    *directory_scenes.SCENES,
+)
 
 
 def main(words: list[str]) -> int:

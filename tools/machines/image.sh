@@ -6,7 +6,7 @@ suite=$1
 folder=$2
 packages=(systemd-sysv udev dbus dbus-user-session libpam-systemd openssh-server sudo python3 python3-venv iproute2
     iputils-ping nftables firewalld ufw apparmor nodejs sshfs procps less kmod initramfs-tools linux-image-amd64
-    nfs-kernel-server autofs make)
+    nfs-kernel-server autofs make slapd nslcd libnss-ldapd nscd sssd-ldap libnss-sss)
 
 # mmdebstrap calls this script again, with the name of one of these functions and the root of the new system.
 before_packages() { # each boot unpacks the initrd, so it holds nothing but what finds the disk
@@ -27,8 +27,9 @@ after_packages() { # two users, ana and root, who reach themselves and root on e
     chroot "$root" useradd --create-home --key HOME_MODE=0700 --shell /bin/bash --groups sudo ana
     echo 'ana ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/ana"
     chroot "$root" systemctl --quiet enable systemd-networkd
-    chroot "$root" systemctl --quiet disable firewalld nftables systemd-networkd-wait-online \
+    chroot "$root" systemctl --quiet disable firewalld nftables systemd-networkd-wait-online slapd nslcd nscd sssd \
         {apt-daily,apt-daily-upgrade,dpkg-db-backup,e2scrub_all,fstrim}.timer
+    rm -f "$root"/etc/systemd/system/sssd.service.wants/*
     { echo 127.0.0.1 localhost; printf '10.99.0.%d m%d\n' {1,1,2,2,3,3,4,4}; } >"$root/etc/hosts"
     for home in /root /home/ana; do
         install -d -m 700 "$root$home/.ssh"

@@ -100,6 +100,18 @@ def restarted() -> None:
         time.sleep(0.5)
 
 
+def appends() -> None:
+    """Adds a line to its log when it finds the file "write", and checks the log when it finds "end"."""
+    log = os.open("log", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+    for said, awaited in (("ready", "write"), ("written", "end")):
+        os.write(log, f"{said}\n".encode())
+        os.fsync(log)
+        print(said, flush=True)
+        while awaited not in os.listdir():
+            time.sleep(0.5)
+    assert Path("log").read_text() == "ready\nwritten\n"
+
+
 if __name__ == "__main__":
-    {one.__name__: one for one in (whole, parent, restarted)}[sys.argv[1]]()
+    {one.__name__: one for one in (whole, parent, restarted, appends)}[sys.argv[1]]()
     print("right")

@@ -7,17 +7,17 @@ from pathlib import Path
 
 from tools.machines.installed import install
 from tools.machines.qemu import Machine
-from tools.machines.scenes import OMVIEW, Cluster, until
+from tools.machines.scenes import OMVIEW, Cluster, goes_on, until
 
 FOLDER = "/opt/omview-bea"
 PROGRAM = f"{FOLDER}/bin/omview"
 JOBS = Path(__file__).with_name("nfs_jobs.py")
 ACCOUNT = "id bea || useradd --no-log-init --uid 250001 --home /nfs/home/bea --shell /bin/bash bea"
 SERVE = """set -e
-mkdir -p /srv/{3,4.2,auto,home/bea/.local/share/omview}
+mkdir -p /srv/{3,4.2,own,auto,home/bea/.local/share/omview}
 cp -a /home/ana/.ssh /srv/home/bea; cp -a /var/cache/omview/criu /srv/home/bea/.local/share/omview
-chown -R bea: /srv/{3,4.2,auto,home/bea}; echo late >/srv/auto/file
-printf '/srv/%s 10.99.0.0/24(rw,sync,root_squash,no_subtree_check)\\n' 3 4.2 auto home >/etc/exports
+chown -R bea: /srv/{3,4.2,own,auto,home/bea}; echo late >/srv/auto/file
+printf '/srv/%s 10.99.0.0/24(rw,sync,root_squash,no_subtree_check)\\n' 3 4.2 own auto home >/etc/exports
 systemctl start nfs-server; exportfs -r; echo Y >/proc/fs/nfsd/v4_end_grace || true
 """
 # An emulated move can outlast the usual minute for which a client trusts its cache.
@@ -26,15 +26,20 @@ mkdir -p /nfs/{3,4.2,home}; mountpoint -q /nfs/home || mount m1:/srv/home /nfs/h
 for v in 3 4.2; do mountpoint -q /nfs/$v || mount -o vers=$v,actimeo=900,nosharecache m1:/srv/$v /nfs/$v; done
 echo '/auto /etc/auto.lab' >/etc/auto.master; echo 'data m1:/srv/auto' >/etc/auto.lab; systemctl restart autofs
 loginctl enable-linger bea
+mkdir -p /srv/own; [ $(uname -n) = m1 ] || mountpoint -q /srv/own || mount -o actimeo=900,nosharecache {m1:,}/srv/own
 """
+STALL = """nft 'add table inet stall; add chain inet stall in { type filter hook input priority 0; }'
+nft add rule inet stall in tcp dport 2049 drop"""
+STALL_S = 90.0
 
 
 class Work(Cluster):
-    """bea's commands in a new directory on one version of NFS; its name is that of her job."""
+    """bea's commands in a new directory on one version of NFS, or on m1's "own" disk; its name is that of her job."""
 
     def __init__(self, first: Machine, second: Machine, version: str) -> None:
         self.name = f"job{time.time_ns() // 10**6 % 10**8}"
-        self.place, self.at_server = f"/nfs/{version}/{self.name}", f"/srv/{version}/{self.name}"
+        self.at_server = f"/srv/{version}/{self.name}"
+        self.place = self.at_server if version == "own" else f"/nfs/{version}/{self.name}"
         second.tries(f"test -e {self.place}; test -e {self.place}", "bea")  # its cache now says that there is none
         first.run(f"mkdir {self.place}", "bea")
         super().__init__(first, second, f"cd {self.place} && {PROGRAM}", "bea")
@@ -115,6 +120,11 @@ def deleted(first: Machine, second: Machine) -> None:
     first.run(f"touch {bea.place}/close", "bea")
     bea.hear("closed")
     assert (found := bea.names()) == ["close"], found
+    _restore_on_first(bea)
+
+
+def _restore_on_first(bea: Work) -> None:
+    first, second = bea.first, bea.second
     second.cut()
     first.run(f"touch {bea.place}/end", "bea")
     try:
@@ -138,4 +148,43 @@ def automount(first: Machine, second: Machine) -> None:
     bea.hear("right")
 
 
-SCENES = (nfs, names, results, automount, deleted)
+def server(first: Machine, second: Machine) -> None:
+    """m1 uses as a local disk what it serves to m2: a part's files show at once, and checkpoints are good on both"""
+    bea = Work(first, second, "own")
+    bea.say(f"migrate {bea.name}/{bea.start('parent', '--on m2').split()[-1]} m1")
+    bea.hear("right")
+    bea = Work(first, second, "own")
+    bea.start("appends", "--checkpoint 1h")
+    assert "kept on m1, m2" in (said := bea.say(f"checkpoint {bea.name}")), said
+    bea.say(f"migrate {bea.name} m2")
+    bea.say(f"checkpoint {bea.name}")
+    first.run(f"touch {bea.place}/write", "bea")
+    bea.hear("written")
+    _restore_on_first(bea)
+
+
+def stall(first: Machine, second: Machine) -> None:
+    """the server is silent for 90 s: both engines answer, neither is called lost, and a job's output is whole"""
+    outlast_stall(Cluster(first, second, PROGRAM, "bea"), "bea")
+
+
+def outlast_stall(user: Cluster, name: str) -> None:
+    """Stall the server under a job.  Root asks for the user meanwhile, because a login would wait for the home."""
+    env = f"HOME=/none XDG_RUNTIME_DIR=/run/user/$(id -u {name})"
+    ask = f"cd /; timeout 60 setpriv --reuid {name} env {env} {PROGRAM} nodes --json"
+    user.say("run --detach --on m2 --name stalled -- bash -c 'cd /; while sleep 1; do echo $((++n)); done'")
+    goes_on("it", lambda: user.counted("stalled"))
+    user.first.run(STALL, "root")
+    try:
+        last = time.monotonic() + STALL_S
+        while time.monotonic() < last:
+            for machine in (user.first, user.second):
+                assert '"lost"' not in (said := machine.run(ask, "root")), said
+    finally:
+        user.first.run("nft delete table inet stall", "root")
+    until("its output comes", lambda: str(int(STALL_S)) in user.tries("logs stalled")[1].split())
+    user.hop("stalled", user.first)
+    user.say("kill stalled")
+
+
+SCENES = (nfs, names, results, automount, stall, deleted, server)

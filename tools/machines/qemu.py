@@ -160,7 +160,8 @@ class Machine:
 
 def up(count: int) -> list[Machine]:
     """Machines 1 to `count`, started where they do not run yet, and ready."""
-    if not (PLACE / SUITE / "disk").exists():
+    disk = PLACE / SUITE / "disk"
+    if not disk.exists() or disk.stat().st_mtime < (HERE / "image.sh").stat().st_mtime:
         _build()
     cable = PLACE / "running/cable"
     if not _lives(cable.with_suffix(".pid")):
