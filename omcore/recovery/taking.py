@@ -8,6 +8,7 @@ import time
 
 from omcore import faults
 from omcore.errors import OmError, PeerUnreachable, Refused
+from omcore.file_server import Stalled, stalled
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
@@ -113,6 +114,8 @@ class Taker:
         """Note a node as a keeper before it gets anything, if it knows of checkpoints: an older engine stays silent."""
         now = self._context.now()
         if now < self._mute.get(node, 0.0) or not await self._keeper.survey(job.home.id, [node]):
+            if stalled():
+                raise Stalled
             if now >= self._mute.get(node, 0.0) and node not in job.ledger.keepers:
                 self._mute[node] = now + QUIET_S
             text = f"{self._context.cluster.name(node)} does not answer, or its omview knows no checkpoints."

@@ -1,7 +1,10 @@
 """Engines whose state is on a file server that stops answering."""
 
 import json
+import random
+import select
 import signal
+import subprocess
 import time
 from contextlib import contextmanager
 
@@ -9,6 +12,7 @@ import psutil
 import pytest
 
 from omcore import lab
+from omcore.file_server import WAIT_S
 from omcore.lab.cluster import HOST_ROOT
 from tests.e2e.conftest import lab_of_three
 from tests.e2e.kit import SECONDS, counted, finish
@@ -81,3 +85,27 @@ def test_nobody_is_called_lost_and_a_command_says_why_it_gives_up(homes):
     assert homes.omview("node1", "checkpoint", "kept").returncode == 0
     homes.stop("kept")
     counted(finish(job)[1])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "verbs", [("migrate JOB node2", "migrate JOB node1"), ("checkpoint JOB",)], ids=["moves", "saves"]
+)
+def test_a_stall_may_begin_at_any_moment(homes, verbs):
+    job, dice = homes.ticker(name := verbs[0].split()[0], 0, "--checkpoint", "1h"), random.Random(1)
+    orders = "".join(f"omview {verb.replace('JOB', name)} >&2 && echo; " for verb in verbs)
+    words = homes.words("node1", "sh", "-c", f"until [ -e {homes.shared}/stop-{name} ]; do {orders} done")
+    with subprocess.Popen(words, stdout=subprocess.PIPE, bufsize=0) as busy:
+        try:
+            for _ in range(6):
+                assert select.select([busy.stdout], [], [], SECONDS)[0], "no order succeeds any more"
+                time.sleep(dice.random())  # the moment
+                with stall(homes):
+                    time.sleep(2 * WAIT_S)  # its length
+                    assert busy.stdout.read(4096)
+            assert select.select([busy.stdout], [], [], SECONDS)[0]
+        finally:
+            homes.stop(name)
+    status, out, _ = finish(job)
+    assert status == 0
+    counted(out)
