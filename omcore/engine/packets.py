@@ -11,8 +11,9 @@ from omcore.errors import NotTrusted, PeerUnreachable, ProtocolError
 from omcore.protocol import messages
 from omcore.protocol.codec import UPDATE
 from omcore.protocol.messages import GOSSIP_KIND, PEER
-from omcore.runtime.cluster import too_old
+from omcore.runtime.cluster import VERSION_LIMIT, too_old
 from omcore.runtime.context import LOOK_ONLY, Context
+from omcore.text import clean
 from omcore.transport.base import Packet, Transport
 from omcore.trust.guard import Guard, Verdict
 from omcore.types import Drop, NodeId
@@ -91,7 +92,7 @@ class Packets:
     def _excused(self, sender: NodeId) -> bool:
         """Whether a message of an unknown kind may be an honest one of a later version."""
         info, ours = self._context.cluster.infos.get(sender), self._context.info
-        other = info is not None and info.version not in ("", ours.version)
+        other = info is not None and info.version not in ("", clean(ours.version, VERSION_LIMIT))
         return other and self._guard.judge(sender, messages.Answer, self._context.now()) is Verdict.OK
 
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:

@@ -22,6 +22,7 @@ from omcore.types import EventView, NodeId, NodeInfo, Series, replace
 HISTORY_S = 600
 MAX_EVENTS = 200
 KNOWN_FILE = "nodes.json"
+VERSION_LIMIT = 32
 MAX_ADDRESSES = 8
 AHEAD_S = 24 * 3600
 """A serial is its maker's clock: further ahead of ours than this it is refused, or nobody could ever follow it."""
@@ -65,7 +66,7 @@ def checked(info: NodeInfo) -> NodeInfo:
         number=info.number,
         name=usable_name(info.name),
         addresses=info.addresses,
-        version=clean(info.version, 32),
+        version=clean(info.version, VERSION_LIMIT),
         proto=info.proto,
         criu=info.criu,
         kernel=clean(info.kernel, 64),
