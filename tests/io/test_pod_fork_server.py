@@ -41,6 +41,7 @@ def childless(pid: int) -> None:
         time.sleep(0.01)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may look into a shim")
 async def test_pods_of_a_fork_server_share_its_program_and_nothing_else_and_outlive_it(
     fork_server: PodForkServer,
 ) -> None:

@@ -192,6 +192,7 @@ db.execute("commit")
         assert db.execute("pragma integrity_check").fetchone() == ("ok",)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="these are refused to an ordinary user")
 async def test_system_v_memory_queues_and_semaphores_go_along() -> None:
     async with home() as here:
         job = await here.start([PYTHON, "-c", SYSTEM_V])

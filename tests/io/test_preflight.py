@@ -454,7 +454,9 @@ def test_another_build_of_a_library_is_seen(needs: Needs) -> None:
 def test_the_machine_must_fit(needs: Needs, tmp_path: Path) -> None:
     assert wrong(replace(needs, directories=(str(tmp_path / "no"),))) == ["cwd_missing"]
     assert wrong(replace(needs, arch="s390x")) == ["arch"]
-    assert wrong(replace(needs, uid=4_000_000_000, user="ghost\x1b")) == ["user_missing"]
+    assert wrong(replace(needs, uid=4_000_000_000, user="ghost\x1b")) == [
+        "user_differs" if os.geteuid() else "user_missing"
+    ]
     assert wrong(needs, mem_free_bytes=1) == ["no_memory"]
     assert wrong(replace(needs, rss_bytes=1 << 60), mem_free_bytes=1 << 62, image_dir="/dev/shm") == ["no_room"]
     assert wrong(replace(needs, criu=(4, 3))) == ["criu_old"]
