@@ -225,6 +225,13 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"recv failed \(\d+, want \d+\)",
         _words("a TCP connection of the job is in the middle of a segment", IN_A_MOMENT),
     ),
+    (  # only root may make a socket's buffer larger than the machine's limit
+        r"Can't restore .*(?:(send)|recv) queue data.*(?:temporarily unavailable|allocate memory)",
+        lambda match: (
+            "a TCP connection of the job holds more data than a socket may there",
+            f"Try again when it has been read, or have root raise net.core.{'w' if match[1] else 'r'}mem_max there.",
+        ),
+    ),
     (
         r"proper root mount|nested|Can't dump nested|different namespaces|pid namespaces",
         _words("the job made namespaces of its own (a container or sandbox)", "Keep such jobs here."),

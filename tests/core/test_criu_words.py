@@ -21,6 +21,7 @@ CRIU = Criu(("/x/criu",), (4, 2, 1))
         ("Error (criu/sk-inet.c:1): inet: Connected TCP socket, consider using --tcp-established option.", "TCP"),
         ("Error (criu/mount.c:1): mnt: 135:./run/netns/a doesn't have a proper root mount", "namespaces"),
         ("Error (soccr/soccr.c:1): recv failed (278212, want 250864): Resource temporarily unavailable", "segment"),
+        ("Error (soccr/soccr.c:1): Can't restore send queue data (-1): Resource temporarily unavailable", "more data"),
         ("Error (infect.c:1): SEIZE 5: unsupported stop signal 21\nError (b.c:2): Unseizable non-zombie 5", "SIGTTIN"),
         ("Error (criu/cr-dump.c:1): Unseizable non-zombie 5 found, state S, err -1/3", "traced"),
         (

@@ -48,6 +48,8 @@ listener = socket.create_server(("127.0.0.1", 0))
 sent, size = b"", int(sys.argv[1])
 if os.fork() == 0:
     near = socket.create_connection(listener.getsockname())
+    if os.getuid():  # the restore is held to net.core.wmem_max
+        near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32768)
     digest = hashlib.sha256()
     for number in range(size):
         piece = number.to_bytes(4, "big") * 16384
