@@ -92,6 +92,8 @@ def _own_slice() -> Iterator[Path]:
 
 def short(lab: Any) -> Iterator[Number]:
     """What many short jobs leave behind."""
+    # The helper that looks at jobs starts when first needed, and a hundred short jobs may all be over too soon.
+    lab.type("bob", "omview run -d --name first -- sleep 9999; omview can-move first; omview kill first")
     found = []
     for count in (100, SHORT - 100):
         lab.type("bob", f"yes true | head -{count} | omview run --on node1 --each - -j 4")
