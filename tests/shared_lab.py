@@ -96,7 +96,8 @@ def _lab(name, settings, disk):
     script = "".join(f"{covering.cover(above)}\n" for above in closed if above)
     quoted["accounts"] = covering.accounts("/run/etc")
     script += _HOST.format(**quoted, disk=disk, settings=shlex.join(settings), limited=shlex.join(LIMITED))
-    made = SharedLab(Hosts(name, lab.up(name, 2, engine_command=("sh", "-ec", script))))
+    # All cores are no limit, but each engine gets a control group, as a service does.
+    made = SharedLab(Hosts(name, lab.up(name, 2, cpu=psutil.cpu_count(), engine_command=("sh", "-ec", script))))
     try:
         for number in (1, 2):
             wait_for(made.path("/run/omview/engine.sock", number).exists, 120)

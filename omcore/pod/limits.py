@@ -1,7 +1,10 @@
 """What a guest may take at most: cgroups of its pod with a limit of tasks and one of memory.
 
 They are made below the cgroups that this engine is in.  Where a limit is set and the system does not let us, no guest
-comes: a limit that is not kept is none.  Blocking for microseconds.
+comes: a limit that is not kept is none.
+
+An engine for all users also gives the guests of each user one group for the CPU.  The kernel then divides the cores
+by users rather than by processes, so that many busy guests starve neither the engine nor another user's job.
 """
 
 from __future__ import annotations
@@ -16,11 +19,12 @@ from omcore.types import JobId
 SUBGROUP = "omview-engine"
 """Where the service's unit starts the engine.  The groups of guests are made beside it."""
 _PREFIX = "omview-pod-"
+_USER = "omview-user-"
 _FILES = {"pids": ("pids.max", "pids.max"), "memory": ("memory.limit_in_bytes", "memory.max")}
 """Where the limit of a controller is written, in cgroups of version 1 and 2."""
 
 
-def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int) -> tuple[Path, ...]:
+def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | None = None) -> tuple[Path, ...]:
     """Make the cgroups for a pod; 0: no such limit.  Raises PodError."""
     made = []
     for controller, most in (("pids", tasks), ("memory", memory_bytes)):
@@ -30,9 +34,10 @@ def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int) -> tuple[Path
             group, version = _own(controller)
             if version == 2:
                 _hand_on(group, controller)
-            place = group / _name(job, epoch)
-            place.mkdir(exist_ok=True)
-            made.append(place)
+                if user is not None:
+                    group = _make(group / f"{_USER}{user}")
+                    (group / "cgroup.subtree_control").write_text(f"+{controller}")
+            made.append(place := _make(group / _name(job, epoch)))
             (place / _FILES[controller][version - 1]).write_text(str(most))
         except (OSError, LookupError) as error:
             lift(job, epoch)
@@ -44,12 +49,30 @@ def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int) -> tuple[Path
 
 
 def join(groups: tuple[Path, ...], shim: int) -> None:
-    """Put the shim of an empty pod into its cgroups; in version 2 its user could not go there himself."""
+    """Put the shim of an empty pod into its cgroups; in version 2 its user could not.  Blocks for milliseconds."""
     try:
         for place in groups:
             (place / "cgroup.procs").write_text(str(shim))
     except OSError as error:
         raise PodError(f"the limits of guests cannot be kept here: {error.strerror}") from error
+
+
+def share_cores(job: JobId, epoch: Epoch, user: int, shim: int) -> None:
+    """Put the shim of an empty pod into its user's group, where the system lets us.  Blocks for milliseconds."""
+    with contextlib.suppress(OSError, LookupError):
+        group, version = _own("cpu")
+        if version == 2:
+            _hand_on(group, "cpu")
+        place = _make(group / f"{_USER}{user}")
+        if version == 2:  # a group with processes could hand no limits on to later guests
+            place = _make(place / _name(job, epoch))
+        (place / "cgroup.procs").write_text(str(shim))
+
+
+def _make(place: Path) -> Path:
+    place.mkdir(exist_ok=True)
+    place.chmod(0o755)  # runtimes such as Java's read their limits there
+    return place
 
 
 def _hand_on(group: Path, controller: str) -> None:
@@ -72,14 +95,20 @@ def lift(job: JobId, epoch: Epoch) -> None:
 def sweep() -> None:
     """At the start of an engine: those of pods that died meanwhile; what lives in one keeps it."""
     _remove(f"{_PREFIX}*")
+    _remove(f"{_USER}*")
 
 
 def places(pattern: str = f"{_PREFIX}*") -> list[Path]:
     """The cgroups of pods there are."""
-    found: list[Path] = []
-    for controller in _FILES:
+    groups = set()
+    for controller in (*_FILES, "cpu"):
         with contextlib.suppress(OSError, LookupError):
-            found += _own(controller)[0].glob(pattern)
+            groups.add(_own(controller)[0])
+    found: list[Path] = []
+    for group in groups:
+        with contextlib.suppress(OSError):
+            found += group.glob(pattern)
+            found += group.glob(f"{_USER}*/{pattern}")
     return found
 
 

@@ -49,7 +49,6 @@ class PodSpec(msgspec.Struct, frozen=True):
     criu: Criu | None
     kdat: Path | None  # this user's and node's cache of criu's kernel probes; shared by all pods
     masks: tuple[str, ...] = ()  # directories that the job must see empty; `directory` is always masked
-    cgroups: tuple[Path, ...] = ()  # into which the engine puts the shim, and hence all of the job
     own_net: bool = False  # a network namespace of its own, with nothing but its loopback
     apart: tuple[str, ...] = ()  # of the places for scratch files, those that it has for itself
     store: Path | None = None  # where the contents of `files` are

@@ -191,3 +191,25 @@ def test_a_job_that_wakes_among_many_sleepers_is_measured(lab):
     lab.type("ana", "echo >~/bell")
     wait_for(cpu)
     lab.type("ana", "omview kill wakes")
+
+
+def test_a_crowd_of_busy_guests_gets_one_users_share_of_a_core(lab):
+    place, version = limits._own("cpu")
+    if version == 2 or not os.access(place, os.W_OK):
+        pytest.skip("with cgroup v2 only the service divides the cores; make test-machines looks at that")
+    core = min(os.sched_getaffinity(0))
+    crowd = 'for n in $(seq $0); do setsid awk "BEGIN { while (1); }" & done; wait'
+
+    def used(user):
+        script = f"for pid in $(pgrep -xu {user} awk); do cut -d' ' -f1 /proc/$pid/schedstat; done"
+        return [int(word) / 1e9 for word in lab.type("root", script, "node2").split()]
+
+    try:
+        for user, count in (("ana", 1), ("bob", 16)):
+            lab.type(user, f"omview run -d --on node2 -- taskset -c {core} sh -c '{crowd}' {count}")
+        wait_for(lambda: len(used("bob")) == 16 and used("ana"), 120)
+        hers, his = sum(used("ana")), sum(used("bob"))
+        wait_for(lambda: sum(used("bob")) > his + 2, 120)
+        assert sum(used("ana")) - hers > (sum(used("bob")) - his) / 4
+    finally:
+        lab.type("root", "pkill -xu ana,bob awk", "node2")

@@ -107,14 +107,9 @@ class CopyPods(ABC):
         home = self.home() or self.starter
         may_refuse = self.record is None or self.record.state is CopyState.INVITED
         spec = await self.pod_options.spec(epoch, home, await self.network.prepare(home, may_refuse))
-        try:
-            pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
-        except BaseException:
-            limits.lift(self.id, epoch)
-            raise
+        pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
         self.pod_options.tie_to_owner(pod)
-        # Made once more: another engine that started meanwhile may have swept them away while they were empty.
-        limits.join(self.pod_options.limit(epoch, home), pod.shim_pid)
+        await self.pod_options.confine(epoch, home, pod.shim_pid)
         await self.pod_options.probe(pod, spec.kdat)
         if address := self._jobs.records.ties(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)

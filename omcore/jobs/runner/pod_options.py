@@ -28,7 +28,6 @@ class PodOptions:
         """How a pod of this epoch is to be; raises `PodError`."""
         records = self._jobs.records
         files, account = records.files(self._id), records.owner(self._id)
-        cgroups = await asyncio.to_thread(self.limit, epoch, home)
         return PodSpec(
             job=self._id,
             directory=records.directory(self._id, epoch),
@@ -43,16 +42,20 @@ class PodOptions:
             apart=files.apart,
             account=account,
             helper=self._jobs.permissions.helper,
-            cgroups=cgroups,
             tap=tap,
         )
 
-    def limit(self, epoch: Epoch, home: NodeId | None) -> tuple[Path, ...]:
-        """Cgroups that keep a guest in its bounds, where this node's owner has set some; raises PodError."""
-        config = self._context.config
-        if home == self._context.me:
-            return ()
-        return limits.limit(self._id, epoch, config.guest_tasks, config.guest_memory)
+    async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:
+        """Put the empty pod of a guest into the cgroups that keep it in its bounds; raises PodError."""
+        config, account = self._context.config, self._jobs.records.owner(self._id)
+
+        def enter(user: int | None) -> None:
+            if user is not None:
+                limits.share_cores(self._id, epoch, user, shim)
+            limits.join(limits.limit(self._id, epoch, config.guest_tasks, config.guest_memory, user), shim)
+
+        if home != self._context.me:
+            await asyncio.to_thread(enter, account.uid if account else None)
 
     async def _kdat(self, account: Account | None) -> Path:
         """Where pods share what CRIU found out about this kernel: each user's believe nobody else."""
