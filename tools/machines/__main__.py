@@ -1,60 +1,81 @@
 """`make test-machines`: two whole machines do the main job of omview; a line for each thing they must be able to do.
 
 python -m tools.machines [--keep] [SCENE]...    --keep: machines stay as they are afterwards; the next run goes on there
-python -m tools.machines ssh m1 [COMMAND]       a shell, or a command, on one of them
+python -m tools.machines ssh SITE m1 [COMMAND]  a shell, or a command, on one of them
 python -m tools.machines down                   end them, and forget their disks
 
+Each site (user, service, nfs) has its own two machines, which keep about one core busy.  Sites run side by side.
 A run of all scenes that is interrupted leaves the machines, and the next one continues with the scene that was cut off.
 """
 
 from __future__ import annotations
 
 import json
+import multiprocessing
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 
-from tools.machines import directory_scenes, nfs_scenes, qemu, scenes, service_scenes
+from tools.machines import directory_scenes, installed, nfs_scenes, qemu, scenes, service_scenes
 from tools.machines.ahead_scene import ahead
 
 Scene = Callable[[qemu.Machine, qemu.Machine], None]
-SCENES: tuple[Scene, ...] = (
-    *scenes.SCENES,
-    ahead,
-    *service_scenes.SCENES,
-    *nfs_scenes.SCENES,
-    *directory_scenes.SCENES,
-)
+SITES: dict[str, tuple[Scene, ...]] = {
+    "user": (*scenes.SCENES, ahead),
+    "service": service_scenes.SCENES,
+    "nfs": (*nfs_scenes.SCENES, *directory_scenes.SCENES),
+}
 
 
 def main(words: list[str]) -> int:
     """Do what is asked; 1 if a scene failed."""
     if words[:1] == ["down"]:
-        qemu.down()
+        for site in SITES:
+            qemu.down(site)
+        _forget_results()
         return 0
     if words[:1] == ["ssh"]:
-        command = qemu.Machine(int(words[1].removeprefix("m"))).login("ana")
-        os.execvp(command[0], [*command[:1], *(["-t"] if sys.stdin.isatty() else []), *command[1:], *words[2:]])
+        if len(words) < 3 or words[1] not in SITES:
+            raise SystemExit(__doc__)
+        command = qemu.Machine(words[1], int(words[2].removeprefix("m"))).login("ana")
+        os.execvp(command[0], [*command[:1], *(["-t"] if sys.stdin.isatty() else []), *command[1:], *words[3:]])
     keep, names = "--keep" in words, {word for word in words if word != "--keep"}
-    if unknown := names - {scene.__name__ for scene in SCENES}:
-        known = " ".join(scene.__name__ for scene in SCENES)
-        raise SystemExit(f"there is no scene {' '.join(sorted(unknown))}; there are: {known}")
-    began = time.monotonic()
-    first, second = qemu.up(2)
-    print(f"ok    {time.monotonic() - began:5.0f} s  two machines are up", flush=True)
-    note = first.folder / "scenes.json"  # it goes with the disks
+    known = [scene.__name__ for site in SITES.values() for scene in site]
+    if unknown := names.difference(known):
+        raise SystemExit(f"there is no scene {' '.join(sorted(unknown))}; there are: {' '.join(known)}")
+    qemu.build()
+    installed.package()
+    at_once = min(len(SITES), len(os.sched_getaffinity(0)))
+    with multiprocessing.get_context("fork").Pool(at_once, signal.signal, (signal.SIGINT, signal.SIG_DFL)) as pool:
+        results = [one for site in pool.map(partial(play, names=names, keep=keep), SITES, 1) for one in site]
+    print(f"{sum(results)} of {len(results)} scenes passed.")
+    if not keep and not names:
+        _forget_results()
+    return 0 if all(results) else 1
+
+
+def play(site: str, names: set[str], keep: bool) -> list[bool]:
+    """Play the named scenes of a site, or all that are left; returns for each whether it passed."""
+    note = _note(site)
     passed: dict[str, bool] = json.loads(note.read_text()) if note.exists() and not names else {}
-    for scene in SCENES:
+    machines: list[qemu.Machine] = []
+    for scene in SITES[site]:
         if (name := scene.__name__) in passed:
-            print(f"{'ok  ' if passed[name] else 'FAIL'}  earlier  {scene.__doc__}", flush=True)
+            print(f"{'ok  ' if passed[name] else 'FAIL'}  earlier  {name}: {scene.__doc__}", flush=True)
         elif not names or name in names:
-            passed[name] = passes(scene, first, second)
+            machines = machines or qemu.up(site, 2)
+            passed[name] = passes(scene, *machines)
             if not names:
                 note.write_text(json.dumps(passed))
-    if not keep:
-        qemu.down()
-    return 0 if all(passed.values()) else 1
+    if passed and not keep:
+        qemu.down(site)
+        if names:  # an interrupted run has lost its machines with that
+            note.unlink(missing_ok=True)
+    return list(passed.values())
 
 
 def passes(scene: Scene, first: qemu.Machine, second: qemu.Machine) -> bool:
@@ -63,9 +84,19 @@ def passes(scene: Scene, first: qemu.Machine, second: qemu.Machine) -> bool:
     try:
         scene(first, second)
     except (qemu.Failed, AssertionError) as error:
-        fault = f"\n      {scene.__name__}: {error}"
-    print(f"{'FAIL' if fault else 'ok  '}  {time.monotonic() - began:5.0f} s  {scene.__doc__}{fault}", flush=True)
+        fault = f"\n      {error}"
+    took = time.monotonic() - began
+    print(f"{'FAIL' if fault else 'ok  '}  {took:5.0f} s  {scene.__name__}: {scene.__doc__}{fault}", flush=True)
     return not fault
+
+
+def _note(site: str) -> Path:
+    return qemu.RUNNING / site / "scenes.json"
+
+
+def _forget_results() -> None:
+    for site in SITES:
+        _note(site).unlink(missing_ok=True)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from functools import cache
 from pathlib import Path
 
 from omcore.paths import find_paths
@@ -16,6 +17,7 @@ PROJECT = Path(__file__).resolve().parents[2]
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux_2_17_x86_64", "manylinux2014_x86_64")
 
 
+@cache
 def package() -> Path:
     """A folder with omview as it is now, and all packages it needs; those are fetched once."""
     site = PLACE / "packages"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tools.machines.installed import install
 from tools.machines.qemu import Machine
-from tools.machines.scenes import OMVIEW, Cluster, goes_on, until
+from tools.machines.scenes import Cluster, goes_on, until
 
 FOLDER = "/opt/omview-bea"
 PROGRAM = f"{FOLDER}/bin/omview"
@@ -70,7 +70,6 @@ class Work(Cluster):
 def nfs(first: Machine, second: Machine) -> None:
     """with one home on NFS, a user's service starts and stops on the host where she says so, and on no other"""
     for machine in (first, second):
-        machine.tries(f"{OMVIEW} serve --stop; ~/.local/bin/omview serve --stop; sudo systemctl disable --now omview")
         machine.run(f"{ACCOUNT}; rm -rf {FOLDER}", "root")
         install(machine, FOLDER, "root")
         machine.run(f"cat >{FOLDER}/{JOBS.name}", "root", JOBS.read_text())

@@ -21,6 +21,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 PLACE = HERE.parents[1] / "build/machines"
+RUNNING = PLACE / "running"
 SUITE = "trixie"
 BOOT_S = 900.0
 """An emulated processor is ten to thirty times slower than a real one."""
@@ -34,10 +35,10 @@ class Failed(Exception):
 class Machine:
     """One machine; its disk outlives a power cut, and goes with `forget`."""
 
-    def __init__(self, number: int, memory_mib: int = 1024) -> None:
+    def __init__(self, site: str, number: int, memory_mib: int = 1024) -> None:
         self.number = number
         self.name = f"m{number}"
-        self.folder = PLACE / "running" / self.name
+        self.folder = RUNNING / site / self.name
         self._memory_mib = memory_mib
 
     def start(self) -> None:
@@ -158,12 +159,9 @@ class Machine:
         disk.rename(self.folder / "disk")
 
 
-def up(count: int) -> list[Machine]:
+def up(site: str, count: int) -> list[Machine]:
     """Machines 1 to `count`, started where they do not run yet, and ready."""
-    disk = PLACE / SUITE / "disk"
-    if not disk.exists() or disk.stat().st_mtime < (HERE / "image.sh").stat().st_mtime:
-        _build()
-    cable = PLACE / "running/cable"
+    cable = RUNNING / site / "cable"
     if not _lives(cable.with_suffix(".pid")):
         cable.parent.mkdir(parents=True, exist_ok=True)
         cable.unlink(missing_ok=True)
@@ -175,7 +173,7 @@ def up(count: int) -> list[Machine]:
         )
         cable.with_suffix(".pid").write_text(str(process.pid))
         _until("the network between them", 30, cable.exists)
-    machines = [Machine(number) for number in range(1, count + 1)]
+    machines = [Machine(site, number) for number in range(1, count + 1)]
     for machine in machines:
         machine.start()
     for machine in machines:
@@ -183,14 +181,18 @@ def up(count: int) -> list[Machine]:
     return machines
 
 
-def down() -> None:
-    """End all machines, and forget their disks."""
+def down(site: str) -> None:
+    """End the machines of a site, and forget their disks."""
     for number in range(1, MOST + 1):
-        Machine(number).forget()
-    _end(PLACE / "running/cable.pid")
+        Machine(site, number).forget()
+    _end(RUNNING / site / "cable.pid")
 
 
-def _build() -> None:
+def build() -> None:
+    """Make the disk that all machines start with, unless it is up to date."""
+    disk = PLACE / SUITE / "disk"
+    if disk.exists() and disk.stat().st_mtime >= (HERE / "image.sh").stat().st_mtime:
+        return
     print(f"building a disk with Debian {SUITE}, once ...", flush=True)
     PLACE.mkdir(parents=True, exist_ok=True)
     log = PLACE / f"{SUITE}.log"

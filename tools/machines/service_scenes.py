@@ -10,7 +10,7 @@ from functools import partial
 
 from tools.machines.installed import install
 from tools.machines.qemu import Machine
-from tools.machines.scenes import OMVIEW, STEADY, Cluster, goes_on, in_order, restarts, spread, until
+from tools.machines.scenes import STEADY, Cluster, goes_on, in_order, restarts, spread, until
 
 FOLDER = "/opt/omview"
 SERVICE = f"{FOLDER}/bin/omview"
@@ -27,8 +27,7 @@ def service(first: Machine, second: Machine) -> None:
     """one service for all users on each machine: installed, invited, joined once its clock is right"""
     _, root = users(first, second)
     for machine in (first, second):
-        machine.tries(f"{OMVIEW} serve --stop; ~/.local/bin/omview serve --stop")
-        machine.run("! test -e /run/user/1000/omview/engine.sock")  # or ana would go on talking to her own
+        machine.push(STEADY)
         machine.run(f"mkdir -p /etc/omview && cat >/etc/omview/config.toml && rm -rf {FOLDER}", "root", SETTINGS)
         install(machine, FOLDER, "root")
         machine.push(STEADY, user="root")
@@ -54,6 +53,7 @@ def limits(first: Machine, second: Machine) -> None:
         ana.hop("guest", second)
         group = f"/sys/fs/cgroup$(cut -d: -f3 /proc/{ana.job('guest')['pid']}/cgroup)"
         assert second.run(f"cd {group}; cat pids.max memory.max", "root").split() == ["50", "536870912"]
+        second.run(f"cd {group}/..; test -e cpu.weight && pwd | grep /omview-user-1000$")
         second.run("systemctl restart omview", "root")
         until("the job can come home", lambda: ana.tries("migrate guest home")[0] == 0)
     ana.say("kill guest")
