@@ -34,6 +34,7 @@ CROWDED_BUSY_S, CROWDED_CPU_S = 4.0, 0.15
 """One that has waited so long for so little CPU gains even if it ends soon."""
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
 NEW_S = 3.0  # until the meters tell a new job's children apart
+START_CPU_S = 0.1  # a script may need so much before it has its first child
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
 UNKNOWN = "it has not been looked at yet"
@@ -99,15 +100,19 @@ class BusyProcesses:
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
             rest = max(0.0, job.load - sum(one.load for one in able))
             found += [one if one in able else replace(one, load=0.0) for one in old]
-            found.append(replace(job, load=rest, scattered=bool(able) or growing or self._unfolds(job, now)))
+            whole = replace(job, load=rest, scattered=bool(able) or growing)
+            found.append(self._new(whole) if now - self._seen[job.id] < NEW_S * self._context.patience() else whole)
         for key in before.keys() - self._known.keys():
             self._forget(before[key].id)
         return found
 
-    def _unfolds(self, job: Candidate, now: float) -> bool:
-        """Test if a job has children, and is too new to know whether they are busy."""
-        new = now - self._seen[job.id] < NEW_S * self._context.patience()
-        return new and len(tree(self._jobs.held[job.id].root_pid())) > 1
+    def _new(self, job: Candidate) -> Candidate:
+        """Hold a new job back while it is not known whether it will have busy children."""
+        if len(tree(self._jobs.held[job.id].root_pid())) > 1:
+            return replace(job, scattered=True)
+        if job.load > 0 and job.cpu_s < START_CPU_S * self._context.patience():
+            return replace(job, pinned=job.pinned or "it has only just started")
+        return job
 
     def _units(self, job: Candidate) -> tuple[Unit, ...]:
         if self._context.settings.together or job.load < 1.0 or not self._jobs.settings.of(job.id).spreads:

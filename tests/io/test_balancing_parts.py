@@ -64,6 +64,14 @@ async def test_a_new_script_waits_until_its_children_are_told_apart(ash: Engine)
         assert [one.scattered for one in found] == waits
 
 
+@pytest.mark.long
+async def test_a_job_does_not_leave_for_the_load_of_its_start(ash: Engine) -> None:
+    job = (await ash.client.start(spec("sleep", "99", detach=True))).job
+    for now, cpu_s, why in ((0.0, 0.01, "it has only just started"), (1.0, 5.0, ""), (100.0, 0.01, "")):
+        (found,) = ash.node.balancer._processes.beside([Candidate(job, load=0.4, cpu_s=cpu_s)], now)
+        assert found.pinned == why
+
+
 POOL = "import multiprocessing as m; m.get_context('fork').Pool(2).map(sum, [range(10**12)] * 2, 1)"
 TWO = "for child in 1 2; do while :; do :; done & done; wait"
 
