@@ -49,7 +49,7 @@ def main(words: list[str]) -> int:
         raise SystemExit(f"there is no scene {' '.join(sorted(unknown))}; there are: {' '.join(known)}")
     qemu.build()
     installed.package()
-    at_once = min(len(SITES), len(os.sched_getaffinity(0)))
+    at_once = min(len(SITES), len(os.sched_getaffinity(0)) + 1)
     with multiprocessing.get_context("fork").Pool(at_once, signal.signal, (signal.SIGINT, signal.SIG_DFL)) as pool:
         results = [one for site in pool.map(partial(play, names=names, keep=keep), SITES, 1) for one in site]
     print(f"{sum(results)} of {len(results)} scenes passed.")

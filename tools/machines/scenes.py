@@ -47,7 +47,7 @@ def until(what: str, true: Callable[[], object], most_s: float = PATIENCE_S) -> 
     while not true():
         if time.monotonic() > last:
             raise Failed(f"it took longer than {most_s:.0f} s until {what}")
-        time.sleep(1.0)
+        time.sleep(3.0)  # asking keeps the machine's one core from the work
 
 
 def in_order(name: str, said: str) -> list[int]:

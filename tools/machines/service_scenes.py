@@ -85,8 +85,9 @@ def typed(machine: Machine) -> list[int]:
 def adopted(first: Machine, second: Machine) -> None:
     """a program that ana typed into a shell becomes a job, moves to m2, and goes on printing into its file on m1"""
     ana, _ = users(first, second)
-    ana.say(f"migrate {begin_typed(first)} m2")
+    ana.say(f"migrate {(pid := begin_typed(first))} m2")
     goes_on("typed", lambda: typed(first))
+    first.run(f"kill {pid}")
 
 
 def unasked(first: Machine, second: Machine) -> None:
