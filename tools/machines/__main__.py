@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 import time
+import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -85,6 +86,8 @@ def passes(scene: Scene, first: qemu.Machine, second: qemu.Machine) -> bool:
         scene(first, second)
     except (qemu.Failed, AssertionError) as error:
         fault = f"\n      {error}"
+    except Exception:  # the other scenes are still worth their hour
+        fault = f"\n{traceback.format_exc()}"
     took = time.monotonic() - began
     print(f"{'FAIL' if fault else 'ok  '}  {took:5.0f} s  {scene.__name__}: {scene.__doc__}{fault}", flush=True)
     return not fault

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import shlex
 
-from tools.machines.installed import install
+from tools.machines.first_steps import follow_readme
 from tools.machines.nfs_scenes import PROGRAM, outlast_stall
 from tools.machines.qemu import Machine
-from tools.machines.scenes import FOLDER, Cluster, goes_on, until
+from tools.machines.scenes import Cluster, goes_on, until
 
 UID = 250002
 SERVE = f"""set -e
@@ -80,20 +80,14 @@ def _moves_after_asking(cleo: Cluster, name: str) -> None:
 
 
 def readme(first: Machine, second: Machine) -> None:
-    """the README's add, run and migrate work for a user from LDAP, with one home on both machines"""
+    """the README's commands, as typed, work for a user from LDAP, with one home on both machines"""
     for machine in (first, second):
         machine.tries(f"{PROGRAM} service remove", "bea")
     first.run(SERVE, "root")
-    cleo = _use(NSLCD, first, second)
+    _use(NSLCD, first, second)
     for machine in (first, second):
         machine.run("loginctl enable-linger cleo", "root")
-    first.run(f"rm -rf {FOLDER}", "cleo")
-    install(first, FOLDER, "cleo")
-    assert "failed" not in (said := cleo.say("add m2")), said
-    cleo.say("run --detach --name clock -- sh -c 'while sleep 1; do uname -n; done'")
-    cleo.say("migrate clock m2")
-    until("it prints m2", lambda: "m2" in cleo.say("logs clock"))
-    cleo.say("kill clock")
+    assert "failed" not in (said := follow_readme(first, second, "cleo")), said
 
 
 def nslcd(first: Machine, second: Machine) -> None:

@@ -1,4 +1,4 @@
-"""omview on the machines, which reach no package registry: with what it stands on, for their Python, and our CRIU."""
+"""omview on the machines.  They reach no package registry, so its dependencies and CRIU are brought to them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from functools import cache
 from pathlib import Path
 
 from omcore.paths import find_paths
@@ -14,36 +13,48 @@ from tools.machines.qemu import PLACE, Machine
 
 PYTHON = "3.13"  # of Debian 13
 PROJECT = Path(__file__).resolve().parents[2]
+CLONE, WHEELS, PACKAGES = PLACE / "clone", PLACE / "wheels", PLACE / "packages"
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux_2_17_x86_64", "manylinux2014_x86_64")
+_OFTEN_LOADED = "{om*,click,msgspec,psutil,zmq,cryptography}"
 
 
-@cache
-def package() -> Path:
-    """A folder with omview as it is now, and all packages it needs; those are fetched once."""
-    site = PLACE / "packages"
-    pip = [sys.executable, "-m", "pip", "install", "-qq", "--disable-pip-version-check", "--no-compile"]
-    pip.append(f"--target={site}")
-    if not (site / "textual").exists():
-        shutil.rmtree(site, ignore_errors=True)
-        kind = [f"--python-version={PYTHON}", "--only-binary=:all:", *(f"--platform={name}" for name in _PLATFORMS)]
-        with open(PROJECT / "pyproject.toml", "rb") as file:
-            needs: list[str] = tomllib.load(file)["project"]["dependencies"]
-        subprocess.run([*pip, *kind, *needs], check=True)
-    for older in site.glob("omview-*.dist-info"):
-        shutil.rmtree(older)
+def package() -> None:
+    """Make a clone with uncommitted changes, the wheels that pip needs to install it, and a finished installation."""
+    for folder in (CLONE, PACKAGES):
+        shutil.rmtree(folder, ignore_errors=True)
+    subprocess.run(["git", "clone", "-q", "--depth=1", PROJECT.as_uri(), CLONE], check=True)
+    if changes := subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=PROJECT):
+        subprocess.run(["git", "apply"], input=changes, cwd=CLONE, check=True)
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))
+    needs, builders = project["project"]["dependencies"], project["build-system"]["requires"]
+    pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check"]
+    kind = [f"--python-version={PYTHON}", "--only-binary=:all:", *(f"--platform={name}" for name in _PLATFORMS)]
+    subprocess.run([*pip, "download", f"--dest={WHEELS}", *kind, *needs, *builders, "pip"], check=True)
+    pip += ["install", "--no-compile", f"--target={PACKAGES}"]
+    subprocess.run([*pip, "--no-index", f"--find-links={WHEELS}", *kind, *needs], check=True)
     subprocess.run([*pip, "--no-deps", "--upgrade", PROJECT], check=True)
-    return site
 
 
-def install(machine: Machine, folder: str, user: str = "ana") -> None:
-    """Put omview into this folder there, as README's `make venv criu` does; `folder`/bin/omview is the program."""
-    machine.push(package(), find_paths().criu, user=user)
-    criu = "/var/cache/omview" if user == "root" else "~/.local/share/omview"
+def give_clone(machine: Machine, user: str) -> None:
+    """Put the clone and CRIU into a user's home, and point her pip at the wheels."""
+    machine.run("rm -rf clone .local/share/omview/criu; cp /etc/skel/.profile .", user)
+    machine.push(CLONE, WHEELS, find_paths().criu, user=user)
+    machine.run(
+        "set -e; mkdir -p .local/{bin,share/omview} .config/pip; mv criu .local/share/omview; "
+        "printf '%s\\n' '[global]' no-index=yes find-links=$HOME/wheels compile=no >.config/pip/pip.conf",
+        user,
+    )
+
+
+def install(machine: Machine, folder: str) -> None:
+    """Install omview as root for all users; `folder`/bin/omview is the program."""
+    machine.push(PACKAGES, find_paths().criu, user="root")
+    site, cache = f"{folder}/lib/python{PYTHON}/site-packages", "/var/cache/omview"
     program = "import sys\\nfrom omview.__main__ import main\\nsys.exit(main())"
     machine.run(
-        f"set -e; python3 -m venv --without-pip {folder}; mv packages/* {folder}/lib/python{PYTHON}/site-packages; "
-        f"rmdir packages; mkdir -p {criu}; rm -rf {criu}/criu; mv criu {criu}; "
-        f"{folder}/bin/python -m compileall -qq {folder}/lib/python{PYTHON}/site-packages/om*; "
-        f"printf '#!%s\\n{program}\\n' $(echo {folder})/bin/python >{folder}/bin/omview; chmod 755 {folder}/bin/omview",
-        user,
+        f"set -e; python3 -m venv --without-pip {folder}; mv packages/* {site}; "
+        f"rmdir packages; mkdir -p {cache}; rm -rf {cache}/criu; mv criu {cache}; "
+        f"{folder}/bin/python -m compileall -qq {site}/{_OFTEN_LOADED}; "
+        f"printf '#!{folder}/bin/python\\n{program}\\n' >{folder}/bin/omview; chmod 755 {folder}/bin/omview",
+        "root",
     )

@@ -71,7 +71,7 @@ def nfs(first: Machine, second: Machine) -> None:
     """with one home on NFS, a user's service starts and stops on the host where she says so, and on no other"""
     for machine in (first, second):
         machine.run(f"{ACCOUNT}; rm -rf {FOLDER}", "root")
-        install(machine, FOLDER, "root")
+        install(machine, FOLDER)
         machine.run(f"cat >{FOLDER}/{JOBS.name}", "root", JOBS.read_text())
         machine.run(SERVE * (machine is first) + MOUNT, "root")
     bea = Cluster(first, second, PROGRAM, "bea")

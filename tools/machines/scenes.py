@@ -10,11 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tools.machines.installed import install
+from tools.machines.first_steps import follow_readme
 from tools.machines.qemu import Failed, Machine
 
 STEADY = Path(__file__).with_name("steady.py")
-FOLDER = "~/omview"
+FOLDER = "~/.local/share/pipx/venvs/omview"
 OMVIEW = f"{FOLDER}/bin/omview"
 PATIENCE_S = 600.0
 FOUR = """
@@ -109,13 +109,11 @@ class Cluster:
 
 
 def joins(first: Machine, second: Machine) -> None:
-    """one command on m1 installs omview on m2 and makes a cluster of both"""
+    """the README's commands, as typed, make a cluster of two machines that share nothing, and move a job"""
     ana = Cluster(first, second)
-    install(ana.first, FOLDER)
     first.push(STEADY)
     second.push(STEADY)
-    status, said = ana.tries("add m2")
-    assert status == 0, said
+    said = follow_readme(first, second, "ana")
     assert "does not start at boot" in said, said
     nodes = json.loads(ana.say("nodes --json"))
     assert {(node["name"], node["state"]) for node in nodes} == {("m1", "up"), ("m2", "up")}, nodes

@@ -29,7 +29,7 @@ def service(first: Machine, second: Machine) -> None:
     for machine in (first, second):
         machine.push(STEADY)
         machine.run(f"mkdir -p /etc/omview && cat >/etc/omview/config.toml && rm -rf {FOLDER}", "root", SETTINGS)
-        install(machine, FOLDER, "root")
+        install(machine, FOLDER)
         machine.push(STEADY, user="root")
         machine.run(f"cp steady.py {FOLDER}/steady.py; chmod 755 {FOLDER} {FOLDER}/steady.py", "root")
         root.say("service install", machine)

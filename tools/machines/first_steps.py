@@ -1,0 +1,43 @@
+"""The README's first commands, read from the README and typed on a machine."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+
+from tools.machines.installed import PROJECT, give_clone
+from tools.machines.qemu import Failed, Machine
+
+JOB_S = 900
+
+
+def follow_readme(first: Machine, second: Machine, user: str) -> str:
+    """Install, add the second machine, and move a job there; returns what the commands before the job printed."""
+    (block,) = re.findall(r"^pipx install \..*?(?=^```)", (PROJECT / "README.md").read_text("utf-8"), re.M | re.S)
+    *setup, run, migrate = re.sub(r"\bash\b", second.name, block).splitlines()
+    give_clone(first, user)
+    said = first.run(_in_login_shell("cd clone", *setup, "pwd"), user)
+    words = [*first.login(user), "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
+    with subprocess.Popen(["timeout", str(JOB_S), *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as terminal:
+        try:
+            _read_until(terminal, first.name)
+            first.run(_in_login_shell(migrate), user)
+            _read_until(terminal, second.name)
+        finally:
+            terminal.communicate(b"\x03")
+    assert terminal.returncode != 124, "Ctrl-C did not end the job"
+    return said
+
+
+def _in_login_shell(*lines: str) -> str:
+    return shlex.join(["bash", "-lec", "\n".join(lines)]) + " 2>&1"
+
+
+def _read_until(terminal: subprocess.Popen[bytes], wanted: str) -> None:
+    shown = []
+    for line in terminal.stdout or ():
+        shown.append(line.decode().strip())
+        if shown[-1] == wanted:
+            return
+    raise Failed(f"the job never printed {wanted}: {shown[-10:]}")
