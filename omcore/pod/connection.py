@@ -18,7 +18,6 @@ from omcore.checkpoint.criu import (
     Criu,
 )
 from omcore.errors import PodError
-from omcore.linux.procfs import start_of
 from omcore.pod.events import (
     Continued,
     Ended,
@@ -120,8 +119,8 @@ class PodConnection:
         self._calls: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._next_call = int.from_bytes(os.urandom(4), "little")
         self._pidfd = -1
-        self._started = 0  # ticks since boot: with the PID the name of the shim
-        self.on_forbidden: Callable[[int, int], None] = lambda pid, start: None  # kill it: the kernel does not let us
+        self.on_forbidden: Callable[[int], None] = lambda pidfd: None  # have it killed: the kernel does not let us
+        self._ordered_killed = False
         self.cpu_share: CpuShare | None = None  # its owner's, in an engine for all users
         self._dead = asyncio.Event()
         self._leaving = False
@@ -183,7 +182,6 @@ class PodConnection:
                 if self._pidfd < 0:
                     self.shim_pid = pid
                     self._pidfd = os.pidfd_open(pid)
-                    self._started = start_of(pid)
                 elif pid != self.shim_pid:
                     raise ConnectionRefusedError("another pod answers there")
             except OSError:
@@ -246,17 +244,25 @@ class PodConnection:
         self._on_event = on_event
 
     def kill(self) -> None:
-        """Kill PID 1 now: nothing of the pod runs again.  `retire` waits until all of it is gone."""
+        """Kill PID 1, and with it the pod.  `retire` waits until all of it is gone."""
         self._leaving = True
         if self._pidfd >= 0:
             try:
                 signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
             except PermissionError:  # root without CAP_KILL, and a shim of another user
-                self.on_forbidden(self.shim_pid, self._started)
+                if not self._ordered_killed:
+                    self._order_killed()
             except ProcessLookupError:
                 pass
             # PID 1 is reaped only after all of its namespace
             asyncio.get_running_loop().add_reader(self._pidfd, self._buried)
+
+    def _order_killed(self) -> None:
+        """Nobody answers such an order, so it is repeated until the pod is dead."""
+        self._ordered_killed = True
+        if self._pidfd >= 0:
+            self.on_forbidden(self._pidfd)
+            asyncio.get_running_loop().call_later(_AGAIN_MOST_S, self._order_killed)
 
     def _buried(self) -> None:
         self._close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import array
+import contextlib
 import encodings.ascii  # noqa: F401  # the user that a child becomes need not be able to read the library
 import os
 import signal
@@ -84,6 +85,14 @@ def become(who: list[Any] | None) -> None:
 
 def _signal(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     return {"errno": actions.signal(task["pid"], task["start"], task["signum"], lambda: become(task["as"]))}
+
+
+def _kill(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
+    """Kill a pod.  The real uid stays root's, or the pod's owner could stop this child first."""
+    os.seteuid(task["as"][0])
+    with contextlib.suppress(ProcessLookupError):
+        signal.pidfd_send_signal(descriptors[0], signal.SIGKILL)
+    return {}
 
 
 def _renice(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
@@ -175,6 +184,7 @@ DEEDS: dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]] = {
     "pod": _pod,
     "directory": _directory,
     "signal": _signal,
+    "kill": _kill,
     "renice": _renice,
     "read": _read,
     "who": _who,

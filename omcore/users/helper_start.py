@@ -1,7 +1,7 @@
 """The helper of root's engine for all users: run as root by `python -I -S`, it forks a child for each action.
 
 The child takes on the groups, gid and uid of one user, for good, and only then acts.  So the kernel decides whether the
-action is allowed, and no code here does.
+action is allowed, and no code here does.  Only to kill a pod, which no user asks for, it takes just the effective uid.
 
 On descriptor 0 each message is one byte with a descriptor: a socket to the engine, for one action.  There a length (4
 bytes, big endian) with descriptors and a packed `{"as": [uid, gid, groups] or None, "deed", ...}` follow, answered by

@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import errno
 import os
-from signal import SIGKILL
 from typing import Protocol
 
 from omcore.config import Config
@@ -119,10 +118,11 @@ class Permissions:
         if number:
             raise OSError(number, os.strerror(number), path)
 
-    def kill(self, account: Account, pid: int, start: int) -> None:
-        """Send SIGKILL to a process of a user's, where the engine itself has no right to."""
+    def kill(self, account: Account, pidfd: int) -> None:
+        """Have the helper kill a user's process.  The event loop calls this, so it does not wait for an answer."""
+        assert self.helper is not None
         with contextlib.suppress(OmError):
-            helper.signal(self.helper, account, pid, start, SIGKILL)
+            self.helper.begin(account, "kill", [pidfd]).close()
 
     def account(self, actor: Actor, gid: int | None = None) -> Account | None:
         """As whom to act for this actor; None: as the engine itself.  Raises `Refused` for a user nobody knows here."""

@@ -47,7 +47,7 @@ class PodOptions:
 
     async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:
         """Put the empty pod of a guest into the cgroups that keep it in its bounds; raises PodError."""
-        config, account = self._context.config, self._jobs.records.owner(self._id)
+        config = self._context.config
 
         def enter(user: int | None) -> None:
             if user is not None:
@@ -55,7 +55,7 @@ class PodOptions:
             limits.join(limits.limit(self._id, epoch, config.guest_tasks, config.guest_memory, user), shim)
 
         if home != self._context.me:
-            await asyncio.to_thread(enter, account.uid if account else None)
+            await asyncio.to_thread(enter, self.user())
 
     async def _kdat(self, account: Account | None) -> Path:
         """Where pods share what CRIU found out about this kernel: each user's believe nobody else."""
@@ -81,7 +81,12 @@ class PodOptions:
         account = self._jobs.records.owner(self._id)
         if account is not None:
             pod.cpu_share = self._context.cpu.of(account.uid)
-            pod.on_forbidden = lambda pid, start: self._jobs.permissions.kill(account, pid, start)
+            pod.on_forbidden = lambda pidfd: self._jobs.permissions.kill(account, pidfd)
+
+    def user(self) -> int | None:
+        """Its owner's uid, in an engine for all users."""
+        account = self._jobs.records.owner(self._id)
+        return account.uid if account else None
 
     async def images(self, epoch: Epoch) -> Path:
         """A directory for the images of a move, its owner's; raises OSError."""
