@@ -45,6 +45,7 @@ ROWS = (
     ("a user's records of ended jobs that never moved", "omcore.engine.spent_records:KEPT", "records", OLDEST),
     ("a user's records of moved jobs, each kept for an hour", "omcore.jobs.guests:MOST_RECORDS", "records", REFUSED),
     ("the metrics port", "omcore.monitor.metrics:MOST_CONNECTIONS", "connections", OLDEST),
+    ("the metrics port", "omcore.monitor.metrics:CONNECTIONS_PER_S", "new connections a second", "they wait"),
     ("`relay.log`", "omcore.homenet.relays:LOG_BYTES", "bytes", "its end becomes `relay.log.1`"),
 )
 

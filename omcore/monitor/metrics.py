@@ -10,6 +10,7 @@ import contextlib
 import logging
 import os
 import re
+import socket
 
 from omcore.config import split_peer
 from omcore.monitor.news import News
@@ -20,6 +21,8 @@ log = logging.getLogger(__name__)
 
 NODE, CLUSTER = "/metrics", "/metrics/cluster"
 MOST_CONNECTIONS = 16
+CONNECTIONS_PER_S = 100
+BACKLOG = 512
 MOST_HEAD_BYTES = 8192
 REQUEST_S = 10.0
 KEEP_S = 1.0
@@ -37,14 +40,27 @@ class MetricsServer:
         """Serve until cancelled.  An address that cannot be had is a warning: jobs matter more than metrics."""
         address = self._context.config.metrics
         try:
-            server = await asyncio.start_server(self._accept, *split_peer(address), limit=MOST_HEAD_BYTES)
+            loop = asyncio.get_running_loop()
+            server = await loop.create_server(asyncio.Protocol, *split_peer(address), start_serving=False)
+            with contextlib.closing(server):
+                listeners = [one.dup() for one in server.sockets]
+            for listener in listeners:
+                listener.listen(BACKLOG)
         except OSError as error:
             why = os.strerror(error.errno) if error.errno else "no such address here"
             log.warning("no metrics address=%s error=%s", address, why)
             self._context.warnings += (f"no metrics at {address}: {why}. Change metrics in config.toml",)
             return
-        with contextlib.closing(server):
-            await asyncio.Event().wait()
+        await asyncio.gather(*map(self._listen, listeners))
+
+    async def _listen(self, listener: socket.socket) -> None:
+        """Accept at a pace: a scrape is no user's request, so no share limits a loop of them."""
+        with listener:
+            while True:
+                with contextlib.suppress(OSError):
+                    connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+                    self._accept(*await asyncio.open_connection(sock=connection, limit=MOST_HEAD_BYTES))
+                await asyncio.sleep(1 / CONNECTIONS_PER_S)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if len(self._open) >= MOST_CONNECTIONS:  # to refuse the new one would let idle ones keep Prometheus out

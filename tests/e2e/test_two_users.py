@@ -2,13 +2,17 @@
 
 import os
 import re
+import time
 from pathlib import Path
 
+import psutil
 import pytest
 
 from omcore.engine.deputy_server import SPARE_OF_USER
+from omcore.monitor.metrics import CONNECTIONS_PER_S
 from omcore.pod import limits
 from omcore.sensors.job_trees import FEW_JOBS
+from omcore.users.helper import WORKER
 from tests.shared_lab import shared_lab
 from tools.benchlab import wait_for
 
@@ -116,6 +120,31 @@ def test_idle_connections_keep_no_scrape_out(lab):
     idle = "held = [socket.create_connection(('127.0.0.1', 9633)) for _ in range(40)]"
     scrape = "print(urllib.request.urlopen('http://127.0.0.1:9633/metrics').status)"
     assert lab.type("bob", f'python -c "import socket, urllib.request; {idle}; {scrape}"') == "200\n"
+
+
+def test_a_loop_of_scrapes_is_slowed_down(lab):
+    scrape = "urllib.request.urlopen('http://127.0.0.1:9633/metrics').read()"
+    began = time.monotonic()
+    lab.type("bob", f'python -c "import urllib.request; [{scrape} for _ in range(500)]"')
+    assert 499 / (time.monotonic() - began) <= CONNECTIONS_PER_S
+
+
+@pytest.mark.parametrize("helper_dies", [False, True])
+def test_the_engine_does_not_wait_for_its_helper_to_kill_a_pod(lab, helper_dies):
+    command = ["sleep", f"600.{os.getpid()}"]
+    lab.type("bob", f"omview run -d --name buried -- {' '.join(command)}")
+    (program,) = (one for one in psutil.process_iter(["cmdline"]) if one.info["cmdline"] == command)
+    (helper,) = (one for one in lab.engine().children() if one.cmdline()[-1:] == [str(WORKER)])
+    pod = program.parent()
+    helper.suspend()
+    try:
+        program.kill()
+        wait_for(lambda: "buried" not in lab.type("ana", "timeout 30 omview jobs"))
+        lab.type("ana", "for i in 1 2 3; do timeout 30 omview jobs; done")
+        assert pod.is_running()
+    finally:
+        helper.kill() if helper_dies else helper.resume()
+    wait_for(lambda: not pod.is_running(), 120)
 
 
 def test_failed_lines_are_not_written_through_another_users_link(lab):
