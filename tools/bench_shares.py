@@ -15,11 +15,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from omcore.pod import limits
 from tests.shared_lab import shared_lab
 from tools.benchlab import Number, compile_all, wait_for
 
-ROUNDS = 5
+ROUNDS = 7
 SHORT, SLEEPING = 10_000, 500
 SETTLE_S, IDLE_S = 15.0, 20.0
 _SCRAPE = "import urllib.request as r\nwhile 1: r.urlopen('http://127.0.0.1:9633/metrics/cluster').read()"
@@ -39,23 +41,23 @@ _TIMED = "a=$(date +%s%N); omview jobs >/dev/null; echo $(($(date +%s%N) - a))"
 def abuse(lab: Any) -> Iterator[Number]:
     """ana lists and moves, beside each of bob's loops."""
     lab.type("ana", "omview run -d --name hers -- sleep 9999")
-    _, alone = _ana(lab)
     called_lost: set[str] = set()
 
-    def judged(what: str) -> Iterator[Number]:
+    def judged(what: str, alone: tuple[float, float]) -> Iterator[Number]:
         listing, freeze = _ana(lab)
         called_lost.update(by for by in ("node1", "node2") if "lost" in dict(lab.events("root", by)))
-        yield Number(f"{what}: jobs", listing, 1.0, "s", "the slowest answer")
-        yield Number(f"{what}: freeze", freeze, 2 * alone, "s", "twice the median without bob")
+        yield Number(f"{what}: jobs", listing, 1.0, "s", f"the slowest answer; {alone[0]:.2f} just before bob began")
+        yield Number(f"{what}: freeze", freeze, 2 * alone[1], "s", "twice the median just before bob began")
 
     with _own_slice() as group:
         for what, script in ABUSES.items():
+            alone = _ana(lab)  # each time, because a machine's speed drifts
             words = lab.words("bob", f"set +e; {script}", first=f"echo 0 >{group}/cgroup.procs")
             null = subprocess.DEVNULL
             loops = [subprocess.Popen(words, stdin=null, stdout=null, stderr=null) for _ in range(4)]
             try:
                 time.sleep(3)
-                yield from judged(what)
+                yield from judged(what, alone)
                 if any(loop.poll() is not None for loop in loops):
                     raise SystemExit(f"bob's loop of {what} has ended")
             finally:
@@ -63,8 +65,9 @@ def abuse(lab: Any) -> Iterator[Number]:
                     lab.type("root", "while pkill -KILL -u bob -r R,S,D,T,t; do sleep 1; done", node)
                 for loop in loops:
                     loop.wait()
+    alone = _ana(lab)
     lab.type("bob", "mkdir /tmp/his; cd /tmp/his; seq 100000 | xargs touch")
-    yield from judged("files in /tmp")
+    yield from judged("files in /tmp", alone)
     lost = len(called_lost)
     yield Number("nodes called lost", lost, 0, "", "")
 
@@ -134,10 +137,13 @@ def main(words: list[str]) -> int:
     compile_all()
     kept = True
     for name in words or parts:
+        psutil.cpu_times_percent()
         with shared_lab(f"shares{os.getpid()}", 'metrics = "127.0.0.1:9633"') as lab:
             for number in parts[name](lab):
                 print(number, flush=True)
                 kept &= number.kept
+        if (stolen := psutil.cpu_times_percent().steal) >= 1:
+            print(f"This virtual machine's host kept {stolen:.0f} % of its time meanwhile.", flush=True)
     return int(not kept)
 
 

@@ -10,6 +10,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
 
@@ -18,6 +20,7 @@ import msgspec
 ROOT = Path(__file__).parents[1]
 TEST_S = 90  # above the tests' own waits, so that they fail by themselves and tidy up
 RUN_S = 600
+AT_ONCE = 2
 
 
 class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -77,20 +80,27 @@ def _write(path: Path, source: str) -> None:
         compiled.unlink()
 
 
-def main(words: list[str]) -> int:
-    """Try the chosen guards; 0 if the loss of each was noticed."""
-    chosen = [guard for guard in guards() if not words or any(word in guard.name for word in words)]
-    noticed = 0
+def try_in_copy(waiting: Iterator[Guard]) -> int:
+    """Try guards until none is left; returns how many were missed by their tests."""
+    missed = 0
     with tempfile.TemporaryDirectory(prefix="omguards") as directory:
         copy = Path(directory)
         copy.chmod(0o755)  # some tests run as other users
         for folder in ("omcore", "omview", "tests", "tools", "docs"):
             shutil.copytree(ROOT / folder, copy / folder)
         shutil.copy(ROOT / "pyproject.toml", copy)
-        for guard in chosen:
+        for guard in waiting:
             why = complaint(copy, guard)
-            noticed += not why
+            missed += bool(why)
             print(f"MISSED   {guard.name}: {why}" if why else f"noticed  {guard.name}", flush=True)
+    return missed
+
+
+def main(words: list[str]) -> int:
+    """Try the chosen guards; 0 if the loss of each was noticed."""
+    chosen = [guard for guard in guards() if not words or any(word in guard.name for word in words)]
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        noticed = len(chosen) - sum(pool.map(try_in_copy, [iter(chosen)] * AT_ONCE))
     print(f"The loss of {noticed} of {len(chosen)} guards was noticed.")
     return 0 if chosen and noticed == len(chosen) else 1
 
