@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import secrets
 import time
@@ -42,6 +43,8 @@ from omcore.types import (
 from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S = 20.0
+LIFE_COST = 10.0
+"""A job's start and end cost the loop about so many times as much as to write it down.  Its user pays at once."""
 COMMAND_CHARS = 2048
 """Of a command line that is kept to be shown: it travels in every view of the jobs."""
 MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
@@ -106,10 +109,12 @@ class JobStarter:
             gid=account.gid if account else -1,
             checkpoints=spec.checkpoints,
         )
+        share = self._context.cpu.of(actor.uid)
         try:
-            self._jobs.homes_store.save(meta)
-            keep_cgroups(self._jobs, job, account)
-            home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, owner, token), new=True)
+            with share.timed(LIFE_COST) if share else contextlib.nullcontext():
+                self._jobs.homes_store.save(meta)
+                keep_cgroups(self._jobs, job, account)
+                home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, owner, token), new=True)
         except OSError as error:
             self._jobs.homes_store.forget(job)
             text = f"The job cannot be written down in {self._context.paths.state}: {error.strerror}."

@@ -87,7 +87,7 @@ class Migrator:
         self._reachability = reachability
         self._context = jobs.context
         self._tracks: deque[Track] = deque(maxlen=KEEP_TRACKS)
-        self._queue = Queue()
+        self._queue = Queue(jobs.context.cpu)
         self._experience = PastTimes()
         self._tickets = 0
 
@@ -304,7 +304,7 @@ class Migrator:
         self._context.changed()
         parcel, name = NO_PARCEL, self._context.cluster.name
         try:
-            async with self._queue.turn(track):
+            async with self._queue.turn(track, home.meta.uid):
                 began = self._context.now()
                 policy = self._home_files.policy(home, dest, files)
                 if lazy and policy == "home":

@@ -9,18 +9,20 @@ from typing import Any
 
 from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import Track
+from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import NodeId
 
 
 class Queue:
     """One line for each dest and user."""
 
-    def __init__(self) -> None:
+    def __init__(self, cpu: CpuShares) -> None:
+        self._cpu = cpu
         self._places: dict[tuple[NodeId, str], asyncio.Semaphore] = {}
 
     @contextlib.asynccontextmanager
-    async def turn(self, track: Track) -> AsyncIterator[None]:
-        """Wait for a turn, and keep it while the block runs.
+    async def turn(self, track: Track, uid: int) -> AsyncIterator[None]:
+        """Wait for a turn, and keep it while the block runs; busier users make way meanwhile.
 
         A move that is ended while it waits leaves the line with its error.
         """
@@ -31,7 +33,9 @@ class Queue:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if track.done.done():
                 track.done.result()
+            self._cpu.make_way(uid, track.ticket)
             yield
         finally:
+            self._cpu.moved(track.ticket)
             if not got.cancel():
                 places.release()

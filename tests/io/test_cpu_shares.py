@@ -93,3 +93,48 @@ async def test_idle_threads_end_and_later_work_gets_new_ones(user):
         shares.tick(turn * cpu_shares.TIDY_S)
         thread.join(30)
         assert not thread.is_alive()
+
+
+@pytest.mark.parametrize(("anas_s", "bobs_s", "waits"), [(0, 1e3, True), (0, 0.1, False), (1e6, 1e3, False)])
+async def test_only_a_busier_user_waits_for_a_move(monkeypatch, anas_s, bobs_s, waits):
+    monkeypatch.setattr(cpu_shares, "WAY_S", 3600)
+    shares, done = CpuShares(divided=True), []
+    shares.of(ANA).use(anas_s)
+    shares.of(BOB).use(bobs_s)
+    for move in ("first", "second"):
+        shares.make_way(ANA, move)
+    shares.moved("first")
+    for user in (BOB, ANA):
+        shares.of(user).do(partial(done.append, user))
+    assert done == ([ANA] if waits else [BOB, ANA])
+    shares.moved("second")
+    await until(lambda: BOB in done)
+
+
+async def test_moves_that_never_end_do_not_keep_a_busy_user_waiting(monkeypatch):
+    monkeypatch.setattr(cpu_shares, "WAY_S", 0.05)
+    shares = CpuShares(divided=True)
+    shares.of(BOB).use(1e12)
+    shares.make_way(ANA, object())
+    request = asyncio.create_task(shares.run(BOB, asyncio.sleep(0)))
+    async with asyncio.timeout(30):
+        while not request.done():
+            shares.make_way(ANA, object())
+            await asyncio.sleep(0)
+
+
+async def test_costly_work_waits_only_for_its_own_user_and_not_beyond_its_deadline(monkeypatch):
+    monkeypatch.setattr(cpu_shares, "COSTLY_AT_ONCE", 1)
+    shares, began = CpuShares(divided=True), []
+
+    async def work(name, user, most_s):
+        async with shares.costly(user, most_s):
+            began.append(name)
+
+    async with asyncio.timeout(30):
+        async with shares.costly(BOB, 3600):
+            patient = asyncio.create_task(work("patient", BOB, 3600))
+            await asyncio.create_task(work("other", ANA, 3600))
+            await work("urgent", BOB, 0.01)
+        await patient
+    assert began == ["other", "urgent", "patient"]

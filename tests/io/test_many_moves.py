@@ -11,6 +11,7 @@ from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import Track
 from omcore.migration.queue import Queue
 from omcore.protocol import requests
+from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import JobId, NodeId, Pace, Step, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.podkit import CRIU
@@ -30,7 +31,7 @@ def track(ticket: int) -> Track:
 async def all_turns(queue: Queue) -> AsyncIterator[None]:
     async with contextlib.AsyncExitStack() as stack:
         for number in range(MOVES_IN):
-            await stack.enter_async_context(queue.turn(track(number)))
+            await stack.enter_async_context(queue.turn(track(number), 0))
         yield
 
 
@@ -48,11 +49,11 @@ async def test_more_moves_than_the_dest_takes_in_at_once_all_end_well(ash: Engin
 
 @pytest.mark.long
 async def test_a_move_that_is_ended_while_it_waits_leaves_the_line() -> None:
-    queue = Queue()
+    queue = Queue(CpuShares(divided=False))
     waiting = track(4)
 
     async def wait() -> None:
-        async with queue.turn(waiting):
+        async with queue.turn(waiting, 0):
             pytest.fail("there was no turn")
 
     async with asyncio.timeout(20):

@@ -45,6 +45,10 @@ class Part(Protocol):
         """Let it go on where it is, unless it is gone."""
 
 
+START_TURN_S, MOVE_TURN_S = 8.0, 3.0
+"""The longest that a new pod waits for its user's turn: well within what its home allows."""
+
+
 class CopyPods(ABC):
     """What is here of one job; `LocalCopy` decides with it."""
 
@@ -107,7 +111,9 @@ class CopyPods(ABC):
         home = self.home() or self.starter
         may_refuse = self.record is None or self.record.state is CopyState.INVITED
         spec = await self.pod_options.spec(epoch, home, await self.network.prepare(home, may_refuse))
-        pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
+        within_s = START_TURN_S if self.record is None else MOVE_TURN_S
+        async with self._context.cpu.costly(self.pod_options.user() if may_refuse else None, within_s):
+            pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
         self.pod_options.tie_to_owner(pod)
         await self.pod_options.confine(epoch, home, pod.shim_pid)
         await self.pod_options.probe(pod, spec.kdat)

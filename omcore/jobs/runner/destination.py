@@ -47,6 +47,7 @@ class Destination:
 
     def drop(self) -> None:
         """End the stream; what is whole stays."""
+        self._context.cpu.moved(self)
         if self._receiver is not None:
             receiver, self._receiver = self._receiver, None
             self._context.spawn(receiver.close())
@@ -68,6 +69,7 @@ class Destination:
             terms = terms_of(prepare.spec)
             self._verify = terms.pace.verify
             account = self._owner(prepare.uid, terms)
+            self._context.cpu.make_way(account.uid if account else None, self)
             self._jobs.records.write_ties(self._held.id, terms.ties)
             self._jobs.records.write_owner(self._held.id, account)
             about = replace(terms.about, noted=time.time(), moves=terms.about.moves + 1)
@@ -160,6 +162,7 @@ class Destination:
 
     async def restore(self, action: outputs.StartRestore) -> None:
         """Make the job again from its images, still stopped."""
+        self._context.cpu.make_way(self._held.pod_options.user(), self)
         pod = self._held.pods.get(action.pod)
         try:
             if pod is None:

@@ -30,6 +30,7 @@ log = logging.getLogger(__name__)
 
 DUMP_S = 120.0
 CONNECT_S = 20.0
+TURN_S = 1.0
 
 
 class Source:
@@ -54,6 +55,7 @@ class Source:
 
     def drop(self) -> None:
         """End the stream."""
+        self._context.cpu.moved(self)
         self.ahead.stop()
         self._slots.leave(self._held.id)
         if self._sender is not None:
@@ -101,6 +103,9 @@ class Source:
             self._jobs.records.write_parks(self._held.id, action.epoch if terms.park else None)
             if part is not None and terms.lazy:
                 raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
+            user = self._held.pod_options.user()
+            async with self._context.cpu.costly(user, min(TURN_S, self._held.machine.max_freeze_s / 10)):
+                self._context.cpu.make_way(user, self)
             if not self._freezes(action.epoch):
                 return
             await self._open_stream(action)
@@ -119,6 +124,7 @@ class Source:
                 self._held.feed(inputs.RoundsDone(action.epoch, allowed_s))
             tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
             await self._jobs.events.clear_pod(self._held.id)
+            self._context.cpu.make_way(user, self)
             if not self._freezes(action.epoch):
                 self._slots.leave(self._held.id)
                 return
