@@ -50,7 +50,6 @@ def start_job(run: dict[str, Any], relay: Relay, hardening: Hardening) -> tuple[
     with open(ours, "rb") as file:
         problem = file.read()
     if not problem:
-        first_process.after_exec(pid, dict(run.get("settings", ())))
         return pid, 0, "", ""
     os.waitpid(pid, 0)
     number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0")

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import socket
+import subprocess
 import sys
 from pathlib import Path
 
@@ -83,6 +84,23 @@ async def test_signals_limits_and_priorities_are_the_callers(engine_under_nohup,
     {caller} omview run -- {look} >job; {caller} omview run -- {more} >>job
     diff plain job"""
     assert await said(await shell(script)) == (0, "", "")
+
+
+@pytest.fixture
+def engine_on_one_core():
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(before)})
+    yield
+    os.sched_setaffinity(0, before)
+
+
+async def test_a_job_has_its_settings_before_it_first_runs(engine_on_one_core, shell):
+    """With real-time priority the job is over before its shim gets the core again."""
+    if subprocess.run(["chrt", "-f", "1", "true"], check=False).returncode:
+        pytest.skip("real-time priority is not allowed")
+    job = "cat /proc/self/oom_score_adj /proc/self/coredump_filter"
+    script = f"echo 0x11 >/proc/self/coredump_filter; chrt -f 1 choom -n 999 -- omview run -- {job}"
+    assert await said(await shell(script)) == (0, "999\n00000011\n", "")
 
 
 async def test_files_and_pipes_reach_the_job_and_what_it_leaves_stays_for_the_caller(shell, tmp_path):

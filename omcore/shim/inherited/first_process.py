@@ -1,6 +1,6 @@
 """Gives a job's first process what it would have inherited from its caller: signals, priorities, descriptors above 2.
 
-All of it but `after_exec` runs in the fork that becomes the job.
+All of it runs in the fork that becomes the job.
 """
 
 from __future__ import annotations
@@ -26,17 +26,21 @@ _ABOVE_ALL = (1 << 31) - 1
 def take_settings(wanted: Settings) -> None:
     """Take the caller's priorities, processors and personality, as far as this node allows them."""
     settings.give(0, {name: wanted[name] for name in _BY_SYSTEM_CALL if name in wanted})
+    _write_to_proc(wanted)
     try:
         syscalls.personality(int(wanted[PERSONALITY], 16))
     except (KeyError, ValueError, OSError):
         return  # none was sent, or this node does not allow it
 
 
-def after_exec(pid: int, wanted: Settings) -> None:
-    """Give the job the settings that are files in /proc, which are not writable before its exec."""
-    if given := {name: wanted[name] for name in _BY_PROC if name in wanted}:
-        usual = settings.look(0)
-        settings.give(pid, {name: value for name, value in given.items() if value != usual.get(name)})
+def _write_to_proc(wanted: Settings) -> None:
+    usual = settings.look(0)
+    if given := {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != usual.get(name)}:
+        syscalls.set_dumpable()  # or our own files in /proc are root's; nothing of the job is in this pod yet
+        try:
+            settings.give(os.getpid(), given)
+        finally:
+            syscalls.set_undumpable()
 
 
 def apart(fd: int, descriptors: list[dict[str, Any]]) -> int:
