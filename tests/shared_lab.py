@@ -30,7 +30,7 @@ printf '%s\\n' 'homes = ["*"]' {settings} >/run/etc/config.toml
 export CONFIGURATION_DIRECTORY=/run/etc
 [ ! -d {criu} ] || export OMVIEW_CRIU=${{OMVIEW_CRIU:-{criu}}}
 ulimit -n 8192
-exec {limited} {python} -m omview serve --system --listen 10.77.0.${{HOSTNAME#node}}
+exec {limited} {python} -P -m omview serve --system --listen 10.77.0.${{HOSTNAME#node}}
 """
 _VIEWED = """
 import asyncio, json
@@ -80,18 +80,18 @@ class SharedLab:
 
 
 @contextmanager
-def shared_lab(name, *settings):
-    """node1 and node2, with the users ana and bob."""
+def shared_lab(name, *settings, python=sys.executable):
+    """node1 and node2, with the users ana and bob; the engines are those that `python` imports."""
     with tempfile.TemporaryDirectory(prefix="omview-", dir="/var/tmp") as disk:
-        yield from _lab(name, settings, disk)
+        yield from _lab(name, settings, disk, python)
 
 
-def _lab(name, settings, disk):
+def _lab(name, settings, disk, python):
     closed = {
         next((above for above in reversed(place.parents) if not above.stat().st_mode & stat.S_IXOTH), None)
         for place in covering.needed()
     }
-    words = {"passwd": PASSWD, "group": GROUP, "criu": str(find_paths().criu), "python": sys.executable}
+    words = {"passwd": PASSWD, "group": GROUP, "criu": str(find_paths().criu), "python": python}
     quoted = {key: shlex.quote(word) for key, word in words.items()}
     script = "".join(f"{covering.cover(above)}\n" for above in closed if above)
     quoted["accounts"] = covering.accounts("/run/etc")

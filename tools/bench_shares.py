@@ -10,20 +10,25 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import psutil
 
 from omcore.pod import limits
+from tests.released.unpack import unpack
 from tests.shared_lab import shared_lab
 from tools.benchlab import Number, compile_all, wait_for
 
 ROUNDS = 7
 SHORT, SLEEPING = 10_000, 500
-SETTLE_S, IDLE_S = 15.0, 20.0
+SETTLE_S, IDLE_S = 15.0, 60.0  # some work is done once a minute
+RELEASE = "9fb4ecb"
+METRICS = 'metrics = "127.0.0.1:9633"'
 _SCRAPE = "import urllib.request as r\nwhile 1: r.urlopen('http://127.0.0.1:9633/metrics/cluster').read()"
 ABUSES = {
     "rules": f"while :; do omview alerts 'jobs name=n[1-4000]{'*a' * 150} -> notify'; done",
@@ -119,9 +124,18 @@ def _kept(engine: Any) -> tuple[int, int]:
 
 def sleeping(lab: Any) -> Iterator[Number]:
     """What jobs cost that do nothing."""
-    empty = _idle(lab)
-    lab.type("bob", f"seq {SLEEPING} | xargs -P2 -I@ omview run -d --name s@ -- sleep 9999")
-    yield Number(f"{SLEEPING} sleeping jobs: idle", _idle(lab), 3.0, "% of a core", f"{empty:.2f} without jobs")
+    with tempfile.TemporaryDirectory(dir="/opt") as room:  # which the hosts share, and all users can read
+        os.chmod(room, 0o755)
+        if (old := unpack(RELEASE, Path(room))) is None:
+            raise SystemExit("The reference is taken from the history of git. Run this in a full clone.")
+        with shared_lab(f"before{os.getpid()}", METRICS, python=old[0]) as release:
+            empty = _idle(lab)
+            for one in (lab, release):
+                one.type("bob", f"seq {SLEEPING} | xargs -P2 -I@ omview run -d --name s@ -- sleep 9999")
+            with ThreadPoolExecutor() as both:
+                today, before = both.map(_idle, (lab, release))
+    why = f"{empty:.2f} without jobs; {RELEASE} took {before:.1f} at the same time"
+    yield Number(f"{SLEEPING} sleeping jobs: idle", today, 3.0, "% of a core", why)
 
 
 def _idle(lab: Any) -> float:
@@ -138,7 +152,7 @@ def main(words: list[str]) -> int:
     kept = True
     for name in words or parts:
         psutil.cpu_times_percent()
-        with shared_lab(f"shares{os.getpid()}", 'metrics = "127.0.0.1:9633"') as lab:
+        with shared_lab(f"shares{os.getpid()}", METRICS) as lab:
             for number in parts[name](lab):
                 print(number, flush=True)
                 kept &= number.kept
