@@ -60,6 +60,7 @@ from omcore.recovery.supervisor import Supervisor
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Part
 from omcore.sensors.host import HostSensor
+from omcore.sensors.job_trees import FEW_JOBS
 from omcore.types import Account, Actor, HomeDoor, JobId, JobWishes, NodeId
 from omcore.users.permissions import Permissions
 
@@ -110,6 +111,7 @@ class JobManager:
         self.deciding = Resolver(jobs, self.moving, self.parking)
         self.heirs = Takeovers(jobs, self.job_settings)
         self.recovery = Supervisor(jobs, self.job_settings, self.examining, self.moving)
+        self._asleep_with: int | None = None  # the number of homes when `asleep` was found true
         self._spent = SpentRecords(jobs)
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
@@ -196,7 +198,12 @@ class JobManager:
 
     def tick(self, now: float) -> None:
         """Once a second: repeat what is unanswered, measure what runs here, forget what ended long ago."""
-        jobs: tuple[HomeJob | LocalCopy, ...] = (*self.homes.values(), *self.held.values())
+        self.jobs.measuring.turn(now)
+        homes = self.homes
+        # Nothing crosses the network for a job that sleeps at its home, so it can wait for its turn.
+        resting = {job for job in self.jobs.measuring.resting if job in homes and not homes[job].moving}
+        jobs: list[HomeJob | LocalCopy] = [home for name, home in homes.items() if name not in resting]
+        jobs += [held for name, held in self.held.items() if name not in resting]
         for job in jobs:
             try:
                 job.tick(now)
@@ -205,7 +212,7 @@ class JobManager:
         self.deputies.tick()
         self.parting.watch.tick()
         self.part_runner.tick(now)
-        self.job_settings.tick(now)
+        self.job_settings.tick(now, resting)
         self.networks.tick()
         self.examining.tick(now)
         self.recovery.tick(now)
@@ -214,6 +221,20 @@ class JobManager:
         for spent in self._spent.surplus(now):
             self._context.spawn(self.held[spent].close())
             self.dropped(spent)
+        asleep = len(resting) > FEW_JOBS and all(self._settled(job.id) for job in jobs)
+        self._asleep_with = len(homes) if asleep else None
+
+    @property
+    def asleep(self) -> bool:
+        """Whether many jobs sleep here, and none is starting, moving, ending, away or a guest."""
+        return self._asleep_with == len(self.homes)
+
+    def _settled(self, job: JobId) -> bool:
+        """Whether a job of this home has ended, or runs here without a move under way."""
+        home = self.homes.get(job)
+        if home is None:
+            return job not in self.held or not self.held[job].pods
+        return home.ended.is_set() or (not home.moving and self.jobs.running_pod(job) is not None)
 
     def _forget_old(self) -> None:
         ended = sorted(
@@ -236,6 +257,7 @@ class JobManager:
             raise RemoteProtocolError("a message without a job")
         home, held = self.homes.get(JobId(job)), self.held.get(JobId(job))
         if isinstance(message, handoff.Message):
+            self._asleep_with = None
             for_home, for_holder = receivers(message, home.machine.book.generation if home else None)
             if home is None and isinstance(message, handoff.Superseded):
                 self._context.post(sender, handoff.Clean(job=message.job, epoch=message.epoch))  # no journal to close

@@ -78,6 +78,8 @@ DROPS = {
     Verdict.RATE: Drop.TOO_MANY,
 }
 """What `omview net` calls the guard's verdicts; the rest is not allowed."""
+IDLE_TASKS, IDLE_PERIOD_S = 0.5, 4
+"""A node with many sleeping jobs and fewer runnable tasks than this measures and tends them only this often."""
 
 
 class Node(Parts):
@@ -91,6 +93,7 @@ class Node(Parts):
         self.guard.on_drop = lambda node, why: self.transport.dropped(node, DROPS.get(why, Drop.NOT_ALLOWED))
         self.guard.on_cut = self._cut_off
         self.speed = 1.0  # of a core, as measured
+        self._skipped = 0  # seconds since an idle node last measured
         self._watching = contextlib.ExitStack()
 
     # -- life
@@ -359,7 +362,12 @@ class Node(Parts):
     async def _second(self, now: float) -> None:
         """What is done once a second."""
         self.context.cpu.tick(now)
-        self._sense()
+        idle = self.jobs.asleep and self.host.raw_load * self.host.limits.cores < IDLE_TASKS
+        self._skipped = (self._skipped + 1) % IDLE_PERIOD_S if idle else 0
+        if self._skipped:
+            self.gossip.refresh(self.sample, self.now())
+        else:
+            self._sense()
         heard = [
             (number, None if state is NodeState.LOST else sample) for number, state, sample, _ in self.gossip.view(now)
         ]
@@ -387,8 +395,9 @@ class Node(Parts):
         self.hardware.tick(now)
         self.news.tick(now)
         self.move_counts.tick(now)
-        self.jobs.tick(now)  # after those: it writes, and a full disk must not keep them from their turn
-        self.processes.mark(self.jobs.jobs.roots())
+        if not self._skipped:
+            self.jobs.tick(now)  # after those: it writes, and a full disk must not keep them from their turn
+            self.processes.mark(self.jobs.jobs.roots())
         await self.lists.tick(now)
 
     def _record(self, now: float) -> None:

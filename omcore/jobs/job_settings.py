@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from omcore.errors import PodError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
@@ -119,9 +119,10 @@ class JobSettings:
             ),
         )
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, resting: Container[JobId]) -> None:
         """What was told may have been lost, and who is called so in a list may change."""
-        self._told = {job: when for job, when in self._told.items() if job in self._jobs.homes}
+        for job in self._told.keys() - self._jobs.homes.keys():
+            del self._told[job]
         for job, home in self._jobs.homes.items():
-            if home.end is None and now - self._told.get(job, 0.0) > AGAIN_S:
+            if job not in resting and home.end is None and now - self._told.get(job, 0.0) > AGAIN_S:
                 self.tell(home)

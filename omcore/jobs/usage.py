@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from omcore.jobs.known_settings import KnownSettings
 from omcore.protocol.messages import Figures
 from omcore.sensors.host import HostSensor
@@ -11,7 +9,7 @@ from omcore.sensors.job_usage import JobMeter
 from omcore.types import JobId, Movable
 
 _IDLE_LOAD = 0.01  # the shim of a sleeping job still answers its engine
-_RESTING_TURNS = 5
+_RESTING_TURNS = 11  # a prime, so that evenly spaced PIDs get different turns
 
 
 class UsageMeter:
@@ -26,14 +24,13 @@ class UsageMeter:
         self.resting: dict[JobId, int] = {}
         """The roots of the jobs that slept when they were last measured."""
 
-    def due(self, jobs: Iterable[JobId], now: float) -> list[JobId]:
-        """Once a second: return those to measure.  One that goes on sleeping has its turn only every few seconds."""
+    def turn(self, now: float) -> None:
+        """Once a second: a job stops resting when it wakes, and for one turn every few seconds."""
         self._turn += 1
         sleeps, turn = self._host.trees.sleeps, self._turn
         self.resting = {job: pid for job, pid in self.resting.items() if (turn + pid) % _RESTING_TURNS and sleeps(pid)}
         for job in self.resting:
             self._meters[job].slept_until(now)
-        return [job for job in jobs if job not in self.resting]
 
     def measure(self, job: JobId, pid: int, stopped: bool, movable: Movable, why_not: str, now: float) -> None:
         """Take the figures of a job on this node; `pid`: its root, 0 where none runs."""

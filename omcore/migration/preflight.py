@@ -85,16 +85,18 @@ class Preflight:
 
     def tick(self, now: float) -> None:
         """Once a second: measure the jobs here, and look whether those can move of which that is not known."""
-        for job in self._jobs.measuring.due(self._jobs.held, now):
+        measuring = self._jobs.measuring
+        due = [job for job in self._jobs.held if job not in measuring.resting]
+        for job in due:
             self.measure(job, now)
-        if not self._jobs.busy():
+        jobs = [
+            job for job in due if measuring.of(job) and (job not in self._looked or self._looked[job].movable in STAYS)
+        ]
+        if not jobs or not self._jobs.busy():
             self._quiet = now
         elif now - self._quiet < LOOK_LATEST_S:
             return  # those that are on their way would wait for it; it can move whatever this says
-        jobs = self._jobs.measuring.jobs()
-        self._look_again(jobs)
-        held_back = [job for job in jobs if job in self._looked and self._looked[job].movable in STAYS]
-        self._look_again(held_back, HELD_BACK_S)
+        self._look_again(jobs, HELD_BACK_S)
 
     def measure(self, job: JobId, now: float) -> None:
         """Take the figures of one job here."""
@@ -113,6 +115,7 @@ class Preflight:
     def again(self) -> None:
         """Forget what was found: it may be otherwise now."""
         self._looked.clear()
+        self._jobs.measuring.resting.clear()
 
     def forget(self, job: JobId) -> None:
         """Forget what was found about a job that has left."""
@@ -143,6 +146,7 @@ class Preflight:
                 self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
                 if tcp in ("", self._jobs.records.ties(job).tcp):
                     self._looked[job] = looked
+                    self._jobs.measuring.resting.pop(job, None)  # its figures say whether it can move
             return looked
         finally:
             self._looking.discard(job)

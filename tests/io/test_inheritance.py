@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import socket
-import subprocess
 import sys
 from pathlib import Path
 
@@ -96,7 +95,7 @@ def engine_on_one_core():
 
 async def test_a_job_has_its_settings_before_it_first_runs(engine_on_one_core, shell):
     """With real-time priority the job is over before its shim gets the core again."""
-    if subprocess.run(["chrt", "-f", "1", "true"], check=False).returncode:
+    if (await said(await shell("chrt -f 1 true")))[0]:
         pytest.skip("real-time priority is not allowed")
     job = "cat /proc/self/oom_score_adj /proc/self/coredump_filter"
     script = f"echo 0x11 >/proc/self/coredump_filter; chrt -f 1 choom -n 999 -- omview run -- {job}"

@@ -35,7 +35,7 @@ FAILED_S = 1.0
 STALLED = f"its output waits: {Stalled().strerror}"
 ASK_OWNER_S = 10.0
 """How often a remote owner that said nothing is asked whether it still has the job."""
-ASKS_HERE_PER_S = 8
+ASKS_HERE_PER_S = 2
 """How often this node asks itself that, for all its jobs together."""
 
 
