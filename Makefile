@@ -35,7 +35,7 @@ demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and 
 test-fast: venv ## The tests that need neither CRIU nor root: three minutes at most
 	@$(PYTEST) -m "not (long or slow or criu or lab)" $(FAST_TESTS)
 
-test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; twelve minutes at most
+test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; 12 to 20 minutes on two cores
 	@$(MAKE) -j2 check compile-tests
 	@$(PYTEST) -m "not long"
 
