@@ -30,12 +30,19 @@ def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
     return ""
 
 
-def why_not_adopted(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
-    """Return what else keeps a program that is no job; `ordinary`: its `user` is a person, and not root."""
+def why_excluded(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
+    """Return the setting that excludes a program by its user or name; `ordinary`: `user` is a person, and not root."""
     if not (user in config.adopt_users if config.adopt_users else ordinary):
         return f"programs of {user} are not adopted (adopt_users)"
     if config.adopt_programs and not {standing.name, os.path.basename(standing.exe)} & set(config.adopt_programs):
         return "it is not among adopt_programs"
+    return ""
+
+
+def why_not_adopted(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
+    """Return what keeps a program that is no job, apart from `why_stays`."""
+    if why := why_excluded(standing, config, user, ordinary):
+        return why
     groups = standing.group_path.split("/")
     if "system.slice" in groups or any(one.endswith(".service") and not one.startswith("user@") for one in groups):
         return "it belongs to a service"

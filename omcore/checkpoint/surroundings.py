@@ -364,6 +364,11 @@ def _holders(
     return found, tuple(named.items()), tuple(turns.values())
 
 
+def identify(pid: int) -> Standing:
+    """Return only the name, the uids and the program file, which takes no helper; raises OSError."""
+    return Standing(pid, name=_name(pid), uids=_uids(pid), exe=_link(f"/proc/{pid}/exe"))
+
+
 def _name(pid: int) -> str:
     return (read_bytes(f"/proc/{pid}/comm", 64) or b"?").decode("utf-8", "replace").strip()
 

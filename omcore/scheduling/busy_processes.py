@@ -15,6 +15,7 @@ import msgspec
 from omcore.adoption import unasked
 from omcore.adoption.adopt import Adoptions
 from omcore.balance import Candidate
+from omcore.checkpoint.surroundings import identify
 from omcore.errors import OmError, Refused
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
@@ -148,10 +149,24 @@ class BusyProcesses:
             one.name = str(inner_pid(pid))
             stood = await self._runner.look(one.job, pid)
             return unasked.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
+        # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
+        if why := await asyncio.to_thread(self._why_excluded, one):
+            return why
         look = await self._adoptions.look(pid)
         one.name, one.uid = clean(f"{look.standing.name} {pid}", 60), look.standing.uids[0]
         why = unasked.why_not_adopted(look.standing, self._context.config, user_name(one.uid), is_ordinary(one.uid))
         return why or unasked.why_stays(look.standing, look.checks, one.unit.cpu_s)
+
+    def _why_excluded(self, one: Process) -> str:
+        """Return "" also where the process cannot be read: the inspection then gives the reason."""
+        try:
+            found = identify(one.unit.pid)
+        except OSError:
+            return ""
+        if not found.uids:
+            return ""
+        one.name, one.uid = clean(f"{found.name} {found.pid}", 60), found.uids[0]
+        return unasked.why_excluded(found, self._context.config, user_name(one.uid), is_ordinary(one.uid))
 
     async def adopt(self, one: Process, dest: NodeId) -> None:
         """Make a program a job and move it, if it still passes all guards; raises OmError."""

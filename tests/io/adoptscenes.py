@@ -160,7 +160,7 @@ async def a_process_of_her_job_goes_alone() -> None:
 
 
 async def balancing_takes_a_program_of_her_shell() -> None:
-    """With `adopt = "auto"`; one that says OMVIEW_STAY=1 is left alone."""
+    """With `adopt = "auto"`; one that says OMVIEW_STAY=1 is left alone, and an unlisted one is not inspected."""
     busy_processes.ADOPT_BUSY_S, busy_processes.ADOPT_CPU_S, busy_processes.SEARCH_S = 1.0, 0.3, 0.5
     name = f"burn{os.getpid()}"  # other tests have busy programs, too
     engines = system_engines(adopt="auto", adopt_programs=(name,))
@@ -169,13 +169,25 @@ async def balancing_takes_a_program_of_her_shell() -> None:
         birch.node.balancer._processes._programs = lambda now: []  # type: ignore[method-assign]
         shutil.copy("/bin/sh", place / name)
         burn = f"./{name} -c 'until [ -e stop -o ! -e {name} ]; do :; done; exit 9' </dev/null"
-        shell.type(f"OMVIEW_STAY=1 {burn} & {burn} & wait $!; echo status $?\n")
+        adoptions, inspected = ash.node.balancer._processes._adoptions, set()
+        real_look = adoptions.look
+
+        async def look(pid, *args, **kwargs):
+            found = await real_look(pid, *args, **kwargs)
+            inspected.add(found.standing.name)
+            return found
+
+        adoptions.look = look
+        unlisted = burn.replace(f"./{name}", "sh")
+        shell.type(f"{unlisted} & OMVIEW_STAY=1 {burn} & {burn} & wait $!; echo status $?\n")
         await balanced(birch, 0.0)
         await balanced(ash, 4.0)
         await until(lambda: any(one.outcome == "done" for one in ash.node.balancer.decisions()))
-        await until(
-            lambda: any("OMVIEW_STAY" in job.why for one in ash.node.balancer.decisions() for job in one.weighed)
-        )
+        # Not from a decision, which lists only the busiest programs of the machine.
+        known = ash.node.balancer._processes
+        for word in ("OMVIEW_STAY", "adopt_programs"):
+            await until(lambda word=word: any(word in one.why_stays for one in known._known.values()))
+        assert "sh" not in inspected
         (home,) = ash.node.jobs.homes.values()
         assert (home.meta.user, home.owner, home.meta.wishes.moves_hour) == ("ana", birch.node.me, 3)
         assert any(line.get("by") == "balancer" and line.get("program") == name for line in ash.audit())
