@@ -59,7 +59,7 @@ STRESSORS = """
 SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
 STRESS_S, GIVE_UP_S = 3, 400
 LEAST_MOVES, MOST_TIMES = 3, 64
-"""A module that ends before so many moves is run several times in one job."""
+"""A module that ends before so many moves is run several times in one job, and a stressor that much longer."""
 
 
 class Trial:
@@ -76,7 +76,15 @@ class Trial:
     def command(self):
         if self.name in STRESSORS:
             small = [f"--{self.name}-bytes", SMALL[self.name]] if self.name in SMALL else []
-            return [shutil.which("stress-ng"), "--verify", f"--{self.name}", "1", *small, "-t", str(STRESS_S)]
+            return [
+                shutil.which("stress-ng"),
+                "--verify",
+                f"--{self.name}",
+                "1",
+                *small,
+                "-t",
+                str(STRESS_S * self.times),
+            ]
         only = [word for pattern in ONLY.get(self.name, "").split() for word in ("-m", pattern)]
         only += [word for pattern in TIMED for word in ("-i", pattern)]
         return [
@@ -165,7 +173,7 @@ def compare(hosts, name, scratch):
     """Returns whether the results were equal, the job's counts, and the lines to print."""
     began = time.monotonic()
     plain, job = (Trial(hosts, name, moved, scratch).run() for moved in (False, True))
-    while name in MODULES and job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
+    while job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
         job = Trial(hosts, name, True, scratch, 4 * job.times).run()
     failing = [key for key, result in plain.results.items() if result in ("failure", "error")]
     unusable = [*failing, "status"] if failing and job.results["status"] == 0 else failing

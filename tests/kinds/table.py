@@ -542,6 +542,7 @@ os.kill(stopped, 18); print(os.waitpid(stopped, 0)[1] >> 8, os.waitpid(asleep, 0
         "for n in $(seq 99); do sleep 1000 & done; echo up; read go; jobs -r | wc -l; kill $(jobs -p); wait; exit 9",
         "99\n",
         status=9,
+        seconds=240.0,
     ),
     python(
         "daemon",
