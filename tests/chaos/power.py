@@ -15,8 +15,10 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from omcore import patience
 from omcore.errors import OmError
 from omcore.protocol import requests
+from omcore.recovery.restoring import SESSION_S
 from omcore.types import CheckpointPolicy, JobId, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, kill
 from tests.chaos.watch import JOB
@@ -41,7 +43,8 @@ sys.exit(7 if os.pread(scratch.fileno(), 1 << 20, 0) == open("log", "rb").read()
 HOME, GUEST, KEEPER = "node1", "node2", "node3"
 TAKING = ("source.dump.start", "checkpoint.frozen", "checkpoint.packed", "checkpoint.fetching", "checkpoint.fetched")
 RESTARTING = ("restart.prepared", "restart.committed", "restart.files_back", "dest.restore.start", "restart.restored")
-WAIT_S = 60.0
+WAIT_S = 60.0 + SESSION_S * patience.MOST
+"""If home fails during a restart, the next one begins when the prepared one has expired: later on a slow machine."""
 
 
 class Case(NamedTuple):
