@@ -10,6 +10,7 @@ by users rather than by processes, so that many busy guests starve neither the e
 from __future__ import annotations
 
 import contextlib
+import errno
 from pathlib import Path
 
 from omcore.errors import PodError
@@ -22,6 +23,21 @@ _PREFIX = "omview-pod-"
 _USER = "omview-user-"
 _FILES = {"pids": ("pids.max", "pids.max"), "memory": ("memory.limit_in_bytes", "memory.max")}
 """Where the limit of a controller is written, in cgroups of version 1 and 2."""
+_ATTEMPTS = 3
+
+
+def confine(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | None, shim: int) -> None:
+    """Make the cgroups of an empty pod and put its shim into them; raises PodError.
+
+    Another engine that starts in our cgroup sweeps them away while they are empty, so they may have to be made again.
+    """
+    for left in reversed(range(_ATTEMPTS)):
+        try:
+            _join(limit(job, epoch, tasks, memory_bytes, user), shim)
+            return
+        except PodError as error:
+            if not left or getattr(error.__cause__, "errno", 0) not in (errno.ENOENT, errno.ENODEV):
+                raise
 
 
 def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | None = None) -> tuple[Path, ...]:
@@ -48,7 +64,7 @@ def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | N
     return tuple(made)
 
 
-def join(groups: tuple[Path, ...], shim: int) -> None:
+def _join(groups: tuple[Path, ...], shim: int) -> None:
     """Put the shim of an empty pod into its cgroups; in version 2 its user could not.  Blocks for milliseconds."""
     try:
         for place in groups:

@@ -23,7 +23,7 @@ TASKS, MEMORY = 40, 96 << 20
 
 
 def _can_limit() -> bool:
-    job = JobId("f" * 32)
+    job = JobId(os.urandom(16).hex())
     try:
         limits.limit(job, FIRST, TASKS, MEMORY)
     except PodError:
@@ -71,7 +71,16 @@ async def _guest(home: Engine, host: Engine, program: str, root: Path) -> Reader
     return Reader(stream)
 
 
-async def test_a_guest_that_forks_without_end_finds_one(ash: Engine, birch: Engine, root: Path) -> None:
+async def test_a_guest_that_forks_without_end_finds_one(ash, birch, root, monkeypatch):
+    """Even if another engine sweeps the empty cgroups away before the guest is in them."""
+    join = limits._join
+
+    def swept_first(groups, shim):
+        monkeypatch.setattr(limits, "_join", join)
+        limits.sweep()
+        join(groups, shim)
+
+    monkeypatch.setattr(limits, "_join", swept_first)
     reader = await _guest(ash, birch, BOMB, root)
     assert (await reader.ended()).status == 0
     assert 0 < reader.numbers()[0] < TASKS

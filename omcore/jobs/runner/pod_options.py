@@ -52,7 +52,7 @@ class PodOptions:
         def enter(user: int | None) -> None:
             if user is not None:
                 limits.share_cores(self._id, epoch, user, shim)
-            limits.join(limits.limit(self._id, epoch, config.guest_tasks, config.guest_memory, user), shim)
+            limits.confine(self._id, epoch, config.guest_tasks, config.guest_memory, user, shim)
 
         if home != self._context.me:
             await asyncio.to_thread(enter, self.user())
