@@ -43,7 +43,8 @@ sys.exit(7 if os.pread(scratch.fileno(), 1 << 20, 0) == open("log", "rb").read()
 HOME, GUEST, KEEPER = "node1", "node2", "node3"
 TAKING = ("source.dump.start", "checkpoint.frozen", "checkpoint.packed", "checkpoint.fetching", "checkpoint.fetched")
 RESTARTING = ("restart.prepared", "restart.committed", "restart.files_back", "dest.restore.start", "restart.restored")
-WAIT_S = 60.0 + SESSION_S * patience.MOST
+WAIT_S = 60.0
+RECOVERS_S = WAIT_S + SESSION_S * patience.MOST
 """If home fails during a restart, the next one begins when the prepared one has expired: later on a slow machine."""
 
 
@@ -72,8 +73,8 @@ CASES = [
 ]
 
 
-async def until(what: str, true: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_S
+async def until(what: str, true: Callable[[], object], within_s: float = WAIT_S) -> None:
+    deadline = time.monotonic() + within_s
     while not true():
         assert time.monotonic() < deadline, f"waited in vain until {what}"
         await asyncio.sleep(0.05)
@@ -101,7 +102,7 @@ class PowerRun:
                 await client.checkpoint(self.job)
             await self._counts()
             await self._disturb()
-            await self._counts()
+            await self._counts(RECOVERS_S)
             (self.work / "stop").touch()
             await until("it ends", lambda: (book := self.home.journal(self.job)) and book.end and book.end.status == 7)
         finally:
@@ -114,11 +115,11 @@ class PowerRun:
         places = f"{ROOT[1:]}/state/omview/*/checkpoints/*/*.*", "dev/shm/omview-*/checkpoint-*"
         return any(any(self.lab.hosts[name].root.glob(place)) for place in places)
 
-    async def _counts(self) -> None:
+    async def _counts(self, within_s: float = WAIT_S) -> None:
         log = self.work / "log"
         await until("it begins", log.exists)
         size = log.stat().st_size
-        await until("it counts on", lambda: log.stat().st_size > size + 20)
+        await until("it counts on", lambda: log.stat().st_size > size + 20, within_s)
 
     async def _disturb(self) -> None:
         self.lab.on_hit = self._hit

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from omcore.adoption import adopt, shared_ports
+from omcore.balance import explain
 from omcore.client import connect
 from omcore.engine.node import Node
 from omcore.linux import freezer
@@ -163,6 +164,7 @@ async def balancing_takes_a_program_of_her_shell() -> None:
     """With `adopt = "auto"`; one that says OMVIEW_STAY=1 is left alone, and an unlisted one is not inspected."""
     busy_processes.ADOPT_BUSY_S, busy_processes.ADOPT_CPU_S, busy_processes.SEARCH_S = 1.0, 0.3, 0.5
     name = f"burn{os.getpid()}"  # other tests have busy programs, too
+    explain.MOST = 1000  # and those must not push ours out of a decision
     engines = system_engines(adopt="auto", adopt_programs=(name,))
     async with engines as (ash, birch), shell_of(ANA, place := ash.places.state.parent / "ana") as shell:
         # Both engines are on one machine, and birch would count its busy programs as a load of its own.
@@ -183,10 +185,9 @@ async def balancing_takes_a_program_of_her_shell() -> None:
         await balanced(birch, 0.0)
         await balanced(ash, 4.0)
         await until(lambda: any(one.outcome == "done" for one in ash.node.balancer.decisions()))
-        # Not from a decision, which lists only the busiest programs of the machine.
-        known = ash.node.balancer._processes
+        decisions = ash.node.balancer.decisions
         for word in ("OMVIEW_STAY", "adopt_programs"):
-            await until(lambda word=word: any(word in one.why_stays for one in known._known.values()))
+            await until(lambda word=word: any(word in job.why for one in decisions() for job in one.weighed))
         assert "sh" not in inspected
         (home,) = ash.node.jobs.homes.values()
         assert (home.meta.user, home.owner, home.meta.wishes.moves_hour) == ("ana", birch.node.me, 3)
