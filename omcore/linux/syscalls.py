@@ -53,6 +53,7 @@ _IOPRIO = {"x86_64": (251, 252), "aarch64": (30, 31)}  # ioprio_set, ioprio_get
 SIGNALS_OF_LIBC = (32, 33)
 """The C library refuses to read or set these, but its posix_spawn() leaves them ignored."""
 _SIGACTION = {"x86_64": 13, "aarch64": 134}
+_TGKILL = {"x86_64": 234, "aarch64": 131}
 _GETDENTS = {"x86_64": 217, "aarch64": 61}
 _PIDFD_GETFD = 438  # the same number on every architecture
 _PUNCH_HOLE = 3
@@ -65,6 +66,11 @@ def _check(result: int, what: str = "") -> int:
         error = ctypes.get_errno()
         raise OSError(error, os.strerror(error), what or None)
     return result
+
+
+def signal_thread(pid: int, thread: int, number: int) -> None:
+    """Send a signal that only this thread of a process can take."""
+    _check(_libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
 
 
 def unshare(flags: int) -> None:

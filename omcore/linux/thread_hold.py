@@ -4,6 +4,9 @@ A traced thread stops for its tracer before each signal that it takes.  That sto
 asked for, but detaching from it would drop the signal.  So the signal is passed on and the thread is stopped again; it
 executes no instruction in between.
 
+The main thread is held last and released first.  Otherwise other threads would take the signals of the process, which
+would then not end the main thread's wait.
+
 An exec() in any thread kills the others, waits until their tracer has reaped them, and then takes the ID of the first
 one.  So an ID that was held may come to mean a thread that runs, traced or not.
 """
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
 STOPS_S = 2.0
 _WALL = 0x40000000
 _PAUSE_S = 0.0001
+_TAKES_S = 1.0
 
 
 class ThreadHold:
@@ -59,7 +63,7 @@ class ThreadHold:
         until, changed = time.monotonic() + within_s, False
         for pid in pids:
             self._visited.add(pid)
-            for thread in procfs.threads(pid):
+            for thread in sorted(procfs.threads(pid), key=pid.__eq__):
                 if thread in self.threads:
                     continue
                 if self._seize(thread, pid, until):
@@ -81,10 +85,13 @@ class ThreadHold:
                 raise SeizeError(f"thread {thread} has ended")
 
     def release(self) -> None:
-        """Let all threads go, the last one first.  Each runs, or stays stopped if a signal has stopped it."""
-        threads, self.threads = self.threads, {}
-        for thread in reversed(threads):
-            ptrace.let_go(thread)
+        """Let all processes go, the last one first.  Each runs, or stays stopped if a signal has stopped it."""
+        held: dict[int, list[int]] = {}
+        for thread, pid in self.threads.items():
+            held.setdefault(pid, []).append(thread)
+        self.threads = {}
+        for pid in reversed(held):
+            release_process(pid, held[pid])
 
     def _forget_replaced(self) -> bool:
         """Forget each first thread whose ID an exec() has given to another; True if there was one."""
@@ -140,6 +147,27 @@ class ThreadHold:
                         os.waitpid(thread, _WALL | os.WNOHANG)
                 except ChildProcessError:
                     continue
+
+
+def release_process(pid: int, threads: list[int]) -> None:
+    """Release the main thread first, and let it take the signals that have come, as it would without a freeze."""
+    if pid in threads:
+        ptrace.let_go(pid)
+        until = time.monotonic() + _TAKES_S
+        while len(threads) > 1 and _has_signal_to_take(pid) and time.monotonic() < until:
+            time.sleep(_PAUSE_S)
+    for thread in threads:
+        if thread != pid:
+            ptrace.let_go(thread)
+
+
+def _has_signal_to_take(pid: int) -> bool:
+    try:
+        fields = procfs.status(pid)
+    except OSError:
+        return False
+    due = int(fields["ShdPnd"], 16) & int(fields["SigCgt"], 16) & ~int(fields["SigBlk"], 16)
+    return bool(due) and fields["State"].strip()[0] not in "TZX"
 
 
 def _has_arrived(thread: int) -> bool:

@@ -261,6 +261,10 @@ ROWS = (
         "a sleep, `poll()` or timed wait in which a process has been stopped twice, if it moves while it is stopped",
         "The call fails with `EINTR`. Linux does not show which call it is.",
     ),
+    unseen(
+        "which thread takes a signal that comes just as the threads are resumed, or as CRIU itself stops them",
+        "It can be another than the main one, as with Ctrl-Z and `fg`. **A wait of the main thread then goes on.**",
+    ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )

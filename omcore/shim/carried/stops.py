@@ -13,11 +13,11 @@ import struct
 import sys
 import time
 
-from omcore.linux import procfs, ptrace
+from omcore.linux import procfs, ptrace, syscalls
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import interrupted_calls, short_calls
-from omcore.shim.processes import SIGCHLD, SIGCONT
+from omcore.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -98,10 +98,36 @@ def stand_still() -> None:
         if not fresh:
             return
         first = [pid for pid, parent in fresh.items() if parent not in fresh]
-        processes.stop(first)
+        stop_and_wait(first, until)
         told.update(first)
-        for pid in first:
-            stands(pid, until)
+
+
+def stop_and_wait(pids: list[int], until: float = 0.0) -> None:
+    """Stop running processes, and wait until they have stopped or the time has run out."""
+    until = until or time.monotonic() + _STANDS_S
+    for pid, thread in [(pid, _ask_to_stop(pid)) for pid in pids]:
+        while thread != pid and procfs.state(thread) not in "TZX" and time.monotonic() < until:
+            time.sleep(0.0002)
+        if thread != pid and "T" not in (procfs.state(thread), procfs.state(pid)):
+            processes.stop([pid])  # the signal has ended with its thread
+        stands(pid, until)
+
+
+def _ask_to_stop(pid: int) -> int:
+    """Send SIGSTOP, to another thread than the main one if there is any, and return that thread.
+
+    While the main thread has SIGSTOP to take, the kernel gives the signals of the process to other threads, where they
+    do not end the main thread's wait.
+    """
+    for thread in procfs.threads(pid):
+        if thread != pid:
+            try:
+                syscalls.signal_thread(pid, thread, SIGSTOP)
+            except OSError:
+                continue  # it has ended
+            return thread
+    processes.stop([pid])
+    return pid
 
 
 def forget(

@@ -7,10 +7,10 @@ by ptrace while they get the signal, and are released when all three traces are 
 from __future__ import annotations
 
 import os
-import time
 
 from omcore import faults
 from omcore.linux import procfs, ptrace
+from omcore.linux.thread_hold import release_process
 from omcore.shim import processes
 from omcore.shim.carried import stops
 from omcore.shim.carried.interrupted_calls import Waits
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from omcore.shim.carried.stop_reports import StopReports
 
 _CONTINUED = 6  # CLD_CONTINUED
-_TAKES_S = 1.0
 
 
 def owed(found: list[processes.Task]) -> list[int]:
@@ -64,32 +63,11 @@ def go_on(
         if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
             _continue(pid)
         send_again([row for row in reports.pending if row[0] == pid])
-        _let_go(pid, held.get(pid, []))
+        release_process(pid, held.get(pid, []))
 
 
 def _needs_hold(pid: int) -> bool:
     return processes.notices(pid, SIGCONT) or (len(procfs.threads(pid)) > 1 and processes.expects_signal(pid))
-
-
-def _let_go(pid: int, threads: list[int]) -> None:
-    """Release the main thread first, and let it take the signals that have come, as it would without a freeze."""
-    if pid in threads:
-        ptrace.let_go(pid)
-        until = time.monotonic() + _TAKES_S
-        while len(threads) > 1 and _has_signal_to_take(pid) and time.monotonic() < until:
-            time.sleep(0.0001)
-    for thread in threads:
-        if thread != pid:
-            ptrace.let_go(thread)
-
-
-def _has_signal_to_take(pid: int) -> bool:
-    try:
-        fields = procfs.status(pid)
-    except OSError:
-        return False
-    due = int(fields["ShdPnd"], 16) & int(fields["SigCgt"], 16) & ~int(fields["SigBlk"], 16)
-    return bool(due) and fields["State"].strip()[0] not in "TZX"
 
 
 def _hold(pid: int) -> list[int]:
