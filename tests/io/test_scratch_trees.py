@@ -24,7 +24,11 @@ async def test_a_tree_travels_unchanged(seed):
 
 
 @pytest.mark.parametrize(
-    "seeds", [pytest.param("31-32", marks=AS_USER), pytest.param("33-50", marks=[*AS_USER, pytest.mark.long])]
+    "seeds",
+    [
+        pytest.param("31-32", marks=AS_USER),
+        *(pytest.param(f"{seed}-{seed + 2}", marks=[*AS_USER, pytest.mark.long]) for seed in range(33, 51, 3)),
+    ],
 )
 def test_an_ordinary_users_tree_travels_unchanged(seeds):
     run_as_user("scratchtrees", seeds)
