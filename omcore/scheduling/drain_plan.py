@@ -26,6 +26,8 @@ from omcore.types import Actor, JobId, Leaving, MovePlan
 PLAN_S = 15.0
 PLANS_AT_ONCE = 8
 FILES_S = 0.3
+CONFIRMS_S = 60.0  # a home that has forgotten a job never confirms its end
+UNCONFIRMED = "it has ended, and its home has not confirmed that yet"
 MOVED_SINCE = "it has been moved since"
 EMPTIES = ("drain", "shutdown")
 """Both send all jobs away; a drain lasts until it is taken back, "shutdown" until the machine is up again."""
@@ -62,7 +64,9 @@ class DrainPlan:
                 if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
                     continue  # what is kept of a job that has left is no job here
                 one = Going(job, self._name(job), record.authority, user=self._owner(job), stood=held.stopped)
-                if record.state is not CopyState.RUNNING:
+                if record.state is CopyState.ENDED:
+                    one.state = Leaving.ENDED
+                elif record.state is not CopyState.RUNNING:
                     one.stays(f"a move of it is open ({record.state.value})", "omview ps --stopped")
                 figures = jobs.measuring.of(job)
                 one.load = jobs.host.runnable(figures.pid) if figures else 0.0
@@ -99,29 +103,36 @@ class DrainPlan:
                 departed.jobs[one.job] = sent
 
     def hold_for_files(self, going: Iterable[Going]) -> list[Going]:
-        """Return the jobs that have ended here but whose files in /tmp have not left; until then they wait."""
+        """Return the jobs that have ended here but whose files or exit status are not home; until then they wait."""
         waiting = []
         for one in going:
             held = self._jobs.held.get(one.job)
-            if held is None or held.record is None or held.record.state is not CopyState.RUNNING:
+            if held is None or held.record is None or held.record.state not in (CopyState.RUNNING, CopyState.ENDED):
                 continue
-            if held.ending.waits or (one.state is Leaving.ENDED and self._jobs.records.files(one.job).apart):
-                one.state, one.dest = Leaving.WAITS, None
+            if held.record.state is CopyState.ENDED:
+                one.why, one.hint = UNCONFIRMED, "Try again in a moment."
+            elif held.ending.waits or (one.state is Leaving.ENDED and self._jobs.records.files(one.job).apart):
                 one.why = f"it {held.ending.note or 'has ended; its output and its files in /tmp have not left yet'}"
                 one.hint = f"To keep the files on this node's disk: omview kill -s KILL {one.name}"
-                if not self._context.is_up(one.home):
-                    one.hint = f"Start its home again, or do without it: omview resolve {one.name} takeover"
-                waiting.append(one)
+            else:
+                continue
+            if not self._context.is_up(one.home):
+                one.hint = f"Start its home again, or do without it: omview resolve {one.name} takeover"
+            one.state, one.dest = Leaving.WAITS, None
+            waiting.append(one)
         return waiting
 
     async def await_files(self, going: Iterable[Going]) -> None:
         """Wait until no ended job has files that exist only in this node's memory, unless its home is silent."""
         waiting = self.hold_for_files(going)
-        while waiting:
+        until = self._context.now() + CONFIRMS_S
+        while waiting and self._context.now() < until:
             await asyncio.sleep(FILES_S)
             for one in waiting:
                 one.state, one.why, one.hint = Leaving.ENDED, "", ""
             waiting = self.hold_for_files(waiting)
+            if any(one.why != UNCONFIRMED for one in waiting):
+                until = self._context.now() + CONFIRMS_S
             if not any(self._context.is_up(one.home) for one in waiting):
                 return
 

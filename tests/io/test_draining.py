@@ -8,8 +8,11 @@ from typing import Any
 import pytest
 
 from omcore.errors import PeerUnreachable, Refused
+from omcore.handoff.inputs import Received
+from omcore.handoff.records import CopyState
 from omcore.migration.migrate import Migrator
 from omcore.protocol.messages import AskMove
+from omcore.scheduling import drain_plan
 from omcore.types import DrainView, JobId, Leaving, MoveResult, NodeId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 
@@ -59,6 +62,32 @@ async def test_a_node_is_emptied_of_its_own_jobs_and_guests_and_gets_them_back(
     assert states(views[-1]) == {own: Leaving.LEFT, guest: Leaving.LEFT}
     assert owner(birch, own) == owner(ash, guest) == "birch"
     await ash.until(lambda view: not view.nodes[1].info.settings.drain)
+
+
+async def test_a_drain_waits_until_the_home_has_confirmed_the_end_of_a_job(ash, birch, root, monkeypatch):
+    await pair(ash, birch)
+    script = f"until [ -e {root}/end ]; do sleep 0.05; done"
+    job = await attached(ash.client.run(spec("/bin/sh", "-c", script, on="birch", detach=True)))
+    held = birch.node.jobs.held[job]
+    feed = held.feed
+
+    def deaf_once_ended(event):
+        if not (isinstance(event, Received) and held.record.state is CopyState.ENDED):
+            feed(event)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(held, "feed", deaf_once_ended)
+        (root / "end").touch()
+        await until(lambda: held.record.state is CopyState.ENDED)
+        with monkeypatch.context() as short:
+            short.setattr(drain_plan, "CONFIRMS_S", 0.5)
+            (row,) = (await drained(birch, "birch", "drain"))[-1].staying
+        assert row.why == drain_plan.UNCONFIRMED
+        async for view in birch.client.drain_node("birch", "drain", 0.0):
+            if states(view) == {job: Leaving.WAITS}:
+                patch.undo()
+    assert states(view) == {job: Leaving.ENDED}
+    assert held.record is None or held.record.state is CopyState.GONE
 
 
 @pytest.mark.long
