@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Iterable
 
 from omcore import stored
@@ -55,7 +56,8 @@ class Overview:
         self._heirs = heirs
         self._remote_jobs: dict[NodeId, messages.Jobs] = {}
         self._told_at: dict[NodeId, float] = {}  # when each of those came
-        self._polling: set[NodeId] = set()
+        self._asking: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._fresh_at: dict[NodeId, float] = {}  # who wanted a node's jobs before this time need not ask again
         self._serial = 0
 
     def handlers(self) -> Handlers:
@@ -84,20 +86,24 @@ class Overview:
         alive = set(self._context.others()) - self._context.lost()
         for node in [node for node in self._remote_jobs if node not in self._context.cluster.infos]:
             del self._remote_jobs[node], self._told_at[node]
-        await asyncio.gather(*(self._poll(node) for node in alive - self._polling))
+        await asyncio.gather(*(self._poll(node) for node in alive))
 
     async def _poll(self, node: NodeId) -> None:
+        """Wait for the answer to a question sent from now on, or for a failure.  Callers share questions."""
+        wanted_at = self._context.now()
         # The answer serves all users, so one who has to wait does so before others rely on his question.
         await self._context.wait_turn(node, messages.AskJobs)
-        self._polling.add(node)
-        try:
-            with working_for(None):
-                self._remote_jobs[node] = await self._context.ask(node, messages.AskJobs(), messages.Jobs, 3)
-            self._told_at[node] = self._context.now()
-        except OmError as error:  # also what it says itself: one node's trouble must not hide the jobs of the others
-            log.info("no jobs told by=%s error=%s", self._context.cluster.name(node), error)
-        finally:
-            self._polling.discard(node)
+        async with self._asking[node]:
+            if self._fresh_at.get(node, wanted_at) > wanted_at:
+                return
+            asked_at = self._context.now()
+            try:
+                with working_for(None):
+                    self._remote_jobs[node] = await self._context.ask(node, messages.AskJobs(), messages.Jobs, 3)
+                self._fresh_at[node], self._told_at[node] = asked_at, self._context.now()
+            except OmError as error:  # also what it says itself: one node's trouble must not hide the others' jobs
+                self._fresh_at[node] = self._context.now()
+                log.info("no jobs told by=%s error=%s", self._context.cluster.name(node), error)
 
     async def watch_moves(self, home: NodeId) -> None:
         """Ask this home often, while one of its jobs moves because somebody here wished it."""
@@ -107,7 +113,7 @@ class Overview:
 
     async def ask(self, node: NodeId) -> None:
         """Ask one node for its jobs now, and show them."""
-        if node not in self._polling:
+        if not self._asking[node].locked():
             await self._poll(node)
             self._context.changed()
 

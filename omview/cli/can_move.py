@@ -8,7 +8,7 @@ from omcore.client import Client
 from omcore.types import FILES, Check, ClusterView, Files, Forecast, MoveChoice, MovePlan, Verdict, verdict
 from omview import format as fmt
 from omview.cli.can_move_name import by_name
-from omview.cli.connect import first_view, with_client
+from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
@@ -45,7 +45,7 @@ def can_move(
         raise click.UsageError("Missing argument 'JOB|PID'.")
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int | None]:
-        view = await first_view(client)
+        view = await view_with(client, what)
         if what.isdecimal() and len(what) <= 10 and all(job.name != what for job in view.jobs):
             plan = await client.plan_process(int(what))
         elif (part := find_part(view, what)) is not None:

@@ -12,7 +12,7 @@ from omcore.errors import UsageError
 from omcore.protocol.requests import Restore
 from omcore.text import clean
 from omcore.types import CheckpointView, ClusterView, JobState, JobView, replace
-from omview.cli.connect import first_view, with_client
+from omview.cli.connect import view_with, with_client
 from omview.cli.doubts import cut_time
 from omview.cli.find import find_job
 from omview.cli.listing import as_json
@@ -39,7 +39,7 @@ def checkpoint(job: str) -> None:
     """Take a checkpoint of JOB now, and wait until it is kept.  JOB was started with `omview run --checkpoint`."""
 
     async def session(client: Client) -> str:
-        return await client.checkpoint(find_job(await first_view(client), job).id)
+        return await client.checkpoint(find_job(await view_with(client, job), job).id)
 
     click.echo(clean(with_client(session), 1000))
 
@@ -55,7 +55,7 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 
     async def session(client: Client) -> list[CheckpointView]:
         kept = await client.checkpoints()
-        wanted = _find(await first_view(client), kept, job).id if job else None
+        wanted = _find(await view_with(client, job), kept, job).id if job else None
         return [one for one in kept if wanted in (None, one.job)]
 
     found = with_client(session)
@@ -86,7 +86,7 @@ def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bo
 
     async def session(client: Client) -> str:
         kept = await client.checkpoints()
-        found = _find(await first_view(client), kept, job)
+        found = _find(await view_with(client, job), kept, job)
         number = number_at([one for one in kept if one.job == found.id], at, time.time()) if at else 0
         wish = Restore(found.id, number, on, yes, as_is, put_back=put_back)
         if dry_run or not yes:

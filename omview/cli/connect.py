@@ -10,6 +10,7 @@ from omcore import client as engine
 from omcore.client import Client
 from omcore.errors import EngineUnreachable
 from omcore.types import ClusterView
+from omview.cli.find import names_live_job
 
 T = TypeVar("T")
 
@@ -30,6 +31,12 @@ def with_client(act: Callable[[Client], Awaitable[T]]) -> T:
 async def first_view(client: Client) -> ClusterView:
     """Return the cluster as it is now."""
     return await first(client.snapshots())
+
+
+async def view_with(client: Client, *words: str) -> ClusterView:
+    """Return a view in which to look for these jobs.  It waits for slow nodes only if one of the jobs is missing."""
+    view = await first_view(client)
+    return view if all(names_live_job(view, word) for word in words) else await client.snapshot()
 
 
 async def first(stream: AsyncIterator[T]) -> T:

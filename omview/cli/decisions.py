@@ -13,7 +13,7 @@ from omcore.protocol.requests import Decisions
 from omcore.text import clean
 from omcore.types import ClusterView, Considered, DecisionView, MoveView, Step, Thought, Weighed, replace
 from omview import format as fmt
-from omview.cli.connect import first_view, with_client
+from omview.cli.connect import first_view, view_with, with_client
 from omview.cli.find import find_job, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_line, print_table
@@ -141,7 +141,7 @@ def why(job: str, until: str, as_json: bool) -> None:
 
 async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str]:
     """Return what is known about a job, and its name.  One that no list has any more is looked for in the log."""
-    view = await first_view(client)
+    view = await view_with(client, word)
     try:
         job = find_job(view, word)
     except UsageError:

@@ -8,7 +8,7 @@ from omcore.client import Client
 from omcore.types import ClusterView, MoveChoice, MovePlan, Verdict, replace
 from omview import format as fmt
 from omview.cli.can_move import check_line, plan_fields, whole_verdict
-from omview.cli.connect import first_view, with_client
+from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.output import print_json
 
@@ -24,7 +24,7 @@ def foretell(
     """Print what `migrate` would do; 1 where it would refuse."""
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int]:
-        view = await first_view(client)
+        view = await view_with(client, what)
         if is_process(view, what):
             plan = await client.plan_process(int(what), container)
         elif (part := find_part(view, what)) is not None:

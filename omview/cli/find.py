@@ -35,6 +35,15 @@ def find_job(view: ClusterView, word: str) -> JobView:
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
 
 
+def names_live_job(view: ClusterView, word: str) -> bool:
+    """Test if JOB or JOB/PID means exactly one job, and that job has not ended."""
+    try:
+        part = find_part(view, word)
+        return (part[0] if part else find_job(view, word)).state is not JobState.ENDED
+    except UsageError:
+        return False
+
+
 def find_part(view: ClusterView, word: str) -> tuple[JobView, int] | None:
     """The job and the process that JOB/PID means; None where the word is no such, or the name of a part."""
     job, slash, pid = word.rpartition("/")

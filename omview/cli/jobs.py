@@ -10,7 +10,7 @@ import click
 from omcore.client import Client
 from omcore.text import clean
 from omcore.types import JobView
-from omview.cli.connect import first_view, with_client
+from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job
 
 
@@ -91,7 +91,7 @@ def settings(job: str, words: tuple[str, ...]) -> None:
     """
 
     async def session(client: Client) -> str:
-        found = find_job(await first_view(client), job)
+        found = find_job(await view_with(client, job), job)
         if words:
             return await client.set_job(found.id, words)
         ports = (*(f"port {port.word}" for port in found.ports), *(f"home-port {port}" for port in found.home_ports))
@@ -108,7 +108,7 @@ def _each(words: tuple[str, ...], act: Callable[[Client, JobView], Awaitable[str
     """
 
     async def session(client: Client) -> int:
-        view, code = await first_view(client), 0
+        view, code = await view_with(client, *words), 0
         for found in [find_job(view, word) for word in words]:
             if waits := await act(client, found):
                 click.echo(f"omview: {clean(waits, 1000)}", err=True)

@@ -16,7 +16,7 @@ from omcore.protocol import requests
 from omcore.text import clean
 from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
-from omview.cli.connect import close_stream, first_view, with_client
+from omview.cli.connect import close_stream, view_with, with_client
 from omview.cli.dry_run import foretell, is_process
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.listing import as_json
@@ -131,7 +131,7 @@ def migrate(
 
     async def session(client: Client) -> tuple[str, MoveResult]:
         nonlocal name
-        view = await first_view(client)
+        view = await view_with(client, job)
         part = find_part(view, job)
         if part is not None or is_process(view, job):
             if tcp or paced or lazy is not None or park:
@@ -221,7 +221,7 @@ def move_fields(name: str, result: MoveResult) -> Json:
 
 
 async def _cancel(client: Client, word: str) -> str:
-    view = await first_view(client)
+    view = await view_with(client, word)
     return await client.cancel_move(find_job(view, word).id)
 
 

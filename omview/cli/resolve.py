@@ -9,7 +9,7 @@ import click
 from omcore.client import Client
 from omcore.errors import OmError, UsageError
 from omcore.types import ClusterView, JobId, JobView, NodeState
-from omview.cli.connect import first_view, with_client
+from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORTEST_PREFIX, find_job, find_node, node_name
 
 CHOICES = ("rerun", "salvage", "drop", "off", "takeover", "void", "voided")
@@ -76,7 +76,7 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
     risky = choice in ("off", "takeover") or (choice == "voided" and not word) or here
 
     async def session(client: Client) -> str:
-        view = await first_view(client)
+        view = await view_with(client, job)
         found = await _held(client, view, job) if local else _doubted(find_job(view, job), choice)
         seen = next((one for one in view.jobs if one.id == found), None)
         name = seen.name if seen is not None and seen.name else job

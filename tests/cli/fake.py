@@ -135,6 +135,9 @@ class FakeClient(Client):
         self.places: tuple[Place, ...] = ()
         self.closed = False
 
+    async def snapshot(self) -> ClusterView:
+        return self.view
+
     async def snapshots(self) -> AsyncIterator[ClusterView]:
         yield self.view
         for step in (Step.CHECK, Step.FREEZE, Step.DONE):
