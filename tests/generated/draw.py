@@ -89,7 +89,7 @@ class Drawer:
         if self.favourite != "/" and chance.random() < 0.5:
             self.add(self.favourite.rpartition("/")[0] or "/", "end", self.favourite[-1], "0")
             self.add(self.favourite.rpartition("/")[0] or "/", "wait", self.favourite[-1], "ended")
-        if self.favourite == "/":
+        while self.favourite == "/":  # the operations may end the new child
             name = chance.choice(NAMES["child"])
             self.add("/", "fork", name, "bare" if chance.random() < 0.85 else "inheriting")
             self.favourite = f"/{name}"

@@ -127,6 +127,12 @@ def test_a_seed_is_one_case_and_its_printed_form_is_that_case():
         assert steps == draw(seed) == parse(show(steps))
 
 
+def test_only_a_child_is_asked_to_leave_its_job():
+    leaving = {step[1] for seed in (*range(100), 934706578) for step in draw(seed) if step[0] == "part"}
+    assert leaving
+    assert "/" not in leaving
+
+
 def test_every_operation_and_event_is_drawn():
     drawn = {step[1] if is_operation(step) else step[0] for seed in range(1000) for step in draw(seed)}
     wanted = {name for name, one in OPERATIONS.items() if one.topics}
