@@ -75,14 +75,16 @@ def _join(groups: tuple[Path, ...], shim: int) -> None:
 
 def share_cores(job: JobId, epoch: Epoch, user: int, shim: int) -> None:
     """Put the shim of an empty pod into its user's group, where the system lets us.  Blocks for milliseconds."""
-    with contextlib.suppress(OSError, LookupError):
-        group, version = _own("cpu")
-        if version == 2:
-            _hand_on(group, "cpu")
-        place = _make(group / f"{_USER}{user}")
-        if version == 2:  # a group with processes could hand no limits on to later guests
-            place = _make(place / _name(job, epoch))
-        (place / "cgroup.procs").write_text(str(shim))
+    for _ in range(_ATTEMPTS):  # as in `confine`
+        with contextlib.suppress(OSError, LookupError):
+            group, version = _own("cpu")
+            if version == 2:
+                _hand_on(group, "cpu")
+            place = _make(group / f"{_USER}{user}")
+            if version == 2:  # a group with processes could hand no limits on to later guests
+                place = _make(place / _name(job, epoch))
+            (place / "cgroup.procs").write_text(str(shim))
+            return
 
 
 def _make(place: Path) -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -109,3 +110,22 @@ async def test_no_guest_comes_where_a_limit_cannot_be_kept(
     with pytest.raises(MigrationError, match="guest_tasks cannot be kept here"):
         await _guest(ash, birch, BOMB, root)
     await until(lambda: not any(held.pods for held in birch.node.jobs.held.values()))
+
+
+def test_a_guest_joins_its_users_group_although_that_is_swept_away(monkeypatch):
+    make, made = limits._make, []
+
+    def swept_once(place):
+        made.append(make(place))
+        if len(made) == 1:
+            place.rmdir()
+        return place
+
+    monkeypatch.setattr(limits, "_make", swept_once)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as shim:
+        limits.share_cores(JobId(os.urandom(16).hex()), FIRST, 61999, shim.pid)
+        groups = Path(f"/proc/{shim.pid}/cgroup").read_text()
+    limits.sweep()
+    if not made:
+        pytest.skip("this user may not make cgroups that share cores")
+    assert made[0].name in groups
