@@ -395,6 +395,41 @@ async def half_closed_connection() -> None:
     await same_every_way(SHUT_DOWN, expected, "env", "HALF=1", tcp="inner", kill_first=True)
 
 
+DATAGRAMS = """
+import select, socket
+def udp(host):
+    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
+    sock.bind((host, 0))
+    return sock
+def port(sock):
+    return sock.getsockname()[1]
+def unread(sock):
+    while select.select([sock], [], [], 0)[0]:
+        data, sender = sock.recvfrom(65536)
+        yield data, sender[1]
+def scene():
+    cases = []
+    hosts = ("127.0.0.2", "0.0.0.0", "127.0.0.2"), ("::", "127.0.0.1", "127.0.0.1"), ("::1", "::", "::1")
+    for near, far, to in hosts:
+        receiver, kept, closed = udp(near), udp(far), udp(far)
+        kept.connect((to, port(receiver)))
+        sent = [(b"first", kept), (bytes(range(250)) * 240, closed), (b"last", kept)]
+        for data, sender in sent:
+            sender.sendto(data, (to, port(receiver)))
+        cases.append((receiver, [(data, port(sender)) for data, sender in sent], kept))
+        closed.close()
+    alone = udp("127.0.0.1")
+    alone.sendto(b"stop", alone.getsockname())
+    cases.append((alone, [(b"stop", port(alone))], alone))
+    yield
+    yield [alone.recv(9, socket.MSG_PEEK | socket.MSG_DONTWAIT), *(list(unread(one)) == sent for one, sent, _ in cases)]
+"""
+
+
+async def unread_datagrams() -> None:
+    await same_every_way(DATAGRAMS, [b"stop", True, True, True, True], kill_first=True)
+
+
 SHARED_PORT = """
 import socket, struct
 def scene():

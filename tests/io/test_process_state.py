@@ -24,6 +24,7 @@ SCENES = {
     "finished_connection": [],
     "half_closed_connection": [LONG],
     "connection_that_shares_its_port": [LONG, pytest.mark.skipif(KERNEL < (6, 3), reason="no IP_LOCAL_PORT_RANGE")],
+    "unread_datagrams": [],
     "process_directories": [],
     "unnamed_file_and_idle_pipe": [],
     "deleted_files": [],

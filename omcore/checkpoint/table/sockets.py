@@ -34,9 +34,10 @@ ROWS = (
     carried("tcp listen", "a listening port in a network of its own", kind("tcp-multipath-own")),
     carried(
         words("socket", "inet/dgram/17 inet/dgram/1 inet/dgram/58 inet/raw packet"),
-        "UDP, ping, raw and packet sockets, without their queues",
+        "UDP, ping, raw and packet sockets",
         HELD,
     ),
+    carried((), "unread UDP datagrams that came over loopback, up to 1 MiB", state("unread_datagrams")),
     changed(
         "socket netlink",
         "netlink sockets",
@@ -181,8 +182,9 @@ ROWS = (
     ),
     lost(
         "datagrams",
-        "unread datagrams",
-        "Datagrams that {owner} has not read when it is frozen are lost ({thing})",
+        "other unread datagrams; also those of loopback that are empty, whose ports another socket uses, or whose "
+        "socket has control messages, `O_ASYNC` or a pending error",
+        "Datagrams that {owner} has not read when it is frozen may be lost ({thing})",
         "Keep it here (omview lock) if it must not miss one.",
         kind("udp"),
     ),

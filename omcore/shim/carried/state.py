@@ -33,6 +33,7 @@ from omcore.shim.carried import (
     waking,
 )
 from omcore.shim.carried.descriptors import (
+    datagrams,
     deleted_files,
     epoll_sets,
     leases,
@@ -93,6 +94,7 @@ class CarriedState:
         self._forbidden_names: list[str] = []
         self._readers: list[named_pipes.Reader] = []
         self._unread_pipes: list[list[Any]] = []
+        self._datagrams: list[list[Any]] = []
         self._links: list[bytes] = []
         self._positions: proc_reads.Positions = set()
         self._starts: Any = {}
@@ -175,6 +177,7 @@ class CarriedState:
             "readers": named_pipes.look(images, pids),
             "writers": named_pipes.without_reader(pids),
             "unread_pipes": unread_pipes.look(pids),
+            "datagrams": datagrams.look(pids),
             "reports": self.reports.save(),
             "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
             "starts": start_times.look(self.root, pids),
@@ -232,6 +235,7 @@ class CarriedState:
         self._attributes = saved.get("attributes", {})
         self._readers = podimages.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
         self._unread_pipes = saved.get("unread_pipes", [])
+        self._datagrams = saved.get("datagrams", [])
         self._starts = saved.get("starts")
 
     def give(self, missing: settings.Missing) -> None:
@@ -246,6 +250,7 @@ class CarriedState:
         leases.break_again(self._leases)
         named_pipes.give(self._readers)
         unread_pipes.give(self._unread_pipes)
+        datagrams.give(self._datagrams)
         epoll_sets.give(self._epolls)
         start_times.give(self._starts)
         for thread, wanted in self.settings.items():
