@@ -47,3 +47,15 @@ def test_another_socket_on_the_same_port_gets_nothing(sock):
     datagrams.give(rows)
     sock.settimeout(30)
     assert sock.recvfrom(9) == (b"unread", sock.getsockname())
+
+
+def test_a_sender_gets_no_error_where_the_receiver_has_chosen_another_peer(sock):
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        sender.connect(sock.getsockname())
+        sender.send(b"early")
+        sock.connect(sock.getsockname())
+        rows = saved(sock)
+        assert [sock.recv(9), sock.recv(9)] == [b"unread", b"early"]
+        datagrams.give(rows)
+        assert sender.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+        assert sock.recv(9) == b"unread"

@@ -183,7 +183,7 @@ ROWS = (
     lost(
         "datagrams",
         "other unread datagrams; also those of loopback that are empty, whose ports another socket uses, or whose "
-        "socket has control messages, `O_ASYNC` or a pending error",
+        "socket has control messages, `O_ASYNC`, a pending error, or by now another peer or device",
         "Datagrams that {owner} has not read when it is frozen may be lost ({thing})",
         "Keep it here (omview lock) if it must not miss one.",
         kind("udp"),

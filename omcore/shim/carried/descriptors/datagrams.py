@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 _PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _WILDCARDS = ("0.0.0.0", "::")
 _LONGEST = 1 << 16
+_DEVICE_NAME = 16  # IFNAMSIZ
 _MOST_BYTES, _OVERHEAD = 1 << 20, 256  # of the whole tree, and what each datagram counts beside its data
 
 
@@ -92,13 +93,24 @@ def _peek(sock: _socket.socket, room: int) -> list[tuple[Address, bytes]]:
             data, _, flags, sender = sock.recvmsg(_LONGEST, 0, _socket.MSG_PEEK | _socket.MSG_DONTWAIT)
             room -= len(data) + _OVERHEAD
             # Control messages, such as the time of arrival, would be wrong in the copy.
-            if sender and is_loopback(plain(sender)[0]) and not flags & _socket.MSG_CTRUNC:
+            if sender and _can_come_again(sock, plain(sender)) and not flags & _socket.MSG_CTRUNC:
                 found.append((plain(sender), data))
     except BlockingIOError:
         return found
     finally:
         sock.setsockopt(*_PEEK_OFFSET, offset)
     return found
+
+
+def _can_come_again(sock: _socket.socket, sender: Address) -> bool:
+    """A socket that has since chosen another peer or device would refuse it, and the sender would get that error."""
+    device = sock.getsockopt(_socket.SOL_SOCKET, _socket.SO_BINDTODEVICE, _DEVICE_NAME).rstrip(b"\0")
+    if not is_loopback(sender[0]) or device not in (b"", b"lo"):
+        return False
+    try:
+        return plain(sock.getpeername()) == sender
+    except OSError:  # it is not connected
+        return True
 
 
 def give(saved: list[list[Any]]) -> None:
