@@ -343,6 +343,15 @@ def children(pid: int) -> list[int]:
     return found
 
 
+def sockets(pids: Iterable[int]) -> Iterator[tuple[int, int]]:
+    """PID and number of the first descriptor of each socket that these processes have."""
+    seen = set()
+    for pid, fd, link in descriptors(pids):
+        if link.startswith("socket:") and link not in seen:
+            seen.add(link)
+            yield pid, fd
+
+
 def descriptors(pids: Iterable[int]) -> Iterator[tuple[int, int, str]]:
     """PID, number and link of all that these processes have open; what closes or may not be read is left out."""
     for pid in pids:

@@ -10,12 +10,12 @@ from __future__ import annotations
 import _socket  # `socket` would load much more into every pod
 import os
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.shim import processes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable
     from typing import Any
 
     from omcore.shim.processes import Task
@@ -47,7 +47,7 @@ class Connection:
 def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
     """The TCP connections of these processes, each socket once."""
     found = []
-    for pid, fd in _sockets(tasks):
+    for pid, fd in procfs.sockets(task.pid for task in tasks):
         borrowed = processes.borrow(pid, fd)
         if borrowed < 0:
             continue
@@ -98,7 +98,7 @@ def _ends(fd: int) -> tuple[Address, Address] | None:
 def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
     """Take sockets out of the repair mode that a dump left, and restore the options noted in `before`."""
     reuse = {(one.pid, one.fd): one.reuse for one in before}
-    for pid, fd in _sockets(tasks):
+    for pid, fd in procfs.sockets(task.pid for task in tasks):
         borrowed = processes.borrow(pid, fd)
         if borrowed < 0:
             continue
@@ -127,21 +127,3 @@ def broken(before: list[list[int]]) -> int:
         finally:
             os.close(borrowed)
     return count
-
-
-def _sockets(tasks: Iterable[Task]) -> Iterator[tuple[int, int]]:
-    seen = set()
-    for task in tasks:
-        base = f"/proc/{task.pid}/fd"
-        try:
-            names = os.listdir(base)
-        except OSError:
-            continue  # ended
-        for name in names:
-            try:
-                target = os.readlink(f"{base}/{name}")
-            except OSError:
-                continue
-            if target.startswith("socket:") and target not in seen:
-                seen.add(target)
-                yield task.pid, int(name)

@@ -55,8 +55,7 @@ def look(pids: list[int]) -> list[list[Any]]:
 
 def _udp_sockets(pids: list[int]) -> Iterator[tuple[int, int, _socket.socket]]:
     """Each socket once, borrowed until the next is asked for."""
-    first = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("socket:")}
-    for pid, fd in first.values():
+    for pid, fd in procfs.sockets(pids):
         if (ours := processes.borrow(pid, fd)) < 0:
             continue
         try:
