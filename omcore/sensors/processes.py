@@ -181,8 +181,10 @@ class ProcessSensor:
         if renamed:
             self._describe(old)
         elif (self._scans + pid) % _REREAD_SCANS == 0:
+            known = old.view
             self._describe(old)
-            fresh.append(pid)
+            if old.view != known:
+                fresh.append(pid)
 
     def _drop(self, pid: int, gone: list[ProcKey]) -> None:
         old = self._seen.pop(pid, None)

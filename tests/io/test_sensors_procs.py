@@ -85,8 +85,8 @@ def test_the_first_scan_gives_all_and_the_next_only_what_changed(start: Start) -
     assert view.rss_bytes > 1_000_000
     assert view.threads == 1
     assert row(sensor, 1).user == "root"
-    changed, gone = sensor.scan()
-    assert pid not in {view.key.pid for view in changed}
+    for _ in range(64):  # one of these reads its command line again
+        assert pid not in {view.key.pid for view in sensor.scan()[0]}
     sensor.forget()
     assert pid in {view.key.pid for view in sensor.scan()[0]}
 
