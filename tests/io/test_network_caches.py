@@ -42,6 +42,12 @@ def images(tmp_path):
     os.close(fd)
 
 
+def test_a_file_that_was_deleted_before_the_watch_began_is_named(share, watch):
+    began = time.time()
+    watch.note([str(share / "a/b/gone")], began - 2 * SKEW_S)
+    assert str(share / "a/b/gone") in watch.changed(began)
+
+
 def test_only_what_changes_is_named_and_nothing_is_listed_again(share, watch, monkeypatch):
     for name in ("kept", "grown", "gone"):
         (share / "a/b" / name).touch()

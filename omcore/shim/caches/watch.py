@@ -38,6 +38,7 @@ class Watch:
         self._listed: dict[str, int] = {}
         self._watched: dict[int, str] = {}
         self._changed: dict[str, float] = {}  # by the wall clock
+        self._told: dict[str, set[str]] = {}  # by directory: paths from `note`, until that is listed
 
     @property
     def busy(self) -> bool:
@@ -57,6 +58,8 @@ class Watch:
         """Count these as changed: a third node has not heard of what came from the second."""
         for path in paths:
             self._note(path, when)
+            if (directory := os.path.dirname(path)) not in self._listed and len(self._told) < MOST_CHANGED:
+                self._told.setdefault(directory, set()).add(path)
 
     def work(self, seconds: float = SLICE_S) -> None:
         """List directories for about so long."""
@@ -130,15 +133,19 @@ class Watch:
     def _list(self, directory: str, rank: int) -> None:
         self._listed[directory] = rank
         self._watch(directory)  # first, so that nothing falls between the two
+        unseen = self._told.pop(directory, set())
         with os.scandir(directory) as listing:
             self._note(directory, os.stat(directory).st_ctime)
             for _, entry in zip(range(MOST_ENTRIES), listing, strict=False):
+                unseen.discard(entry.path)
                 try:
                     self._note(entry.path, entry.stat(follow_symlinks=False).st_ctime)
                 except OSError:
                     continue  # it has just been removed
                 if entry.is_dir(follow_symlinks=False):  # .git and .cache must not use up the number, but .libs counts
                     self._want(entry.path, rank + (4 if entry.name.startswith(".") else 1))
+        for path in unseen:  # the job may have deleted them before the watch began
+            self._note(path, time.time())
 
     def _heard(self, path: str, mask: int) -> None:
         self._note(path, time.time())
