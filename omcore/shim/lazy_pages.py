@@ -143,12 +143,17 @@ def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int
     for fd in (pidfd, hear, listener):
         poll.register(fd, select.POLLIN)
     held: list[int] = []
+    asked = False
     while True:
         events = [fd for fd, _ in poll.poll(_WATCH_MS)]
         held = _hold(daemon, pidfd, held)
         if pidfd in events:
             _, status = os.waitpid(daemon, 0)
             if status == 0:
+                for fd in held:  # else a new page would wait for the daemon
+                    os.close(fd)
+                if not asked and os.read(hear, 1):  # a small job's memory can be here before PID 1 asks
+                    os.write(say, b"g")
                 return 0
             break
         if listener in events:
@@ -156,6 +161,7 @@ def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int
         if hear in events:
             if not os.read(hear, 1):
                 return 1
+            asked = True
             os.write(say, b"g")
     os.write(say, b"l")
     _kill_all()

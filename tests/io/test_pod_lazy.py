@@ -78,7 +78,7 @@ async def move(here: Home, job: Job, cable: Cable | None = None) -> Lazily:
     await receiver.sealed()
     await sender.delivered()
     await dest.restore(there, 30)
-    assert dest.fetching
+    assert dest.fetching or not cable  # without one, a small job's memory may be here already
     here.cgroups.append(cgroup)
     if cable:
         cable.flows.clear()
