@@ -18,7 +18,7 @@ from collections import Counter, deque
 
 from omcore.errors import LabError
 from tests.chaos.heirs import run_seed
-from tests.chaos.hosts import ChaosLab
+from tests.chaos.hosts import ChaosLab, end_on_sigterm
 from tests.chaos.plan import AHEAD, AHEAD_FROM, PARTING, PARTS_FROM, POINTS, TAIL, TAKEOVER, draw
 from tests.chaos.run import Result
 
@@ -28,6 +28,7 @@ LINE_BYTES = 1 << 24
 async def work() -> None:
     """One lab: take seeds from stdin, a line each; a lab that a run left in trouble is not used again."""
     loop = asyncio.get_running_loop()
+    end_on_sigterm()
     more = True
     while more:
         async with ChaosLab() as lab:

@@ -281,6 +281,11 @@ class ChaosLab:
         writer.close()
 
 
+def end_on_sigterm() -> None:
+    """Have that signal cancel this task, which then takes its lab down."""
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+
+
 def kill(pid: int) -> bool:
     """SIGKILL; whether there was somebody."""
     if pid <= 1:

@@ -20,7 +20,7 @@ from omcore.errors import OmError
 from omcore.protocol import requests
 from omcore.recovery.restoring import SESSION_S
 from omcore.types import CheckpointPolicy, JobId, RunSpec
-from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, kill
+from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, end_on_sigterm, kill
 from tests.chaos.watch import JOB
 
 COUNT = f"""
@@ -173,6 +173,7 @@ class PowerRun:
 async def main(words: list[str]) -> int:
     waiting = [case for case in CASES if not words or any(word in str(case) for word in words)]
     total, failed = len(waiting), 0
+    end_on_sigterm()
     while waiting:
         async with ChaosLab() as lab:
             while waiting:
