@@ -49,6 +49,8 @@ BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 1
 IDLE_MIB, IDLE_S = 256, 0.15
 AHEAD_ROUNDS = 5
 GROWTH, GROWTH_S = 0.1, 0.01  # by which the freeze may exceed the reference's: whichever is more
+PAIRS = {16: 48, 256: 12, 1024: 8}
+"""MiB: pairs of hops beside other engines.  Single freezes of a small job vary by more than the 10 ms allowed."""
 UNCOMPARED = "without the comparison"
 REFERENCES = {"release": LATEST, "comparison": UNCOMPARED}
 QUIET_IDLE = 1.5  # cores; two of them are needed by what is measured
@@ -152,7 +154,7 @@ def _hop(made: Hosts, count: int, *options: str, warm_mib: int = 0) -> tuple[flo
     `warm_mib` are used and freed first.  A virtual machine gives idle memory to its host, and getting that back varies
     by far more than two releases differ.
     """
-    time.sleep(2.0)  # the images of the last move are deleted meanwhile
+    time.sleep(0.5 if 0 < warm_mib < IDLE_MIB else 2.0)  # the images of the last move are deleted meanwhile
     if warm_mib:
         mmap.mmap(-1, warm_mib << 20, mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
     said = made.on("node1", OMVIEW, "migrate", "--json", *options, "writer", "home" if count % 2 else "node2")
@@ -337,7 +339,7 @@ def main() -> int:
         elif measure := {"ahead": ahead, "idle": idle, "speed": speed}.get(what):
             numbers = measure(asked.rounds or AHEAD_ROUNDS)
         elif what in REFERENCES:
-            runs = (beside_engines(REFERENCES[what], size, asked.rounds or SIZES[size][1]) for size in SIZES)
+            runs = (beside_engines(REFERENCES[what], size, asked.rounds or PAIRS[size]) for size in PAIRS)
             numbers = chain.from_iterable(runs)
         elif what == "lazy":
             numbers = lazy(asked.rounds or LAZY_ROUNDS)
