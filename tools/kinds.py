@@ -173,6 +173,7 @@ def travel(root: Path, kinds: Sequence[Kind], weak: bool, found: Results) -> lis
                 outcome = both.run(kind, way)
                 found.far.setdefault(kind.name, {})[way] = results.seen(kind, outcome)
                 refused = way == "check" and outcome.refused.startswith("file_")
+                refused |= (way, outcome.refused) == ("home", "sqlite_copy")
                 faulty = [] if refused else faults(kind, "root", outcome, weak)
                 print(f"{'ok ' if not faulty else 'BAD'}  {way:5} {kind.name:18} {outcome.refused}", flush=True)
                 wrong += [f"{kind.name} with --files {way}: {fault}" for fault in faulty]

@@ -14,6 +14,7 @@ from omcore.linux import io_uring, kcmp, procfs, ptrace
 from omcore.linux.procfs import DELETED
 from omcore.shim.carried import listings
 from omcore.shim.processes import borrow
+from omcore.shim.proof import databases
 from omcore.shim.scratch.files import place_of
 
 HELPED = os.uname().machine in ptrace.MACHINES
@@ -50,9 +51,13 @@ def device_name(path: str) -> str:
 
 
 class Descriptors:
-    """Notes the descriptors of one process after the other in `found`; `pids` are the processes of the job."""
+    """Notes the descriptors of one process after the other in `found`; `pids` are the processes of the job.
 
-    def __init__(self, found: Findings, pids: Container[int]) -> None:
+    A `glance` reads nothing from the job's files.
+    """
+
+    def __init__(self, found: Findings, pids: Container[int], glance: bool) -> None:
+        self._glance = glance
         self._found = found
         self._pids = pids
         self._seen_files: set[tuple[str, int]] = set()
@@ -165,6 +170,9 @@ class Descriptors:
                 self.leased.add(lock[5])
                 if not s.st_nlink:
                     found.hold("deleted_lease", who, path.removesuffix(DELETED))
+        locks = " ".join(value for name, value in rows if name == "lock")
+        if key == "fd file" and not self._glance and databases.journal(pid, fd, path, s.st_size, locks):
+            found.databases.append(path)
         if key in ("fd memfd", "fd deleted") and not self.deleted.get((s.st_dev, s.st_ino)):
             self.deleted[s.st_dev, s.st_ino] = bool(flags & os.O_ACCMODE)
         if key == "fd memfd":

@@ -68,7 +68,7 @@ class _Examination:
         self._cgroup: bytes | None = None
         self._usual: dict[str, str] = {}  # the status of the root's parent, from which the job has its settings
         self._mappings = Mappings(self.found)
-        self._descriptors = Descriptors(self.found, self._pids)
+        self._descriptors = Descriptors(self.found, self._pids, glance)
 
     def run(self) -> Findings:
         found, root = self.found, self.found.root_pid

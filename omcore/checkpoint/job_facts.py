@@ -84,6 +84,7 @@ class Findings(msgspec.Struct):
     attached: set[str] = set()  # System V segments that its processes have attached
     own_sysv: tuple[int, int, int] = (0, 0, 0)  # a pod's segments, queues, semaphore sets; only its PID 1 can count
     locks: list[Held] = []  # files of which it holds locks
+    databases: list[str] = []  # of SQLite, open for writing
     highest_pid: int = 0  # of its processes, as they know it
     asked: list[Asked] = []  # of its machine
     private: list[Held] = []  # files in the pod's own /run, which stays behind

@@ -22,12 +22,14 @@ from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, OpenFile
 from omcore.checkpoint.priorities import Asked
+from omcore.checkpoint.table import row_of
 from omcore.linux import io_uring
 from omcore.linux.memory import ARCSTATS, available_bytes
 from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
 from omcore.shim.caches.network_mounts import refresh
+from omcore.shim.scratch.files import RUN, place_of
 from omcore.text import clean
 from omcore.types import Check, Machine, replace
 
@@ -78,6 +80,7 @@ class Needs(msgspec.Struct, frozen=True):
     asked: tuple[Asked, ...] = ()
     run_files: int = 0  # how many it has in its pod's own /run
     rings: tuple[int, ...] = ()  # the layout of its io_uring, if it has one
+    databases: tuple[str, ...] = ()  # of SQLite: one for each place like /tmp, and one for all other places
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -123,7 +126,19 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         asked=tuple((clean(who, 64), name, value[:1024]) for who, name, value in findings.asked),
         run_files=len(findings.private),
         rings=io_uring.layout() if "fd io_uring" in findings.holds else (),
+        databases=tuple({place_of(path): clean(path, 200) for path in findings.databases}.values()),
     )
+
+
+def copied_databases(needs: Needs, apart: tuple[str, ...], over_home: bool) -> Iterator[Check]:
+    """Refuse each SQLite database that would get another inode number.
+
+    `apart`: the places whose files are copied.  `over_home`: the job would see its home's files through a mount.
+    """
+    row = row_of("sqlite_copy")
+    for path in needs.databases:
+        if over_home or place_of(path) in (*apart, RUN):
+            yield Check(False, True, row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint)
 
 
 def _datagrams(findings: Findings) -> set[tuple[str, int]]:

@@ -25,6 +25,7 @@ from omcore.migration.ahead import PLAIN, Outlook, outlook
 from omcore.migration.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.migration.forecast import Target, crowding, forecast, plan_targets
 from omcore.migration.home_files import HomeFiles
+from omcore.migration.left_behind import left_behind
 from omcore.migration.move_times import MoveTimes
 from omcore.migration.options import check_options
 from omcore.migration.past_times import NOTHING, PastTimes
@@ -230,7 +231,7 @@ class Migrator:
                     self._context.ask(view.id, question, NeedsChecked, patience),
                     self._closed_home(view.id, files, ties),
                 )
-                checks = (*closed, *answer.checks, *_stays(examined, answer, view.name, parted, ties))
+                checks = (*closed, *answer.checks, *left_behind(examined, answer, view.name, parted, ties, files))
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)
@@ -434,7 +435,7 @@ class Migrator:
                 self._context.ask(dest, question, NeedsChecked, ASK_S),
                 self._closed_home(dest, files, ties, home.owner if terms.park else None),
             )
-            checks = (*closed, *answer.checks, *_stays(examined, answer, name, self._parted(home), ties))
+            checks = (*closed, *answer.checks, *left_behind(examined, answer, name, self._parted(home), ties, files))
             fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None or fatal.code not in PASSING:
                 break  # else: it may have been renamed or deleted between the looks
@@ -477,20 +478,6 @@ def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
     """Drop from a job's needs the files that come and go, and those that go along; return the needs now, too."""
     now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
     return replace(examined, needs=pack(still(before, now))), now
-
-
-def _stays(examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: Ties) -> Iterator[Check]:
-    """What an older engine at the destination does not take along."""
-    if ties.at_home and not answer.home_net:
-        text = f"{name} has an older omview, which knows no --net home"
-        yield Check(False, True, "home_net", text, f"Update omview on {name}.")
-    if parted and answer.apart is None:
-        yield Check(
-            False, True, "parts", f"{name} has an older omview, which knows no parts", f"Update omview on {name}."
-        )
-    if examined.apart is not None and answer.apart is None and unpack(examined.needs, Needs).run_files:
-        text = f"its files in /run stay behind: {name} has an older omview"
-        yield Check(False, False, "run_private", text, f"Update omview on {name}.", loss=True)
 
 
 def _closed(name: str, settings: NodeSettings) -> tuple[str, str, str]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore import faults
-from omcore.checkpoint.needs import Needs
+from omcore.checkpoint.needs import Needs, copied_databases
 from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.files import scratch
 from omcore.jobs.registry import Jobs
@@ -136,7 +136,9 @@ class Saver:
     ) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
         examined = await self._examining.examine(Examine(job, "close"), home)
-        if fatal := next((check for check in examined.checks if check.fatal), None):
+        seen = records.files(job)
+        copied = copied_databases(unpack(examined.needs, Needs), seen.apart, seen.home is not None)
+        if fatal := next((check for check in (*examined.checks, *copied) if check.fatal), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint)
         if examined.rss_bytes > SMALL:
             await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)

@@ -6,11 +6,14 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from omcore.files.home_mount import sftp_server
 from tests.e2e.kit import Cluster, finish
+from tests.tiers import long_except
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -64,6 +67,41 @@ def test_a_directory_in_run_goes_along(cluster: Cluster) -> None:
     assert job.stdout.readline() == b"up\n"
     cluster.migrate("agent", "node2")
     assert finish_with_a_line(job)[:2] == (0, b"kept\n")
+
+
+SQLITE = """
+import os, sqlite3, sys, tempfile
+with tempfile.TemporaryDirectory(dir=sys.argv[1]) as place:
+    db = sqlite3.connect(place + "/a.db", isolation_level=None)
+    for step in (sys.argv[2], "create table t (n)", "insert into t values (1)", "insert into t values (2)"):
+        db.execute(step)
+        if step in (sys.argv[2], "insert into t values (1)"):
+            input("up\\n")
+    db.close()
+    input("up\\n")
+    db = sqlite3.connect(place + "/a.db")
+    print(*os.listdir(place), *db.execute("select sum(n) from t").fetchone())
+    db.close()
+"""
+
+
+@pytest.mark.parametrize("way", long_except(["empty", "wal", "home"], "empty"))
+def test_a_job_stays_while_it_has_an_sqlite_database_open(cluster, way):
+    if way == "home" and not (shutil.which("sshfs") and sftp_server() and os.access("/dev/fuse", os.W_OK)):
+        pytest.skip("no sshfs, no sftp-server, or no FUSE")
+    place, options = (str(cluster.shared), ["--files", "home"]) if way == "home" else ("/tmp", [])
+    program = sys.executable, "-c", SQLITE, place, "pragma journal_mode = wal" if way == "wal" else "select 1"
+    job = cluster.start("node1", "--name", f"sqlite-{way}", "--", *program, stdin=subprocess.PIPE)
+    for _ in range(2):
+        assert job.stdout.readline() == b"up\n"
+        refusal = cluster.omview("node1", "migrate", *options, f"sqlite-{way}", "node2")
+        assert refusal.returncode
+        assert f"has the SQLite database {place}/" in refusal.stderr
+        job.stdin.write(b"\n")
+        job.stdin.flush()
+    assert job.stdout.readline() == b"up\n"
+    assert cluster.omview("node1", "migrate", *options, f"sqlite-{way}", "node2").returncode == 0
+    assert finish_with_a_line(job)[:2] == (0, b"a.db 3\n")
 
 
 def finish_with_a_line(job: subprocess.Popen[bytes]) -> tuple[int, bytes, bytes]:

@@ -266,6 +266,13 @@ ROWS = (
         IN_A_MOMENT,
         WORDS_ONLY,
     ),
+    refused(
+        "sqlite_copy",
+        "an SQLite database that is open for writing, in `/tmp` or with `--files home`",
+        "{owner} has the SQLite database {thing} open, and SQLite would take it for another file on the next node",
+        "It can move when it has closed the database. Keep that on a disk that the nodes share, for example by TMPDIR.",
+        "tests/e2e/test_scratch.py::test_a_job_stays_while_it_has_an_sqlite_database_open",
+    ),
     lost(
         "inotify_unread",
         "unread inotify events",
@@ -309,6 +316,10 @@ ROWS = (
         "a lock on a file in `/tmp`, while the job is away", "It is on the job's copy, and holds nobody back at home."
     ),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
+    unseen(
+        "the times of a memory file, the nanoseconds in those of a deleted file, and the mode of a pipe",
+        "They are those of a new one, or rounded.",
+    ),
     unseen(
         "a file lock, while the job is on its way",
         "The old copy ends before the new one takes it, so another program can come first.",
