@@ -237,6 +237,8 @@ if keys == [1, 2, 3, 4, 5]:
         return call("pkey_mprotect", 1 << 60, P, RW, key) != -errno.EINVAL
     checks["allocated keys"] = lambda: [key for key in range(1, 16) if allocated(key)] == [1, 3, 4, 5]
     checks["rights of keys"] = lambda: [call("pkey_get", key) for key in (1, 3, 4, 5)] == [1, 2, 0, 1]
+if not call("prctl", 65, 1, 0, 0, 0):
+    checks["no code is writable"] = lambda: call("mmap", 0, P, RW | 4, PRIVATE | ANONYMOUS, -1, 0) == -errno.EACCES
 serve()
 """
 

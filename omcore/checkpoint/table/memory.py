@@ -53,6 +53,7 @@ ROWS = (
     carried(("vm lf", "memory_lock"), "memory locked by `MLOCK_ONFAULT` or `mlockall()`", memory("all_locked")),
     carried("vm sl", "sealed memory (`mseal`), if the other kernel has seals", memory("attributes")),
     carried("protection_key", "protection keys, and each thread's rights to them", memory("attributes")),
+    carried((), "the ban on writable code (`PR_SET_MDWE`), if the other kernel has it", memory("attributes")),
     changed(
         "vm dp",
         "droppable memory, as `getrandom()` of glibc uses",
@@ -154,6 +155,7 @@ ROWS = (
         "The mapping counts as another opening of the file: a later write lease fails with `EAGAIN`, and closing the "
         "descriptor releases a `flock()` or open file description lock that the mapping would have kept.",
     ),
+    unseen("in a lazy move or an adoption, the ban on writable code", "**The program is no longer protected by it.**"),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",

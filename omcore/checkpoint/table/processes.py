@@ -265,6 +265,18 @@ ROWS = (
         "which thread takes a signal that comes just as the threads are resumed, or as CRIU itself stops them",
         "It can be another than the main one, as with Ctrl-Z and `fg`. **A wait of the main thread then goes on.**",
     ),
+    unseen(
+        "permission to be debugged (`PR_SET_PTRACER`) or to use AMX, `PR_SET_TSC`, and syscall user dispatch",
+        "They have their defaults. Under Yama, Open MPI may then fail to read the memory of other ranks.",
+    ),
+    unseen(
+        "tuning by `PR_SET_MEMORY_MERGE`, `PR_FUTEX_HASH` and `PR_MCE_KILL`, and a time slice of its own",
+        "They have their defaults.",
+    ),
+    unseen(
+        "which thread made a child",
+        "The main thread is its parent, so `PR_SET_PDEATHSIG` signals it only when the whole process ends.",
+    ),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )

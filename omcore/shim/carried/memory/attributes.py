@@ -1,4 +1,6 @@
-"""Carries what CRIU drops of a mapping: its protection key, its seal, its name, locking on fault, and mlockall().
+"""Carries what CRIU drops of a mapping: its protection key, its seal, its name, and locking on fault.
+
+The same goes for two rules about a process's later mappings: mlockall(), and that none is both writable and executable.
 
 CRIU itself carries the advice of madvise(), guard regions, and plain locks and rights unless they are `disputed`.
 """
@@ -13,7 +15,7 @@ from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, CallFailed
 from omcore.shim.carried.memory import keys
-from omcore.shim.carried.memory.calls import Inside
+from omcore.shim.carried.memory.calls import Helpers, Inside
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 _SEALED, _ON_FAULT, _LOCKED = 1, 2, 4
 _MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000
 _FUTURE, _FUTURE_ON_FAULT, _DONT_NEED = 2, 6, 4  # of mlockall(), and of madvise()
+_SET_MDWE, _GET_MDWE = 65, 66  # of prctl(): memory deny write execute
 _NAMED, _LONGEST_NAME = "[anon:", 80
 _VMAS, _START, _FLAGS, _ACCESS = 14, 1, 6, 10  # fields of mm_entry and vma_entry in CRIU's images/*.proto
 
@@ -66,7 +69,10 @@ def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
 
 def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
     """What `give` needs for a stopped process; empty for most.  `in_dispute`: see `disputed`."""
-    allocated = keys.allocated(images, pid, mappings, frozen)
+    with Helpers(frozen) as helpers:
+        allocated = keys.allocated(images, pid, mappings, helpers)
+        future = _future_locking(pid, mappings, helpers) if any("lo" in one.flags for one in mappings) else 0
+        denied = _denies_write_execute(pid, helpers)
     rows, names = [], []
     for one in mappings:
         marks = _SEALED * ("sl" in one.flags and not one.path.startswith("[v")) | _ON_FAULT * ("lf" in one.flags)
@@ -76,28 +82,34 @@ def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_disput
             rows.append([one.start, one.size, one.protection, key, marks])
         if one.path.startswith(_NAMED):
             names.append([one.start, one.size, one.path[len(_NAMED) : -1]])
-    future = _future_locking(pid, mappings, frozen) if any("lo" in one.flags for one in mappings) else 0
     writable = (one for one in mappings if one.start in in_dispute and "w" in one.permissions and not one.shared)
     rights = [[one.start, one.size, one.protection] for one in writable]
-    if not (allocated or rows or names or future or rights):
+    if not (allocated or rows or names or future or rights or denied):
         return {}
     process = [[allocated, keys.rights(images, pid), future]]
-    return {"mappings": rows, "names": names, "process": process, "rights": rights}
+    return {"mappings": rows, "names": names, "process": process, "rights": rights, "mdwe": [[denied]]}
 
 
-def _future_locking(pid: int, mappings: list[Mapping], frozen: bool) -> int:
+def _denies_write_execute(pid: int, helpers: Helpers) -> int:
+    """The flags of PR_SET_MDWE, which the kernel tells only to the process itself."""
+    try:
+        return agent.call("prctl", _GET_MDWE, 0, 0, 0, 0) if (agent := helpers.agent(pid)) else 0
+    except (SeizeError, OSError):  # also before Linux 6.3
+        return 0
+
+
+def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
     """The flags of mlockall() that hold for new mappings.  The kernel does not show them, so one is made."""
-    if not frozen:
-        try:
-            with Inside(pid) as agent:
-                page = agent.map(0, 1, 1, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
-                if not _fails(errno.EINVAL, agent, "madvise", page, 1, _DONT_NEED):
-                    return 0
-                vector = agent.argument(b"\0")
-                agent.call("mincore", page, 1, vector)
-                return _FUTURE if agent.read(vector, 1)[0] & 1 else _FUTURE_ON_FAULT
-        except (SeizeError, OSError):
-            pass
+    try:
+        if agent := helpers.agent(pid):
+            page = agent.map(0, 1, 1, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
+            if not _fails(errno.EINVAL, agent, "madvise", page, 1, _DONT_NEED):
+                return 0
+            vector = agent.argument(b"\0")
+            agent.call("mincore", page, 1, vector)
+            return _FUTURE if agent.read(vector, 1)[0] & 1 else _FUTURE_ON_FAULT
+    except (SeizeError, OSError):
+        pass
     own = [one.flags for one in mappings if not one.path.startswith("[v")]
     if not all("lo" in flags for flags in own):
         return 0
@@ -125,6 +137,9 @@ def give(pid: int, saved: dict[str, Any]) -> None:
                     _fails(errno.ENOSYS, agent, "mseal", start, size, 0)
             if future:
                 agent.call("mlockall", future & _FUTURE_ON_FAULT)
+            for (denied,) in podimages.rows(saved.get("mdwe", []), 1):
+                if denied:  # last, because it forbids some of the calls above
+                    _fails(errno.EINVAL, agent, "prctl", _SET_MDWE, denied, 0, 0, 0)
     except SeizeError as error:
         # The original may be gone already.  Where it is not, the comparison with it rolls the move back.
         print(f"keys, seals or locks of memory are missing: {error}", file=sys.stderr, flush=True)

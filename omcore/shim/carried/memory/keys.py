@@ -12,7 +12,7 @@ from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
 from omcore.shim import images as podimages
 from omcore.shim.carried.agent import Agent, CallFailed
-from omcore.shim.carried.memory.calls import Inside
+from omcore.shim.carried.memory.calls import Helpers
 
 _KEYS = range(1, 16)
 _NO_ACCESS = 1  # the rights of a key that was never used
@@ -20,21 +20,20 @@ _TO_PKRU = (2, 3, 13, 8)  # fields from core_entry down to the register, in CRIU
 _NOWHERE = 1 << 62  # no address of any mapping
 
 
-def allocated(images: int, pid: int, mappings: list[procfs.Mapping], frozen: bool) -> int:
+def allocated(images: int, pid: int, mappings: list[procfs.Mapping], helpers: Helpers) -> int:
     """The keys that a stopped process has allocated.  If it cannot be asked, those that show signs of use."""
     if not (own := rights(images, pid)) and not any(one.key for one in mappings):
         return 0
     signs = _changed(own)
     for one in mappings:
         signs |= 1 << one.key if one.key and not implicit(one, 0) else 0
-    if not frozen:
-        try:
-            with Inside(pid) as agent:
-                if not signs and not _has(agent, 1):  # the lowest free key is given out first
-                    return 0
-                return sum(1 << key for key in _KEYS if _has(agent, key))
-        except (SeizeError, OSError):
-            pass
+    try:
+        if agent := helpers.agent(pid):
+            if not signs and not _has(agent, 1):  # the lowest free key is given out first
+                return 0
+            return sum(1 << key for key in _KEYS if _has(agent, key))
+    except (SeizeError, OSError):
+        pass
     for thread in procfs.threads(pid):
         signs |= _changed(rights(images, thread))
     return signs
