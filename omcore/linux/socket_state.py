@@ -17,6 +17,8 @@ _NETLINK_SOCK_DIAG = 4
 _SHOW_ICONS, _SHOW_PEER = 8, 4
 _UNIX_DIAG_PEER, _UNIX_DIAG_ICONS = 2, 3
 _SO_MEMINFO, _SO_PASSSEC, _SO_PASSPIDFD = 55, 34, 76
+_SO_TIMESTAMPING, _SO_ZEROCOPY = 37, 60
+_NUMBERED_STAMPS = 1 << 7  # SOF_TIMESTAMPING_OPT_ID
 _SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS = 270, 9
 _SOL_UDP, _UDP_CORK = 17, 1
 _TCP_CLOSE = bytes([7])
@@ -29,6 +31,10 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
     `inodes`: of the job's sockets.  Nothing is read from the socket.  What a kernel cannot tell counts as nothing.
     """
     try:
+        if _option(sock, _SO_ZEROCOPY) or _option(sock, _SO_TIMESTAMPING) & _NUMBERED_STAMPS:
+            return "numbered_sends"
+        if sock.type == socket.SOCK_STREAM and _has_event(sock, select.POLLPRI):
+            return "urgent_data"
         if sock.family == socket.AF_NETLINK:
             groups = sock.getsockopt(_SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS, 1024)
             return "netlink_unread" if _unread(sock) else "netlink_groups" if any(groups[_GROUPS_SAVED:]) else ""
@@ -41,7 +47,7 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
                 return "unix_unread"
             return "unix_reset" if _has_error(sock) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
-            return "udp_cork" if _unsent(sock) and sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
+            return "udp_cork" if sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == socket.IPPROTO_TCP:
             broken = _has_error(sock) and sock.getsockopt(sock.proto, socket.TCP_INFO, 1) == _TCP_CLOSE
             return "tcp_reset" if broken and not closed_by_move(sock) else ""
@@ -52,9 +58,21 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
 
 def _has_error(sock: socket.socket) -> bool:
     """Whether an error waits that the program has not read; SO_ERROR would clear it."""
+    return _has_event(sock, select.POLLERR)
+
+
+def _has_event(sock: socket.socket, event: int) -> bool:
     poll = select.poll()
-    poll.register(sock, select.POLLERR)
-    return any(events & select.POLLERR for _, events in poll.poll(0))
+    poll.register(sock, event)
+    return any(events & event for _, events in poll.poll(0))
+
+
+def _option(sock: socket.socket, option: int) -> int:
+    """The value of a general option; 0 where the kernel or the socket does not have it."""
+    try:
+        return sock.getsockopt(socket.SOL_SOCKET, option)
+    except OSError:
+        return 0
 
 
 def _unread(sock: socket.socket) -> int:
@@ -73,13 +91,7 @@ def _unsent(sock: socket.socket) -> int:
 
 def _names_senders(sock: socket.socket) -> bool:
     """Whether the socket receives the sender's credentials with each message."""
-    for option in (socket.SO_PASSCRED, _SO_PASSSEC, _SO_PASSPIDFD):
-        try:
-            if sock.getsockopt(socket.SOL_SOCKET, option):
-                return True
-        except OSError:
-            continue
-    return False
+    return any(_option(sock, option) for option in (socket.SO_PASSCRED, _SO_PASSSEC, _SO_PASSPIDFD))
 
 
 def _of_callers(inode: int, inodes: Container[int]) -> str:

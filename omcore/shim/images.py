@@ -177,6 +177,11 @@ def unix_socket(file: bytes) -> dict[int, int | bytes]:
     return dict(fields(dict(fields(file))[_AS_UNIX])) if file.startswith(_IS_UNIX) else {}
 
 
+def with_unix_socket(file: bytes, sock: Iterable[tuple[int, int | bytes]]) -> bytes:
+    """The same message with other fields in its unix_sk_entry."""
+    return message((field, message(sock) if field == _AS_UNIX else value) for field, value in fields(file))
+
+
 def descriptor_table(images: int, pid: int) -> str:
     """The name of the image that lists a process's descriptors; raises OSError, ValueError or KeyError."""
     return f"fdinfo-{int(dict(next(iter(messages(images, f'ids-{pid}.img')), ()))[_TABLE])}.img"

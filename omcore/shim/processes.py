@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import _socket  # `socket` would load much more into every pod
 import os
 import time
 
 from omcore.linux import procfs, syscalls
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
 
 SIGCHLD = 17
 SIGCONT = 18
@@ -121,8 +126,8 @@ def expects_signal(pid: int) -> bool:
 
 
 def filters_calls(pid: int) -> bool:
-    """Whether a process has a filter for its system calls (seccomp)."""
-    return procfs.status(pid).get("Seccomp", "0").strip() == "2"
+    """Whether seccomp restricts the system calls of a process, by a filter or in its strict mode."""
+    return procfs.status(pid).get("Seccomp", "0") != "0"
 
 
 def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: str | None) -> str:
@@ -251,6 +256,22 @@ def borrow(pid: int, fd: int) -> int:
         return -1
     finally:
         os.close(pidfd)
+
+
+def borrow_sockets(places: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int, _socket.socket]]:
+    """The socket at each PID and descriptor that has one, until the next is asked for."""
+    for pid, fd in places:
+        if (ours := borrow(pid, fd)) < 0:
+            continue
+        try:
+            sock = _socket.socket(fileno=ours)
+        except OSError:  # opened with O_PATH, or replaced by a pipe of the pod
+            os.close(ours)
+            continue
+        try:
+            yield pid, fd, sock
+        finally:
+            sock.close()
 
 
 def peek(pid: int, address: int, size: int) -> bytes:

@@ -430,6 +430,121 @@ async def unread_datagrams() -> None:
     await same_every_way(DATAGRAMS, [b"stop", True, True, True, True], kill_first=True)
 
 
+SOCKET_OPTIONS = """
+import socket, struct
+LEVELS = {1: 84, 0: 53, 41: 79, 6: 47, 17: 105, 270: 13}  # the first number that Linux 6.16 lacks
+UNREAD = {(1, 4), (1, 77), (6, 28), (6, 35)}  # reading these changes something
+FIGURES = {(1, 49), (1, 55), (1, 56), (1, 57), (0, 9), (0, 14), (41, 6), (41, 24), (6, 11), (6, 12), (6, 24), (6, 26)}
+REFUSED = {(1, 60), (17, 1)}
+OF_DEVICES = {(1, 25), (1, 62), (0, 50), (41, 17), (41, 76)}
+OF_ANOTHER_KIND = {(41, 1), (41, 26), (17, 100), (6, 19), (6, 20), (6, 21), (6, 29), (6, 31), (6, 42)}
+OF_THE_CONNECTION = {(6, 2), (6, 10), (6, 30), (6, 34), (0, 33), (41, 18)}
+def options(sock):
+    found, left_out = {}, UNREAD | FIGURES | REFUSED | OF_DEVICES | OF_ANOTHER_KIND
+    if sock.type == socket.SOCK_STREAM and not sock.getsockopt(1, socket.SO_ACCEPTCONN):
+        left_out |= OF_THE_CONNECTION
+    if sock.family == socket.AF_NETLINK:
+        left_out |= {(1, 2)}
+    for option in sorted({(level, number) for level, end in LEVELS.items() for number in range(end)} - left_out):
+        try:
+            found[option] = sock.getsockopt(*option, 64)
+        except OSError:
+            pass
+    return found
+def change(sock, option, old):
+    numbers = {4: [struct.pack("i", one) for one in (1100, 16, 3, 1, 0)], 8: [struct.pack("ii", 1, 0)]}
+    for new in [b"reno"] if option == (6, 13) else numbers.get(len(old), []):
+        try:
+            sock.setsockopt(*option, new)
+        except OSError:
+            continue
+        if sock.getsockopt(*option, 64) != old:
+            return True
+    return False
+def scene():
+    sockets = [*socket.socketpair(), *socket.socketpair(type=socket.SOCK_DGRAM), socket.socket(16, socket.SOCK_RAW)]
+    for family, host in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
+        listener = socket.create_server((host, 0), family=family)
+        sockets += [listener, socket.create_connection(listener.getsockname()[:2]), listener.accept()[0]]
+        sockets += [socket.socket(family), socket.socket(family, socket.SOCK_DGRAM)]
+    changed = {option for sock in sockets for option, old in options(sock).items() if change(sock, option, old)}
+    before = list(map(options, sockets))
+    yield
+    pairs = zip(before, map(options, sockets))
+    lost = [(at, option) for at, (old, new) in enumerate(pairs) for option in old if old[option] != new.get(option)]
+    [sock.close() for sock in sockets]
+    yield len(changed) > 80, lost
+"""
+
+
+async def socket_options() -> None:
+    """The program tries each number in turn, so it does not depend on omview's list of options."""
+    await same_every_way(SOCKET_OPTIONS, (True, []), tcp="inner", kill_first=True)
+
+
+PEEK_OFFSETS = """
+import socket
+def scene():
+    listener = socket.create_server(("127.0.0.1", 0))
+    pairs = [socket.socketpair(), (socket.create_connection(listener.getsockname()), listener.accept()[0])]
+    listener.close()
+    for sender, receiver in pairs:
+        sender.send(b"abcdef")
+        try:
+            receiver.setsockopt(1, 42, 0)
+            receiver.recv(2, socket.MSG_PEEK)
+        except OSError:  # TCP before Linux 6.9
+            pairs[1] = None
+    yield
+    found = {(one.recv(2, socket.MSG_PEEK), one.recv(9)) for _, one in filter(None, pairs)}
+    yield found
+"""
+
+
+async def peek_offsets() -> None:
+    await same_every_way(PEEK_OFFSETS, {(b"cd", b"abcdef")}, tcp="inner", kill_first=True)
+
+
+STRICT_MODE = """
+import ctypes, os, time
+libc = ctypes.CDLL(None)
+def scene():
+    (hears, tells), (listens, says), room = os.pipe(), os.pipe(), ctypes.create_string_buffer(1)
+    if not (child := os.fork()):
+        prctl, read, write = libc.prctl, libc.read, libc.write
+        prctl(22, 1, 0, 0, 0), write(says, room, 1), read(hears, room, 1), write(says, b"!", 1)
+        os.getppid()
+    os.close(says), os.read(listens, 1)
+    yield
+    os.write(tells, b"?")
+    yield os.read(listens, 1), os.waitpid(child, 0)[1]
+"""
+
+
+async def strict_mode() -> None:
+    """Any call but read() and write() kills the child: its own last one must, and none of omview's may."""
+    await same_every_way(STRICT_MODE, (b"!", 9))
+
+
+ABANDONED = """
+import os, socket, tempfile
+def scene():
+    accepted = []
+    with tempfile.TemporaryDirectory() as place:
+        for kind in (socket.SOCK_STREAM, socket.SOCK_SEQPACKET):
+            with socket.socket(socket.AF_UNIX, kind) as listener, socket.socket(socket.AF_UNIX, kind) as caller:
+                listener.bind(f"{place}/{kind}"), listener.listen(), caller.connect(f"{place}/{kind}")
+                accepted.append(listener.accept()[0])
+                caller.send(b"last words")
+    yield
+    yield [(one.recv(99), one.recv(99)) for one in accepted]
+"""
+
+
+async def abandoned_connection() -> None:
+    await same_every_way(ABANDONED, [(b"last words", b"")] * 2)
+
+
 SHARED_PORT = """
 import socket, struct
 def scene():

@@ -5,6 +5,7 @@ As root in its process, and as an ordinary user with the system's Python: no pyt
 
 import asyncio
 import os
+import shutil
 import sys
 import tempfile
 
@@ -162,6 +163,52 @@ async def messages():
         assert await says(job, 3) == "True sent"
         assert "unread messages" in (await refused(job, lambda _: None)).text
         assert await says(job, 4) == "True end"
+
+
+UNCARRIED = """
+import fcntl, os, socket, sqlite3, sys
+left, right = socket.socketpair()
+tcp, db = socket.socket(), sqlite3.connect(sys.argv[1], isolation_level=None)
+def step(*facts):
+    input(" ".join(map(str, facts)) + "\\n")
+left.send(b"!", socket.MSG_OOB)
+step("urgent")
+tcp.setsockopt(socket.SOL_SOCKET, 60, 1)
+step(right.recv(1, socket.MSG_OOB))
+tcp.close()
+db.execute("create table t (n)")
+step("database")
+asks, answers = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+asks.bind(""), answers.bind(""), asks.sendto(b"?", answers.getsockname())
+step(db.execute("insert into t values (1)").rowcount)
+known = answers.recvfrom(9)[1] == asks.getsockname()
+asks.close(), answers.close()
+with open(sys.argv[1] + ".lock", "w") as file:
+    fcntl.flock(file, fcntl.LOCK_EX), socket.send_fds(left, [b"x"], [file.fileno()])
+step(known)
+step(len(socket.recv_fds(right, 9, 9)[1]))
+"""
+
+
+async def uncarried():
+    """Preflight refuses the first three, but a job can come to hold them afterwards."""
+    async with home(own_net=True) as here:
+        with tempfile.TemporaryDirectory() as place:
+            path, kept = f"{place}/a.db", f"{place}/kept"
+            job = await here.start([sys.executable, "-u", "-c", UNCARRIED, path])
+            await job.sink.until(job.sink.out)
+            assert "urgent data" in (await refused(job, lambda _: None)).text
+            assert await says(job, 2) == "b'!'"
+            assert "SO_ZEROCOPY" in (await refused(job, lambda _: None)).text
+            assert await says(job, 3) == "database"
+            error = await refused(job, lambda _: (os.rename(path, kept), shutil.copy(kept, path)))
+            assert "inode number that SQLite expects" in error.text, error.text
+            os.rename(kept, path)
+            assert await says(job, 4) == "1"
+            assert "senders of the unread" in (await refused(job, lambda _: None)).text
+            assert await says(job, 5) == "True"
+            assert "FLOCK" in (await refused(job, lambda _: None)).text
+            assert await says(job, 6) == "1"
 
 
 REMAKES = """

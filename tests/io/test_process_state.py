@@ -25,10 +25,13 @@ SCENES = {
     "half_closed_connection": [LONG],
     "connection_that_shares_its_port": [LONG, pytest.mark.skipif(KERNEL < (6, 3), reason="no IP_LOCAL_PORT_RANGE")],
     "unread_datagrams": [],
+    "socket_options": [],
+    "peek_offsets": [LONG],
     "process_directories": [],
     "unnamed_file_and_idle_pipe": [],
     "deleted_files": [],
     "closed_listener": [],
+    "abandoned_connection": [LONG],
     "timers_that_run_out": [],
     "signals_that_end_waits": [],
     "restored_twice": [LONG],
@@ -48,6 +51,11 @@ AS_ROOT = [
 @pytest.mark.parametrize("scene", [*AS_ROOT, "psutil"])
 async def test_it_is_the_same(scene: str) -> None:
     await getattr(process_state, scene)()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can save a process under seccomp")
+async def test_a_process_in_the_strict_mode_of_seccomp_survives() -> None:
+    await process_state.strict_mode()
 
 
 @pytest.mark.parametrize("scene", [pytest.param(scene, marks=[*marks, *AS_USER]) for scene, marks in SCENES.items()])

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU
 
 
 @pytest.mark.parametrize(
-    "scene", ["differences", "verified", "sockets", "messages", "directories", "locks", "last_copy"]
+    "scene", ["differences", "verified", "sockets", "messages", "uncarried", "directories", "locks", "last_copy"]
 )
 async def test_the_copy_is_compared(scene):
     await getattr(proof, scene)()

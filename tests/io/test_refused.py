@@ -74,7 +74,9 @@ s = socket.socket(1); s.bind('s'); s.listen(); c = [socket.socket(1) for _ in 'a
 s = socket.socket(1); s.bind('s'); s.listen(); c = socket.socket(1); c.connect('s'); c.send(b'x')""",
     "unix_unread": "a, b = socket.socketpair(); b.setsockopt(1, socket.SO_PASSCRED, 1); a.send(b'x')",
     "udp_cork": """
-s = socket.socket(type=2); s.connect(('127.0.0.1', 9)); s.setsockopt(17, 1, 1); s.send(b'x')""",
+s = socket.socket(type=2); s.connect(('127.0.0.1', 9)); s.setsockopt(17, 1, 1)""",
+    "urgent_data": "a, b = socket.socketpair(); a.send(b'x', socket.MSG_OOB)",
+    "numbered_sends": "s = socket.socket(); s.setsockopt(1, 60, 1)",
     "socket_kind": "s = socket.socket(40, 1)",
     "strange_fd": "f = libc.syscall({userfaultfd}, 1); assert f >= 0",
     "thread_apart": """

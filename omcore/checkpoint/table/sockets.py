@@ -5,6 +5,7 @@ from __future__ import annotations
 from omcore.checkpoint.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, state
 from omcore.checkpoint.table.row import (
     AS_ROOT,
+    CLOSED,
     WITHOUT,
     carried,
     changed,
@@ -22,6 +23,7 @@ ROWS = (
         "unix sockets inside the job, with their unread messages",
         HELD,
     ),
+    carried((), "a unix connection whose caller has left and whose name was deleted", state("abandoned_connection")),
     carried(("socket inet/stream/6", "tcp close"), "TCP sockets without a connection", HELD),
     carried("tcp established", "TCP connections inside the job, or in a network of its own", kind("tcp-inside")),
     carried(
@@ -38,6 +40,12 @@ ROWS = (
         HELD,
     ),
     carried((), "unread UDP datagrams that came over loopback, up to 1 MiB", state("unread_datagrams")),
+    carried(
+        (),
+        "socket options; those that only tune speed, such as `TCP_CONGESTION`, where the destination allows them",
+        state("socket_options"),
+    ),
+    carried((), "the position of `SO_PEEK_OFF` in unread bytes", state("peek_offsets")),
     changed(
         "socket netlink",
         "netlink sockets",
@@ -161,10 +169,24 @@ ROWS = (
     ),
     refused(
         "udp_cork",
-        "an unfinished datagram",
+        "a UDP socket that holds back its datagram (`UDP_CORK`)",
         "{owner} holds back a datagram that it has not finished (UDP_CORK)",
         IN_A_MOMENT,
         refusal("udp_cork"),
+    ),
+    refused(
+        "urgent_data",
+        "unread urgent data (`MSG_OOB`)",
+        "{owner} has not read urgent data (MSG_OOB) yet, which cannot be saved",
+        IN_A_MOMENT,
+        refusal("urgent_data"),
+    ),
+    refused(
+        "numbered_sends",
+        "a socket whose sends the kernel numbers (`SO_ZEROCOPY`, `SOF_TIMESTAMPING_OPT_ID`)",
+        "{owner} lets the kernel number what it sends (zero copy or time stamps), and the count cannot be saved",
+        CLOSED,
+        refusal("numbered_sends"),
     ),
     lost(
         "tcp_closes",
@@ -207,6 +229,16 @@ ROWS = (
     unseen(
         "programs outside that call the job's unix socket later, or send datagrams to it", "They get `ECONNREFUSED`."
     ),
+    unseen(
+        "socket options that cannot be read (`TCP_MD5SIG`, `SO_ATTACH_REUSEPORT_CBPF`, `IPV6_MTU`), that name a device "
+        "by its number (`IP_UNICAST_IF`, `IPV6_MULTICAST_IF`), or that are newer than Linux 6.16",
+        "They have their default values.",
+    ),
+    unseen(
+        "who made a unix connection inside the job, and the name at which it was accepted",
+        "`SO_PEERCRED` names the process that restored it, and `getsockname()` may differ.",
+    ),
+    unseen("a UDP datagram that was begun with `MSG_MORE`", "Its beginning is lost."),
     unseen("a unix datagram socket whose peer is closed", "The first write fails with `ENOTCONN`, not `ECONNREFUSED`."),
     unseen(
         "an empty message at the end of others in a unix socket", "It is gone. Any other empty one rolls the move back."

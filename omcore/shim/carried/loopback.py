@@ -33,6 +33,7 @@ _MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
 NEVER_MET = 255
 """As the least time to live: no usual packet has that much."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
+_PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _ONLY_SIX = _socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY
 _BIND_NO_PORT, _PORT_RANGE = (_socket.IPPROTO_IP, 24), (_socket.IPPROTO_IP, 51)
 _SETTLES_S = 1.0
@@ -97,7 +98,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
             raise InFlux(_CHANGING)
         deaf = state != _CLOSE_WAIT and _events(sock, select.POLLRDHUP)
         shut[near, far] = _NO_READING * bool(deaf) | _NO_WRITING * (state == _FIN_WAIT2)
-        rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]
+        rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]
         borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
     pairs = []
     for near, far in (pair for pair in rows if pair[0] < pair[1]):
@@ -117,7 +118,7 @@ def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
             if _events(sock, select.POLLERR):  # only reading it would show which, and that clears it
                 raise InFlux("it has not read yet why one of its TCP connections broke")
             name = tcp.plain(sock.getsockname())
-            rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock)]])
+            rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]])
     finally:
         borrowed.give_back()
     return rows
@@ -140,10 +141,12 @@ def _events(sock: _socket.socket, wanted: int) -> int:
     return sum(events for _, events in watcher.poll(0)) & wanted
 
 
-def _peek(sock: _socket.socket) -> bytes:
+def _peek(sock: _socket.socket, borrowed: Borrowed) -> bytes:
     if _events(sock, select.POLLPRI):
         raise ValueError("a TCP connection inside it has urgent data")
     size = unread(sock.fileno())
+    if size and syscalls.answers_option(sock.fileno(), *_PEEK_OFFSET, bytes(4)):  # for TCP since Linux 6.9
+        borrowed.change(sock, _PEEK_OFFSET, -1)
     data = sock.recv(MOST_UNREAD, _socket.MSG_PEEK | _socket.MSG_DONTWAIT) if size else b""
     if len(data) != size:
         raise InFlux(_FULL)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from omcore.linux import procfs
 from omcore.shim import images as podimages
-from omcore.shim import processes
+from omcore.shim import processes, socket_options
 from omcore.shim.carried import (
     alarms,
     early_signals,
@@ -42,8 +42,8 @@ from omcore.shim.carried.descriptors import (
     proc_files,
     proc_reads,
     terminal_files,
+    unix_connections,
     unread_pipes,
-    waiting_callers,
 )
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.state import Memory
@@ -89,6 +89,7 @@ class CarriedState:
         self._attributes: deleted_files.Attributes = {}
         self._masks: list[early_signals.Mask] = []
         self._reuse: list[reuse.Row] = []
+        self._options: list[list[Any]] = []
         self._socket_names: socket_names.Names = {}
         self._namesakes: dict[str, int] = {}
         self._forbidden_names: list[str] = []
@@ -127,7 +128,8 @@ class CarriedState:
         """
         if not self._original.seen:
             self._original.look(found, early)
-            self._reuse = reuse.look([task.pid for task in found])
+            pids = [task.pid for task in found]
+            self._reuse, self._options = reuse.look(pids), socket_options.look(pids)
 
     def fix_images(self, images: int, found: list[processes.Task]) -> None:
         """Correct the images that CRIU has written."""
@@ -136,7 +138,7 @@ class CarriedState:
         self._restarted = interrupted_calls.note(images, self.waits)
         stops.drop_continue(images)
         alarms.keep(images, [task.pid for task in found if not task.ended], self.frozen)
-        waiting_callers.put_listeners_first(images)
+        unix_connections.fix_images(images)
         if self.rootless:
             settings.hold_back_priorities(images, self.settings, found)
         labels.drop(images, labels.own())
@@ -173,6 +175,7 @@ class CarriedState:
             "attributes": deleted_files.look(pids),
             "masks": early_signals.look(found),
             "reuse": self._reuse,
+            "socket_options": self._options,
             "socket_names": self._socket_names,
             "readers": named_pipes.look(images, pids),
             "writers": named_pipes.without_reader(pids),
@@ -195,6 +198,7 @@ class CarriedState:
         """Undo what the dump, or the restore of a copy, has changed for the original."""
         nfs_links.remove(self._links)
         reuse.give(self._reuse)
+        socket_options.give(self._options)  # a peek at unread bytes advances SO_PEEK_OFF
         socket_names.put_back(self._socket_names)
 
     # -- at the destination
@@ -229,6 +233,7 @@ class CarriedState:
         self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)
         self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
         self._reuse = podimages.rows(saved.get("reuse", []), reuse.SAVED)
+        self._options = saved.get("socket_options", [])
         self.reports.load(saved.get("reports", {}))
         self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
         self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
@@ -251,6 +256,7 @@ class CarriedState:
         named_pipes.give(self._readers)
         unread_pipes.give(self._unread_pipes)
         datagrams.give(self._datagrams)
+        socket_options.give(self._options)  # afterwards: UDP_SEGMENT would cut those datagrams
         epoll_sets.give(self._epolls)
         start_times.give(self._starts)
         for thread, wanted in self.settings.items():

@@ -86,7 +86,8 @@ class Comparison:
         """What differs that may not; "" if nothing does, or if an older omview wrote the images."""
         if self._original is None:
             return ""
-        told = list(islice(self._differences(self._original, fingerprint.take(found, self._mapped)), _COUNTED))
+        copy = fingerprint.take(found, self._mapped, of_copy=True)
+        told = list(islice(self._differences(self._original, copy), _COUNTED))
         if told and self._mapped is not None:  # the copy was given more since then
             self._mapped = None
             return self.result(found)

@@ -11,7 +11,8 @@ import struct
 import termios
 
 from omcore.linux import io_uring, procfs, syscalls
-from omcore.shim import pipe_ends, processes, terminal
+from omcore.shim import pipe_ends, processes, socket_options, terminal
+from omcore.shim.proof import databases, messages
 from omcore.shim.scratch.state import ACLS, attributes_of
 
 Facts = dict[str, str]
@@ -19,7 +20,7 @@ Facts = dict[str, str]
 _NUMBERED = ("pipe:[", "socket:[")
 _OURS = "/run/omview/"  # such as what `carried/stat_files.py` shows in place of /proc/PID/stat
 _GET_PIPE_SIZE, _GET_SEALS = 1032, 1034
-_SO_PEEK_OFF, _PEEKED_AT_ONCE = 42, 1 << 16
+_OF_COUNTERS = ("eventfd-count", "eventfd-semaphore")
 _UNDEFINED_FLAGS = 0o100000 if os.uname().machine == "x86_64" else 0o400000  # O_LARGEFILE, which each open() adds
 _UNDEFINED_FLAGS |= os.O_NOFOLLOW | os.O_DIRECTORY | os.O_TMPFILE  # these say how it was opened, and do nothing later
 _OF_THE_MOMENT = frozenset({"mnt_id", "ino", "eventfd-id", "NSpid", "it_value", "ticks", "settime flags"})
@@ -51,19 +52,20 @@ def identity(found: os.stat_result) -> str:
     return f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
 
 
-def look(mapped: dict[int, list[procfs.Mapping]]) -> dict[int, dict[str, Facts]]:
+def look(mapped: dict[int, list[procfs.Mapping]], of_copy: bool) -> dict[int, dict[str, Facts]]:
     """The facts of each descriptor of these processes, by PID and number; raises OSError."""
     # btrfs and overlayfs tell stat() another device than they show in the maps.
     known = {(one.inode, one.path): of_mapping(one) for every in mapped.values() for one in every if one.deleted}
     found: dict[int, dict[str, Facts]] = {}
     seen: dict[str, list[tuple[int, int, Facts]]] = {}
+    options = socket_options.Reader(of_copy)
     for pid in sorted(mapped):
         for fd in sorted(map(int, os.listdir(f"/proc/{pid}/fd"))):
             facts = found.setdefault(pid, {})[str(fd)] = _of_descriptor(pid, fd, known)
             first, number, shared = _first_holder(seen.setdefault(facts["identity"], []), pid, fd, facts)
             facts["open file"] = f"that of descriptor {number} of process {first}"
             if shared is facts:
-                facts |= _of_open_file(pid, fd, facts)
+                facts |= _of_open_file(pid, fd, facts, options) | _of_database(pid, fd, facts, of_copy)
     return found
 
 
@@ -130,7 +132,7 @@ def _of_kernel_object(rows: list[tuple[str, str]]) -> Facts:
     return facts | {"entries": "; ".join(sorted(entries))}
 
 
-def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
+def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reader) -> Facts:
     """What only a call on the open file itself tells."""
     kind, master = facts.get("type"), facts["file"] in terminal.MASTERS
     if not (kind in ("p", "s") or master or facts["file"].startswith("/memfd:")) or int(facts["flags"], 8) & os.O_PATH:
@@ -145,9 +147,21 @@ def _of_open_file(pid: int, fd: int, facts: Facts) -> Facts:
         if kind == "p":
             named = {} if facts["file"] == "pipe" else {"other end": pipe_ends.other_end(ours)}
             return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours), **named}
-        return _of_socket(pid, ours) if kind == "s" else {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
+        if kind == "s":
+            return options.facts(ours) | _of_socket(pid, ours)
+        return {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
     finally:
         os.close(ours)
+
+
+def _of_database(pid: int, fd: int, facts: Facts, of_copy: bool) -> Facts:
+    """The one inode number that must not change.  The copy shows it for every file, and so need not be read."""
+    if facts.get("type") != "-" or is_nameless(facts["file"]):
+        return {}
+    about = os.stat(f"/proc/{pid}/fd/{fd}")
+    if of_copy or databases.journal(pid, fd, facts["file"], about.st_size, facts["locks"]) == databases.ROLLBACK:
+        return {"inode number that SQLite expects": str(about.st_ino)}
+    return {}
 
 
 def _of_socket(pid: int, fd: int) -> Facts:
@@ -157,15 +171,12 @@ def _of_socket(pid: int, fd: int) -> Facts:
             facts[name] = str(syscalls.get_option(fd, *option))
         except OSError:
             continue  # this family does not have it
-    if facts["SO_DOMAIN"] == str(_socket.AF_UNIX):
+    if facts["SO_TYPE"] == str(_socket.SOCK_STREAM):
+        facts["urgent data"] = "some" if _events(fd) & select.POLLPRI else "none"
+    if facts["SO_DOMAIN"] in (str(_socket.AF_UNIX), str(_socket.AF_NETLINK)):
         facts.pop("SO_REUSEADDR", None)  # it does nothing there, and CRIU drops it
     if facts["SO_DOMAIN"] == str(_socket.AF_UNIX) and facts["SO_ACCEPTCONN"] == "0":
-        facts["unread bytes"] = _unread(fd)
-        if facts["SO_TYPE"] != str(_socket.SOCK_STREAM):  # CRIU drops an empty message, and all behind it
-            waiting = _events(fd) & (select.POLLIN | select.POLLERR | select.POLLRDHUP) == select.POLLIN
-            facts["unread messages"] = "some" if waiting else "none"
-            if waiting and facts["SO_TYPE"] == str(_socket.SOCK_DGRAM):  # where FIONREAD sees the first one only
-                facts["unread bytes"] = _in_all_messages(fd)
+        facts |= _of_unread(fd, int(facts["SO_TYPE"]))
     elif facts["SO_DOMAIN"] == str(_socket.AF_UNIX):
         path = syscalls.unix_path(fd)
         facts["address"] = path if os.path.exists(os.path.join(f"/proc/{pid}/cwd", path)) else ""
@@ -174,25 +185,33 @@ def _of_socket(pid: int, fd: int) -> Facts:
     return facts
 
 
+def _of_unread(fd: int, kind: int) -> Facts:
+    """What waits in a unix socket."""
+    facts, events = {"unread bytes": _unread(fd)}, _events(fd)
+    waiting = events & (select.POLLIN | select.POLLERR | select.POLLRDHUP) == select.POLLIN
+    if kind != _socket.SOCK_STREAM:  # CRIU drops an empty message, and all behind it
+        facts["unread messages"] = "some" if waiting else "none"
+    if kind == _socket.SOCK_DGRAM:
+        peek = waiting
+    else:
+        peek = not events & (select.POLLERR | select.POLLPRI) and procfs.fdinfo("self", fd).get("scm_fds", "0") != "0"
+    if peek:
+        unread = messages.Unread(fd, int(facts["unread bytes"]))
+        rows = [row for descriptor in unread.descriptors for row in descriptor]
+        counters = (f"{name} {value}" for name, value in rows if name in _OF_COUNTERS)
+        facts |= {
+            "unread bytes": str(unread.size),
+            "senders of the unread messages": "; ".join(unread.senders),
+            "passed eventfds": "; ".join(counters),
+            "locks": "; ".join(sorted(_lock(value) for name, value in rows if name == "lock")),
+        }
+    return facts
+
+
 def _events(fd: int) -> int:
     watcher = select.poll()
-    watcher.register(fd, select.POLLIN | select.POLLRDHUP)
+    watcher.register(fd, select.POLLIN | select.POLLPRI | select.POLLRDHUP)
     return sum(events for _, events in watcher.poll(0))
-
-
-def _in_all_messages(fd: int) -> str:
-    """Peek at each datagram in turn, as CRIU does."""
-    sock = _socket.socket(fileno=fd)
-    offset, total = sock.getsockopt(_socket.SOL_SOCKET, _SO_PEEK_OFF), 0
-    try:
-        sock.setsockopt(_socket.SOL_SOCKET, _SO_PEEK_OFF, 0)
-        while True:
-            total += len(sock.recv(_PEEKED_AT_ONCE, _socket.MSG_PEEK | _socket.MSG_DONTWAIT))
-    except BlockingIOError:
-        return str(total)
-    finally:
-        sock.setsockopt(_socket.SOL_SOCKET, _SO_PEEK_OFF, offset)
-        sock.detach()
 
 
 def _unread(fd: int) -> str:

@@ -180,7 +180,10 @@ def _listing(one: Difference, _: Surroundings) -> bool:
 
 
 TABLE = (
-    Expected("The host name, and the numbers of devices, inodes and mounts", "They belong to the node."),
+    Expected(
+        "The host name, and the numbers of devices, inodes and mounts",
+        "They belong to the node. Only an SQLite database must keep its inode number.",
+    ),
     Expected(
         "The pipes and the terminal that `omview run` or a deputy gave it",
         "They are made again on the new node, with the bytes that were in them.",

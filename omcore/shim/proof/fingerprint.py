@@ -72,11 +72,13 @@ def mappings_of(found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
     return {task.pid: procfs.smaps(task.pid) for task in found if not task.ended}
 
 
-def take(found: list[procfs.Stat], mapped: dict[int, list[procfs.Mapping]] | None = None) -> Fingerprint:
+def take(
+    found: list[procfs.Stat], mapped: dict[int, list[procfs.Mapping]] | None = None, of_copy: bool = False
+) -> Fingerprint:
     """Look at these stopped processes; raises OSError.  `mapped`: their mappings, if those were read already."""
     taken = Fingerprint()
     taken.mapped = mappings_of(found) if mapped is None else mapped
-    opened = descriptors.look(taken.mapped)
+    opened = descriptors.look(taken.mapped, of_copy)
     for pid, mappings in taken.mapped.items():
         process = taken.processes[pid] = Process()
         process.descriptors = opened.get(pid, {})

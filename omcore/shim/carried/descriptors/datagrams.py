@@ -20,7 +20,6 @@ from omcore.shim.carried.tcp import plain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from typing import Any
 
     from omcore.shim.carried.tcp import Address
@@ -40,7 +39,9 @@ def look(pids: list[int]) -> list[list[Any]]:
     holders: dict[Address, list[int]] = {}
     queues: dict[tuple[int, int], list[tuple[Address, bytes]]] = {}
     room = _MOST_BYTES
-    for pid, fd, sock in _udp_sockets(pids):
+    for pid, fd, sock in processes.borrow_sockets(procfs.sockets(pids)):
+        if not _is_udp(sock):
+            continue
         holders[plain(sock.getsockname())] = [pid, fd]
         if room > 0 and _may_peek(sock) and (queue := _peek(sock, room)):
             queues[pid, fd] = queue
@@ -51,23 +52,6 @@ def look(pids: list[int]) -> list[list[Any]]:
         return next((holders[one, port] for one in hosts if (one, port) in holders), [])
 
     return [[*at, [[*sender, holder(*sender), data] for sender, data in queue]] for at, queue in queues.items()]
-
-
-def _udp_sockets(pids: list[int]) -> Iterator[tuple[int, int, _socket.socket]]:
-    """Each socket once, borrowed until the next is asked for."""
-    for pid, fd in procfs.sockets(pids):
-        if (ours := processes.borrow(pid, fd)) < 0:
-            continue
-        try:
-            sock = _socket.socket(fileno=ours)
-        except OSError:  # opened with O_PATH
-            os.close(ours)
-            continue
-        try:
-            if _is_udp(sock):
-                yield pid, fd, sock
-        finally:
-            sock.close()
 
 
 def _is_udp(sock: _socket.socket) -> bool:
