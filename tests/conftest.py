@@ -16,7 +16,9 @@ import pytest
 from tests.e2e.kit import Cluster
 from tests.io.enginekit import VIEW_S
 
-hypothesis.settings.register_profile("house", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+hypothesis.settings.register_profile(
+    "house", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
 hypothesis.settings.load_profile("house")
 
 # nohup, and a shell without job control, start programs deaf to these, and children would inherit that.

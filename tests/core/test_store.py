@@ -7,10 +7,10 @@ import os
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
-from omcore.handoff.journal import FILE_BYTES, SLOT_BYTES
+from omcore.handoff.journal import FILE_BYTES, SLOT_BYTES, is_newer
 from omcore.handoff.records import Journal, first_journal, first_record
 from omcore.jobs.store import (
     HomeStore,
@@ -85,6 +85,7 @@ def test_a_torn_write_leaves_the_last_synced_journal(
     torn = bytearray(good)  # the disk took only a part of the slot, and perhaps spoilt what comes next
     torn[slot : slot + cut] = bad[slot : slot + cut]
     torn[slot + cut : slot + cut + len(junk)] = junk
+    assume(not is_newer(bytes(torn)))  # junk that spells the mark of a later format; such a file is left alone
     path.write_bytes(bytes(torn[:FILE_BYTES]) if slot else bytes(torn[:SLOT_BYTES]) + good[SLOT_BYTES:])
     found = reopened(path)
     assert found is not None

@@ -94,7 +94,7 @@ def test_the_comparison_sees_the_other_end_of_a_named_pipe(tmp_path):
         cat.stdout.read(1)
 
         def other_end():
-            return descriptors.look({cat.pid: []})[cat.pid][str(reader)]["other end"]
+            return descriptors.look({cat.pid: []}, of_copy=False)[cat.pid][str(reader)]["other end"]
 
         assert other_end() == "not opened yet"
         with FileIO(pipe, "wb"):
