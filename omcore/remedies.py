@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import platform
+import re
 import shlex
 import shutil
 import sys
@@ -28,6 +30,41 @@ def install(*packages: str) -> str:
     manager = next((name for name in _INSTALL if shutil.which(name)), "")
     names = " ".join(_CALLED.get(package, {}).get(manager, package) for package in packages)
     return f"as root: {manager} {_INSTALL[manager]} {names}" if manager else f"install {names}"
+
+
+def newer_python(system: str) -> str:
+    """Return the command that installs Python 3.11 or newer; `system` is "ID:VERSION_ID:ID_LIKE" of os-release(5)."""
+    name, version, like, *_ = f"{system}::".split(":")
+    family = {name, *like.split()}
+    major = int(version[:4].partition(".")[0]) if re.match(r"[0-9]{1,4}(\.|$)", version) else None
+    if name == "ubuntu" and major == 22:
+        return "as root: apt-get install python3.11 python3.11-venv"
+    if (name == "debian" and (major or 12) >= 12) or (name == "ubuntu" and (major or 0) > 22):
+        return "as root: apt-get install python3 python3-venv"
+    if family & {"rhel", "fedora"} and (major or 0) >= 8:
+        return "as root: dnf install python3.12"
+    if "suse" in family and major == 15:
+        return "as root: zypper install python311"
+    if "arch" in family:
+        return "as root: pacman -S python"
+    return "python3 -m pip install --user uv && python3 -m uv python install 3.12"
+
+
+def debian_tools() -> str:
+    """Return the command that installs what is needed here to fetch packages from Debian; "" if none is known."""
+    try:
+        system = platform.freedesktop_os_release()
+    except OSError:
+        return ""
+    family = {system["ID"], *system.get("ID_LIKE", "").split()}
+    if family & {"debian", "ubuntu"}:
+        return "as root: apt-get install python-apt-common"
+    tools = "dnf install apt dpkg debootstrap"
+    if system["ID"] == "rhel":  # only its rebuilds have the package epel-release
+        return f"as root, with EPEL enabled: {tools}"
+    if "rhel" in family:
+        return f"as root: dnf install epel-release && {tools}"
+    return f"as root: {tools}" if "fedora" in family else ""
 
 
 def sysctl(key: str, value: int) -> str:

@@ -90,10 +90,9 @@ def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
 
 def _elsewhere() -> str:
     """Return how a machine without a Debian mirror gets CRIU."""
-    brought = "`omview add` on a node that has one brings it along, or set OMVIEW_CRIU"
-    tools = "python-apt-common" if shutil.which("apt-get") else "apt, dpkg and debootstrap"
-    brought += f"; or install {tools}, and `omview doctor --fix` takes Debian's (from OMVIEW_DEBIAN_MIRROR=URL, if set)"
-    return f"{remedies.install('criu')}; where that is older than 4.2, {brought}"
+    if tools := remedies.debian_tools():
+        return f"{tools}; then: omview doctor --fix"
+    return f"{remedies.install('criu')}; if that is older than 4.2, {BY_HAND}"
 
 
 def prefix_command(prefix: Path, name: str = "usr/sbin/criu") -> tuple[str, ...]:

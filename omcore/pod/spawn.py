@@ -16,6 +16,7 @@ from typing import IO, Any
 import msgspec
 
 import omcore
+from omcore import remedies
 from omcore.checkpoint.criu import Criu
 from omcore.errors import OmError, PodError
 from omcore.files.home_mount import prefix_of, root_of
@@ -251,6 +252,8 @@ def _pod_error(text: str, directory: Path) -> PodError:
             "Run it as an ordinary user, or with root's own engine: XDG_RUNTIME_DIR=/run/user/0 omview serve --daemon",
         )
     if any(step in text for step in ("unshare", "setgroups", "uid_map")):  # Ubuntu 24.04 refuses only the second
+        if restriction := remedies.user_namespaces():
+            return PodError(f"this system does not let you make a pod: {restriction[0]}", restriction[1])
         return PodError(
             f"this system does not let you make a pod ({text})",
             "User namespaces may be switched off: see `omview doctor`.",

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from omcore import remedies
 from omcore.errors import OmError
 from omcore.remote import installer, wheels
 from omcore.remote.wheels import Kind, Wheel
@@ -37,7 +38,9 @@ def command() -> str:
         'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"; '
         f"for p in python3 {' '.join(NEWER)}; do "
         f'"$p" -c "{test}" </dev/null >/dev/null 2>&1 && exec "$p" -I -c "{_LOADER}"; done; '
-        f'echo "{installer.SAYS}{{\\"old\\": \\"$(python3 -V 2>/dev/null)\\"}}"'
+        "[ -r /etc/os-release ] && . /etc/os-release; "
+        f'echo "{installer.SAYS}{{\\"old\\": \\"$(python3 -V 2>/dev/null)\\", '
+        '\\"system\\": \\"$ID:$VERSION_ID:$ID_LIKE\\"}"'
     )
     return "exec sh -c " + shlex.quote(script)
 
@@ -53,7 +56,7 @@ async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
     await talk.order(imprint=mark)
     facts = await talk.answer(LOGIN_S)
     if "old" in facts:
-        raise _old(session.host, str(facts["old"]))
+        raise _old(session.host, str(facts["old"]), str(facts.get("system", "")))
     if not facts.get("have"):
         await _install(talk, facts)
     await talk.order(do="become", words=words)
@@ -122,13 +125,10 @@ def _kind(facts: dict[str, Any]) -> Kind:
     return Kind(*words)
 
 
-def _old(host: str, version: str) -> OmError:
+def _old(host: str, version: str, system: str) -> OmError:
     need = ".".join(map(str, OLDEST))
     has = f"only {clean(version, 40)}" if version.strip() else "no Python"
-    hint = (
-        "There, as root: apt-get install python3 (Debian 12, Ubuntu 24.04 or newer), or dnf install python3.12 "
-        f"(RHEL 9, Rocky, Alma). Any Python {need} or newer in its PATH will do."
-    )
+    hint = f"There: {remedies.newer_python(system)}"
     return OmError(f"{host} has {has}, and omview needs Python {need} or newer.", hint)
 
 

@@ -108,7 +108,7 @@ class Calls:
             answer = Answer(call.number, PEER.encode(body))
             PEER.encode(answer)  # both must fit
         except OmError as error:
-            answer = Answer(call.number, b"", type(error).__name__, error.text[:400], error.hint[:400])
+            answer = Answer(call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000])
         if call.number in seen:
             seen[call.number] = answer
         self._send(sender, answer)
@@ -123,7 +123,7 @@ def _open(answer: Answer, kind: type[T], speaker: str = "") -> T:
     if answer.error:
         error = getattr(errors, answer.error, OmError)
         known = isinstance(error, type) and issubclass(error, OmError)
-        raise (error if known else OmError)(answer.text[:400], said_by(speaker, answer.hint[:400]))
+        raise (error if known else OmError)(answer.text[:400], said_by(speaker, answer.hint[:1000]))
     body = PEER.decode(answer.body)
     if not isinstance(body, kind):
         raise RemoteProtocolError(f"an answer of kind {type(body).__name__}")

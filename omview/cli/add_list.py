@@ -97,7 +97,7 @@ async def _add_list(hosts: tuple[str, ...], again: bool, look: bool, program: st
                     failed[host] = Failed(host, f"it took longer than {MOST_S / 60:.0f} minutes.", "")
                     told = "not added"
                 except OmError as error:
-                    failed[host] = Failed(host, clean(error.text, 500), clean(error.hint, 300))
+                    failed[host] = Failed(host, clean(error.text, 1500), clean(error.hint, 1000))
                     told = "not added"
                 ended += 1
                 tell(host, told)

@@ -9,7 +9,9 @@ import pytest
 
 from omcore import remedies
 from omcore.checkpoint.criu import Criu
+from omcore.errors import PodError
 from omcore.paths import Paths, find_paths
+from omcore.pod.spawn import PodSpec, spawn
 from omcore.setup import doctor
 from omcore.types import DoctorLine
 from tests.cli.fake import Omview
@@ -153,3 +155,30 @@ def test_hints_speak_the_machines_package_manager(
     fake_program(tmp_path, manager, "")
     monkeypatch.setenv("PATH", str(tmp_path))
     assert remedies.install("iproute2") == f"as root: {manager} {words}"
+
+
+@pytest.mark.parametrize(
+    ("system", "words"),
+    [
+        ("ubuntu:22.04:debian", "apt-get install python3.11 "),
+        ("ubuntu:24.04:debian", "apt-get install python3 "),
+        ("rocky:9.4:rhel centos fedora", "dnf install python3.12"),
+        ("opensuse-leap:15.6:suse opensuse", "zypper install python311"),
+        ("debian:11:", "uv python install"),
+        ("ubuntu:20.04:debian", "uv python install"),
+        ("centos:7:rhel fedora", "uv python install"),
+        ("", "uv python install"),
+    ],
+)
+def test_the_hint_for_an_old_python_fits_the_system(system, words):
+    assert words in remedies.newer_python(system)
+
+
+def test_the_first_error_under_ubuntus_restriction_names_the_remedy(tmp_path, monkeypatch):
+    (tmp_path / "sys/kernel").mkdir(parents=True)
+    (tmp_path / "sys/kernel/apparmor_restrict_unprivileged_userns").write_text("1\n")
+    monkeypatch.setattr(remedies.user_namespaces, "__defaults__", (tmp_path,))
+    monkeypatch.setattr("omcore.pod.spawn._run", lambda *_: b"Permission denied: /proc/self/setgroups")
+    with pytest.raises(PodError, match="apparmor_restrict_unprivileged_userns = 1") as caught:
+        spawn(PodSpec("0" * 32, tmp_path, None, None))
+    assert "apparmor_parser -r" in caught.value.hint

@@ -59,11 +59,21 @@ def test_what_is_there_is_not_fetched_again(tmp_path: Path, monkeypatch: pytest.
     assert get_criu(tmp_path / "criu") == tmp_path / "criu"
 
 
-def test_without_apt_the_way_by_hand_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("system", "hint"),
+    [
+        ({"ID": "fedora"}, "as root: dnf install apt dpkg debootstrap; then: omview doctor --fix"),
+        ({"ID": "rocky", "ID_LIKE": "rhel centos fedora"}, "dnf install epel-release && dnf install apt"),
+        ({"ID": "rhel", "ID_LIKE": "fedora"}, "with EPEL enabled"),
+        ({"ID": "gentoo"}, "OMVIEW_CRIU"),
+    ],
+)
+def test_without_apt_the_next_step_fits_the_system(tmp_path, monkeypatch, system, hint):
     monkeypatch.setattr("shutil.which", lambda *_a, **_k: None)
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: system)
     with pytest.raises(NoCriu, match="no apt-get here") as caught:
         get_criu(tmp_path / "criu")
-    assert "OMVIEW_CRIU" in caught.value.hint
+    assert hint in caught.value.hint
 
 
 @pytest.mark.parametrize(
@@ -104,9 +114,10 @@ def test_another_distribution_finds_a_mirror_or_is_told_how(tmp_path: Path, monk
     fake_program(tmp_path / "bin", "apt-get", "echo \"'http://mirror/ubuntu/dists/noble/InRelease' x 0\"")
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
     monkeypatch.setattr("omcore.checkpoint.get_criu.MIRROR_NAMED_IN", (tmp_path / "none", tmp_path / "tool"))
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": "ubuntu"})
     with pytest.raises(NoCriu, match="not configured with a Debian mirror") as caught:
         find_mirror()
-    assert "OMVIEW_DEBIAN_MIRROR=" in caught.value.hint
+    assert caught.value.hint.startswith("as root: apt-get install python-apt-common")
     for line in ("BaseURI: https://main/debian/", 'DEF_MIRROR="https://main/debian"'):
         (tmp_path / "tool").write_text(f"BaseURI: https://security/\n{line}\n")
         assert find_mirror() == "https://main/debian"
