@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import platform
 import socket
 import time
@@ -216,6 +217,7 @@ class Node(Parts):
 
     async def close(self) -> None:
         """Stop: peers see us leave, shims and jobs go on."""
+        await file_server.answers(math.inf)  # the rest writes files, and until then the others must hear us
         self._watching.close()
         await self.control.close()
         await self.deputies.close()

@@ -109,3 +109,16 @@ def test_a_stall_may_begin_at_any_moment(homes, verbs):
     status, out, _ = finish(job)
     assert status == 0
     counted(out)
+
+
+@pytest.mark.long
+def test_an_engine_that_is_told_to_stop_answers_until_the_server_is_back(homes):
+    below = psutil.Process(lab.status(homes.name).host("node2").pid).children()
+    (engine,) = (one for one in below if "serve" in one.cmdline())
+    with stall(homes):
+        engine.terminate()
+        until = time.monotonic() + 5 * WAIT_S
+        while time.monotonic() < until:
+            assert "lost" not in states(homes, "node1") + states(homes, "node2")
+    engine.wait(SECONDS)
+    assert homes.omview("node2", "serve", "--daemon").returncode == 0
