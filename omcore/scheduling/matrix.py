@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import zip_longest
 
 from omcore.checkpoint.compatibility import MAX_CPUINFO, compare, cpu_checks, criu_says
 from omcore.errors import OmError, RemoteProtocolError, UsageError
+from omcore.files.shares import has_too, own_shares
 from omcore.jobs.registry import Jobs
 from omcore.migration.reachability import Reachability
 from omcore.protocol import messages, requests
@@ -38,7 +40,9 @@ class Machines:
         if dialled is not None:
             self._jobs.ways.to(sender).closed = not dialled
         machine = await self._jobs.machine()
-        return messages.MachineTold(machine, dialled, self._reachability.open_for(sender) if dialled is False else "")
+        opened = self._reachability.open_for(sender) if dialled is False else ""
+        shared = await asyncio.to_thread(has_too, question.shares) if question.shares else ()
+        return messages.MachineTold(machine, dialled, opened, shared)
 
     async def _check_cpus(self, _: NodeId, question: messages.CheckCpus) -> messages.CpusChecked:
         if len(question.cpus) > MOST_CPUS or any(len(cpu) > MAX_CPUINFO for cpu in question.cpus):
@@ -57,8 +61,9 @@ class Machines:
         wanted = sorted(set(numbers) or cluster.numbers)
         asked = wanted[:MOST_NODES]
         keys = [cluster.numbers[number] for number in asked]
-        answers = self._context.ask_each(keys, messages.AskMachine(), messages.MachineTold, ANSWER_S)
-        nodes = sorted([self._told(key, told) async for key, told in answers], key=lambda node: node.number)
+        question = messages.AskMachine(shares=await asyncio.to_thread(own_shares))
+        answers = self._context.ask_each(keys, question, messages.MachineTold, ANSWER_S)
+        nodes = sorted([self._told(key, question, told) async for key, told in answers], key=lambda node: node.number)
         gate = asyncio.Semaphore(AT_ONCE)
         known = {node.number: node.machine for node in nodes if node.machine is not None}
         problems = await asyncio.gather(*(self._check(number, known, gate) for number in known))
@@ -88,8 +93,9 @@ class Machines:
                 return {}
         return {cpu: problem for cpu, problem in zip(cpus, said.problems, strict=False) if problem}
 
-    def _told(self, key: NodeId, told: messages.MachineTold | OmError) -> MatrixNode:
+    def _told(self, key: NodeId, question: messages.AskMachine, told: messages.MachineTold | OmError) -> MatrixNode:
         number, name = self._context.cluster.number(key), self._context.cluster.name(key)
+        paths = [share.path for share in question.shares if key != self._context.me]
         if isinstance(told, OmError):
-            return MatrixNode(number, name, error=told.text)
-        return MatrixNode(number, name, told.machine)
+            return MatrixNode(number, name, error=told.text, shared=tuple((path, None) for path in paths))
+        return MatrixNode(number, name, told.machine, shared=tuple(zip_longest(paths, told.shared[: len(paths)])))

@@ -28,7 +28,7 @@ from omcore.paths import ASIDE, Paths, find_paths, is_taken, is_tmpfs, places_in
 from omcore.setup.doctor_network import network_lines, wants_passt
 from omcore.setup.doctor_ports import port_lines
 from omcore.setup.doctor_security import memory_lines
-from omcore.setup.doctor_site import account_lines, site_lines
+from omcore.setup.doctor_site import account_lines, sharing_lines, site_lines
 from omcore.setup.doctor_trial import why_no_move
 from omcore.setup.node_map import map_lines
 from omcore.text import clean
@@ -63,6 +63,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
             place_lines(places, in_use),
             aside_lines(in_use),
             site_lines(in_use),
+            sharing_lines(in_use),
             account_lines(),
             port_lines(in_use),
             map_lines(in_use),

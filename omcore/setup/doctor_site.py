@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.client import connect
+from omcore.errors import OmError
 from omcore.linux import procfs
 from omcore.paths import Paths
 from omcore.shim.caches.network_mounts import NetworkMounts, mount_at
 from omcore.text import clean
-from omcore.types import DoctorLine
+from omcore.types import DoctorLine, MatrixView
 
 _SHOWN = 6
+_ASK_S = 30.0
+_HAS_IT = {True: "also on", False: "not on", None: "not known for"}
 _SYSTEM = ("/proc/", "/boot", "/efi")
 _NSSWITCH = Path("/etc/nsswitch.conf")
 _LOCAL_USERS = {"files", "compat", "systemd", "db", "altfiles"}
@@ -31,9 +36,7 @@ def site_lines(paths: Paths, mounts: list[procfs.Mount] | None = None) -> Iterat
     named += [f"{place} (served by this node)" for place in network.exported]
     automatic = [mount for mount in visible if mount.kind == "autofs" and not mount.point.startswith(_SYSTEM)]
     named += [f"{mount.point} (mounted on demand)" for mount in automatic]
-    more = f", and {len(named) - _SHOWN} more" if named[_SHOWN:] else ""
-    listed = ", ".join(clean(one, 120) for one in named[:_SHOWN]) + more
-    yield DoctorLine("ok", "shared files", listed or "no network file system is mounted")
+    yield DoctorLine("ok", "shared files", _some(named) or "no network file system is mounted")
     for mount in shares:
         if option := min(_LOCAL_LOCKS.intersection(mount.super_options), default=""):
             text = f"{clean(mount.point, 120)} is mounted with {option}: a job's file locks hold on one node only"
@@ -45,6 +48,34 @@ def site_lines(paths: Paths, mounts: list[procfs.Mount] | None = None) -> Iterat
         kind = network.kind_at(state)
         text = f"the engine's state is on {kind}: while that server stalls, the output of jobs and their moves wait"
         yield DoctorLine("warn", "shared files", text, "keep it on a local disk: omview help nfs")
+
+
+def sharing_lines(paths: Paths) -> Iterator[DoctorLine]:
+    """Say for each network directory of this node which other nodes have it, if an engine runs that can ask them."""
+    if not NetworkMounts():
+        return
+    matrix = asyncio.run(_ask_nodes(paths))
+    nodes: dict[str, dict[bool | None, list[str]]] = {}
+    for node in matrix.nodes:
+        for path, has in node.shared:
+            nodes.setdefault(path, {one: [] for one in _HAS_IT})[has].append(node.name)
+    for path, answers in nodes.items():
+        said = [f"{_HAS_IT[has]} {_some(names)}" for has, names in answers.items() if names]
+        said += [f"{matrix.left_out} nodes were not asked"] if matrix.left_out else []
+        yield DoctorLine("ok", "shared files", f"{clean(path, 120)}: {'; '.join(said)}")
+
+
+async def _ask_nodes(paths: Paths) -> MatrixView:
+    try:
+        async with asyncio.timeout(_ASK_S), await connect(paths.socket) as client:
+            return await client.matrix()
+    except (OmError, TimeoutError):
+        return MatrixView((), ())
+
+
+def _some(names: list[str]) -> str:
+    more = f", and {len(names) - _SHOWN} more" if names[_SHOWN:] else ""
+    return ", ".join(clean(one, 120) for one in names[:_SHOWN]) + more
 
 
 def account_lines(nsswitch: Path = _NSSWITCH) -> Iterator[DoctorLine]:

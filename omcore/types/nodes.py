@@ -258,6 +258,7 @@ class MatrixNode(msgspec.Struct, frozen=True):
     name: str
     machine: Machine | None = None
     error: str = ""
+    shared: tuple[tuple[str, bool | None], ...] = ()  # whether it has each share of the asked node; None: not known
 
 
 class MatrixCell(msgspec.Struct, frozen=True):

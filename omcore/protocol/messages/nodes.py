@@ -7,10 +7,20 @@ import msgspec
 from omcore.types import DrainView, Machine
 
 
+class Share(msgspec.Struct, frozen=True):
+    """A directory that a node has mounted over the network, or serves."""
+
+    path: str
+    kind: str  # of file system
+    source: str  # "server:/path"; "" on the server
+    servers: tuple[str, ...]  # the addresses of an NFS server
+
+
 class AskMachine(msgspec.Struct, frozen=True):
     """What are you: CPU, kernel, CRIU?  `dial`: and do you get through to this "host:port" of mine?"""
 
     dial: str = ""
+    shares: tuple[Share, ...] = ()  # which of these do you have too?
 
 
 class MachineTold(msgspec.Struct, frozen=True):
@@ -19,6 +29,7 @@ class MachineTold(msgspec.Struct, frozen=True):
     machine: Machine
     dialled: bool | None = None  # whether it got through; None: it did not try
     back: str = ""  # if it did not: a "host:port" of its own, open for a moment, to try the other direction
+    shared: tuple[bool | None, ...] = ()  # one for each share; None: not known
 
 
 class CallBack(msgspec.Struct, frozen=True):
