@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from omcore.checkpoint.job_facts import Findings
 from omcore.checkpoint.preflight import DEPUTY
 from omcore.checkpoint.surroundings import Standing
+from omcore.checkpoint.table import UNKNOWN
 from omcore.linux.ptrace import MACHINES
 from omcore.text import clean
 from omcore.types import Check
@@ -18,6 +19,7 @@ from omcore.types import Check
 STOPPED = "stopped"
 _OWN_INPUT = "Start it with an input of its own, for example < /dev/null"
 _OWN_FILE = "Give each process a file of its own, or move all of the job."
+_OWN_LOG = "Move all of the job. If no other process appends to that file: omview migrate --allow-unknown"
 _TOGETHER = "Close it in the one or the other, or move all of the job."
 
 
@@ -61,7 +63,7 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         )
     if standing.network_log:
         text = f"{who} may append to {clean(standing.network_log, 120)}, and over the network that loses others' lines"
-        yield _no("network_log", text, "Move the programs that it runs instead, or all of the job.")
+        yield _no(UNKNOWN, text, _OWN_LOG)
     yield from _terminal(standing, who)
     yield from _descriptors(standing, who)
 

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
-from omcore.checkpoint import process_state, shared_files, shell_logs
+from omcore.checkpoint import process_state, script_logs, shared_files
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
 from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
@@ -91,7 +91,7 @@ class Standing(msgspec.Struct):
     jobserver: int = 0  # inode of the pipe, named or not, with make's tokens, if others hold it too
     scratch_shared: tuple[Turns, ...] = ()  # files in /tmp and its like that a process outside has open; one writes
     network_shared: tuple[Turns, ...] = ()  # the same on a network file system
-    network_log: str = ""  # a file there that a shell of the tree appends to and closes again
+    network_log: str = ""  # a file there that a script of the tree appends to and closes again
     traffic_bytes: int = 0  # read and written so far, in the directions in which it has streams to be carried
     nice: int = 0
     sockets: bool = False  # the tree has one open
@@ -287,7 +287,7 @@ def _pipes(found: Standing, part: bool) -> None:
             if len(own[inode]) == 1 and _has_other_end(ends[inode], reads=True in own[inode]):
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
                 found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
-        found.network_log = shell_logs.find(found.pids)
+        found.network_log = script_logs.find(found.pids)
         outputs = {end.path for end in found.ends if end.kind == "output"}
         for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), outputs):
             shared = (Turns(path, f"{_name(pid)} {pid}", False),)

@@ -56,9 +56,15 @@ def test_the_view_loses_appends(cached, place):
     assert (place / "log").read_text() == "one\n"
 
 
+def test_the_doctor_says_which_nodes_share_the_directory(cached):
+    assert f"{cached.shared}/cached: also on node2, node3\n" in cached.omview("node1", "doctor").stdout
+
+
 def test_a_parent_sees_what_its_part_did(cached, place):
     job = start(cached, place, "python3", "-S", shutil.copy(JOBS, cached.shared), "parent")
-    cached.migrate(f"job/{int(job.stdout.readline().split()[1])}", "node2")
+    part = f"job/{int(job.stdout.readline().split()[1])}"
+    assert "--allow-unknown" in cached.omview("node1", "migrate", part, "node2").stderr  # its script has an append
+    assert cached.omview("node1", "migrate", "--allow-unknown", part, "node2").returncode == 0
     assert finish(job) == (0, b"right\n", b"")
 
 
@@ -75,7 +81,13 @@ def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):
 
 
 @pytest.mark.parametrize(
-    "script", ["exec 3>log; sleep 600", "while sleep 1; do echo >>log; done"], ids=["open", "shut"]
+    "script",
+    [
+        "exec 3>log; sleep 600",
+        "while sleep 1; do echo >>log; done",
+        """python3 -c 'import time; time.sleep(600); open("log", "a")'""",
+    ],
+    ids=["open", "shut", "python"],
 )
 def test_a_child_that_could_lose_lines_stays(cached, place, script):
     job = start(cached, place, "sh", "-c", f"{script} & echo $!; wait")

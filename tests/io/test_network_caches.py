@@ -2,12 +2,13 @@
 
 import os
 import subprocess
+import sys
 import time
 
 import pytest
 
-from omcore.checkpoint import shell_logs
-from omcore.files import volumes
+from omcore.checkpoint import script_logs
+from omcore.files import shares, volumes
 from omcore.linux import procfs, syscalls
 from omcore.paths import find_paths
 from omcore.recovery.directories import Directories, is_shared
@@ -114,7 +115,69 @@ def test_a_script_that_appends_on_the_network_is_found(share, line, log):
     (share / "script").write_text(f"echo; read x || exit; {line}\n")
     with subprocess.Popen(["sh", "script"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
         shell.stdout.readline()
-        assert shell_logs.find([shell.pid]) == log
+        assert script_logs.find([shell.pid]) == log
+
+
+@pytest.mark.parametrize(
+    ("text", "logs"),
+    [
+        ('with open("log", "a") as file:', ["log"]),
+        ("open(\n    'log', mode='ab')", ["log"]),
+        ('open(os.path.join(top(), "log"), "a+")', ["a file"]),
+        ('open(f"{top}/log", "a")', ["a file"]),
+        ('Path(name).open("a")', ["a file"]),
+        ('table.to_csv(name, header=False, mode="a")', ["a file"]),
+        ("os.open(name, os.O_WRONLY | os.O_APPEND)", ["a file"]),
+        ('os.system("echo done >> log")', ["log"]),
+        ("open(my $out, '>>', 'log') or die;", ["log"]),
+        ('open(OUT, ">>$log");', ["$log"]),
+        ('{ print $1 >> "log"; close("log") }', ["log"]),
+        ('cat(x, file = "log", append = TRUE)', ["a file"]),
+        ('fs.appendFileSync("log", line)', ["log"]),
+        ('open("/local/log", mode="a"); open("log", "w"); print(open("log"), "a")', []),
+        ('print(x >> bits); x >>= 1; names.append("a"); f(x, "a")\n>>> 1', []),
+    ],
+)
+def test_appends_in_other_languages_are_found(share, text, logs):
+    assert list(script_logs.logs_in(text, False, str(share), NetworkMounts())) == logs
+
+
+@pytest.mark.parametrize("mode", "aw")
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["sh", "-c", "echo; read x && sh a/run.sh"],
+        [sys.executable, "-u", "a/main.py"],
+        [sys.executable, "-u", "-m", "a.main"],
+    ],
+    ids=["later", "script", "module"],
+)
+def test_an_append_is_found_in_the_files_that_a_script_names(share, command, mode):
+    (share / "a/run.sh").write_text("python3 a/main.py; sh a/run.sh\n")
+    (share / "a/main.py").write_text("import sys\nprint(1 >> 2)\nif sys.stdin.read():\n    import notes\n")
+    (share / "a/notes.py").write_text(f"open('log', '{mode}')\n")
+    with subprocess.Popen(command, cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        program.stdout.readline()
+        assert script_logs.find([program.pid]) == ("log" if mode == "a" else "")
+
+
+@pytest.mark.parametrize(
+    ("there", "has"),
+    [
+        ("/data/lab rw - nfs server:/x/lab rw,addr=192.0.2.1", True),
+        ("/data rw - nfs4 alias:/x rw,addr=192.0.2.1", True),
+        ("/data/lab rw - nfs4 server:/y rw,addr=192.0.2.1", False),
+        ("/data/lab rw - nfs4 other:/x/lab rw,addr=192.0.2.2", False),
+        ("/mnt rw - nfs4 server:/x/lab rw,addr=192.0.2.1", False),
+        ("/data rw - autofs auto.data rw", None),
+    ],
+)
+def test_a_share_is_recognised_by_its_server_and_its_paths(monkeypatch, there, has):
+    line = "/data/lab rw - nfs4 server:/x/lab rw,addr=192.0.2.1"
+    table = "1 0 8:1 / / rw - ext4 disk rw\n2 1 0:9 / {}"
+    monkeypatch.setattr(procfs, "mounts", lambda: procfs.parse_mounts(table.format(line).encode()))
+    ours, line = shares.own_shares(), there
+    assert shares.has_too(ours) == (has,)
 
 
 def test_the_doctor_names_the_mount_and_what_is_in_the_way(share):
