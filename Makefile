@@ -133,7 +133,7 @@ test-arm: venv ## Move and adopt on aarch64, which QEMU plays (an hour): ARM="te
 	@bash tools/arm.sh $(or $(ARM),tests/io/test_pod_moves.py tests/io/test_pod_rootless.py tests/io/test_adopt.py)
 
 test-machines: venv criu ## Two whole machines under QEMU: clocks, firewall, power cut, reboot, an hour of moves: MINUTES=5
-	@bash tools/apt.sh mmdebstrap qemu-system-x86_64=qemu-system-x86 debugfs=e2fsprogs
+	@bash tools/apt.sh mmdebstrap faketime qemu-system-x86_64=qemu-system-x86 debugfs=e2fsprogs
 	@$(BIN)/python -m tools.machines $(SCENES)
 
 fuzz: venv ## Random input for all that reads bytes of peers or text of users, a minute each

@@ -6,6 +6,7 @@ python -m tools.machines down                   end them, and forget their disks
 
 Each site (user, service, nfs) has its own two machines, which keep about one core busy.  Sites run side by side.
 A run of all scenes that is interrupted leaves the machines, and the next one continues with the scene that was cut off.
+Machines keep the omview that they were first started with.  SLOWER=4 is how many times slower their clocks run.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def main(words: list[str]) -> int:
     if words[:1] == ["ssh"]:
         if len(words) < 3 or words[1] not in SITES:
             raise SystemExit(__doc__)
-        command = qemu.Machine(words[1], int(words[2].removeprefix("m"))).login("ana")
+        command = qemu.Machine(words[1], int(words[2].removeprefix("m"))).logins.words("ana")
         os.execvp(command[0], [*command[:1], *(["-t"] if sys.stdin.isatty() else []), *command[1:], *words[3:]])
     keep, names = "--keep" in words, {word for word in words if word != "--keep"}
     known = [scene.__name__ for site in SITES.values() for scene in site]

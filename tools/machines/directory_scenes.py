@@ -5,7 +5,8 @@ from __future__ import annotations
 import shlex
 
 from tools.machines.first_steps import follow_readme
-from tools.machines.nfs_scenes import PROGRAM, outlast_stall
+from tools.machines.installed import PROGRAM, give_clone
+from tools.machines.nfs_scenes import outlast_stall
 from tools.machines.qemu import Machine
 from tools.machines.scenes import Cluster, goes_on, until
 
@@ -84,6 +85,7 @@ def readme(first: Machine, second: Machine) -> None:
     for machine in (first, second):
         machine.tries(f"{PROGRAM} service remove", "bea")
     first.run(SERVE, "root")
+    give_clone(first, "/srv/home/cleo")
     _use(NSLCD, first, second)
     for machine in (first, second):
         machine.run("loginctl enable-linger cleo", "root")

@@ -6,7 +6,7 @@ import re
 import shlex
 import subprocess
 
-from tools.machines.installed import PROJECT, give_clone
+from tools.machines.installed import PROJECT
 from tools.machines.qemu import Failed, Machine
 
 JOB_S = 900
@@ -16,9 +16,8 @@ def follow_readme(first: Machine, second: Machine, user: str) -> str:
     """Install, add the second machine, and move a job there; returns what the commands before the job printed."""
     (block,) = re.findall(r"^pipx install \..*?(?=^```)", (PROJECT / "README.md").read_text("utf-8"), re.M | re.S)
     *setup, run, migrate = re.sub(r"\bash\b", second.name, block).splitlines()
-    give_clone(first, user)
     said = first.run(_in_login_shell("cd clone", *setup, "pwd"), user)
-    words = [*first.login(user), "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
+    words = [*first.logins.words(user), "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
     with subprocess.Popen(["timeout", str(JOB_S), *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as terminal:
         try:
             _read_until(terminal, first.name)

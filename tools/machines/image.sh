@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build the disk and the kernel that all machines of one Debian start with.  `tools.machines` calls it once, as root.
+# Build the files and the kernel that all machines of one Debian start with.  `tools.machines` calls it once, as root.
 # usage: image.sh SUITE FOLDER
 set -euo pipefail
 suite=$1
@@ -21,6 +21,27 @@ HOOK
     chmod +x "$1/etc/initramfs-tools/hooks/machines"
 }
 
+boot_less() { # under emulation, what no scene uses would take two thirds of each boot
+    local root=$1 name
+    find "$root/etc/apparmor.d" -maxdepth 1 -type f ! -name '*sssd' -delete
+    chroot "$root" systemctl --quiet disable nfs-server nfs-client.target nfs-blkmap fsidd autofs rpcbind.service
+    chroot "$root" systemctl --quiet mask getty.target getty-static ldconfig systemd-{binfmt,pstore,hwdb-update,sysusers} \
+        systemd-journal-catalog-update modprobe@{drm,efi_pstore,configfs} sys-kernel-{debug,tracing,config}.mount \
+        dev-hugepages.mount systemd-tmpfiles-clean.timer
+    mkdir -p "$root"/etc/systemd/system{-generators,/systemd-udev-trigger.service.d}
+    for name in ssh getty gpt-auto hibernate-resume tpm2 sysv rc-local debug run system-update; do
+        ln -s /dev/null "$root/etc/systemd/system-generators/systemd-$name-generator"
+    done
+    printf '%s\n' '[Service]' ExecStart= 'ExecStart=udevadm trigger --action=add -s virtio -s net -s block -s misc' \
+        >"$root/etc/systemd/system/systemd-udev-trigger.service.d/few.conf"
+    sed -i 's/--action=add/& -s virtio -s block -a vendor=0x1af4/' "$root/usr/share/initramfs-tools/scripts/init-top/udev"
+    printf '%s\n' virtio_pci virtio_blk ext4 >>"$root/etc/initramfs-tools/modules"
+    chroot "$root" update-initramfs -u
+    sed -i /pam_motd/d "$root/etc/pam.d/sshd"
+    chroot "$root" python3 -m venv /opt/pipx # or pipx would install and compile a pip for each user
+    echo PIPX_SHARED_LIBS=/opt/pipx >>"$root/etc/environment"
+}
+
 after_packages() { # two users, ana and root, who reach themselves and root on every machine
     local root=$1 home
     rm -rf "$root"/var/lib/apt/lists/* "$root"/var/log/apt
@@ -29,6 +50,7 @@ after_packages() { # two users, ana and root, who reach themselves and root on e
     chroot "$root" systemctl --quiet enable systemd-networkd
     chroot "$root" systemctl --quiet disable firewalld nftables systemd-networkd-wait-online slapd nslcd nscd sssd \
         {apt-daily,apt-daily-upgrade,dpkg-db-backup,e2scrub_all,fstrim}.timer
+    boot_less "$root"
     rm -f "$root"/etc/systemd/system/sssd.service.wants/*
     { echo 127.0.0.1 localhost; printf '10.99.0.%d m%d\n' {1,1,2,2,3,3,4,4}; } >"$root/etc/hosts"
     for home in /root /home/ana; do
@@ -53,11 +75,9 @@ mkdir -p "$folder"
 # In a mount namespace of its own, so that nothing stays mounted where this is killed.
 unshare --mount --propagation private mmdebstrap --mode=root --variant=minbase \
     --include="$(IFS=,; echo "${packages[*]}")" --aptopt='Acquire::Languages "none"' \
-    --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/man/*' \
+    --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/man/*' \
     --dpkgopt='path-exclude=/usr/share/locale/*' --essential-hook="$again before_packages \"\$1\"" \
     --customize-hook="$again after_packages \"\$1\"" "$suite" "$folder/root" "$mirror"
 cp "$folder"/root/boot/vmlinuz-* "$folder/vmlinuz"
 cp "$folder"/root/boot/initrd.img-* "$folder/initrd"
-mke2fs -q -t ext4 -L root -d "$folder/root" "$folder/unfinished" 6G
-rm -rf --one-file-system "$folder/root"
-mv "$folder/unfinished" "$folder/disk"
+touch "$folder/complete"

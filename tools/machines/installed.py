@@ -9,18 +9,21 @@ import tomllib
 from pathlib import Path
 
 from omcore.paths import find_paths
-from tools.machines.qemu import PLACE, Machine
+from tools.machines.qemu import PLACE, SUITE, Machine
 
 PYTHON = "3.13"  # of Debian 13
 PROJECT = Path(__file__).resolve().parents[2]
-CLONE, WHEELS, PACKAGES = PLACE / "clone", PLACE / "wheels", PLACE / "packages"
+FOLDER, SUPPLIES = "/opt/omview", "/opt/supplies"
+PROGRAM = f"{FOLDER}/bin/omview"
+"""Root's installation.  It is in nobody's PATH, so `omview add` does not find it."""
+ROOT = PLACE / SUITE / "root"
+CLONE, WHEELS, CRIU = (Path(f"{ROOT}{SUPPLIES}/{name}") for name in ("clone", "wheels", "criu"))
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux_2_17_x86_64", "manylinux2014_x86_64")
-_OFTEN_LOADED = "{om*,click,msgspec,psutil,zmq,cryptography}"
 
 
 def package() -> None:
-    """Make a clone with uncommitted changes, the wheels that pip needs to install it, and a finished installation."""
-    for folder in (CLONE, PACKAGES):
+    """Make the disk of new machines: with a clone and its uncommitted changes, wheels, CRIU and root's installation."""
+    for folder in (CLONE, CRIU, f"{ROOT}{FOLDER}"):
         shutil.rmtree(folder, ignore_errors=True)
     subprocess.run(["git", "clone", "-q", "--depth=1", PROJECT.as_uri(), CLONE], check=True)
     if changes := subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=PROJECT):
@@ -30,31 +33,31 @@ def package() -> None:
     pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check"]
     kind = [f"--python-version={PYTHON}", "--only-binary=:all:", *(f"--platform={name}" for name in _PLATFORMS)]
     subprocess.run([*pip, "download", f"--dest={WHEELS}", *kind, *needs, *builders, "pip"], check=True)
-    pip += ["install", "--no-compile", f"--target={PACKAGES}"]
-    subprocess.run([*pip, "--no-index", f"--find-links={WHEELS}", *kind, *needs], check=True)
-    subprocess.run([*pip, "--no-deps", "--upgrade", PROJECT], check=True)
+    shutil.copytree(find_paths().criu, CRIU, symlinks=True)
+    _install(pip, ["--no-index", f"--find-links={WHEELS}", *kind, *needs])
+    (disk := PLACE / SUITE / "disk").unlink(missing_ok=True)
+    disk.touch()
+    subprocess.run(["mke2fs", "-q", "-t", "ext4", "-L", "root", "-d", ROOT, disk, "6G"], check=True)
 
 
-def give_clone(machine: Machine, user: str) -> None:
-    """Put the clone and CRIU into a user's home, and point her pip at the wheels."""
-    machine.run("rm -rf clone .local/share/omview/criu; cp /etc/skel/.profile .", user)
-    machine.push(CLONE, WHEELS, find_paths().criu, user=user)
+def _install(pip: list[str], dependencies: list[str]) -> None:
+    """Install and compile here, where that is not emulated."""
+    python, site = ["chroot", str(ROOT), "/usr/bin/python3", "-Im"], f"{FOLDER}/lib/python{PYTHON}/site-packages"
+    subprocess.run([*python, "venv", "--without-pip", FOLDER], check=True)
+    for words in (dependencies, ["--no-deps", "--upgrade", str(PROJECT)]):
+        subprocess.run([*pip, "install", "--no-compile", f"--target={ROOT}{site}", *words], check=True)
+    subprocess.run([*python, "compileall", "-q", site], check=True)
+    program = Path(f"{ROOT}{PROGRAM}")
+    program.write_text(f"#!{FOLDER}/bin/python\nfrom omview.__main__ import main\nmain()\n")
+    program.chmod(0o755)
+
+
+def give_clone(machine: Machine, home: str) -> None:
+    """Put the clone and CRIU into a home on this machine's own disk, and point its user's pip at the wheels."""
     machine.run(
-        "set -e; mkdir -p .local/{bin,share/omview} .config/pip; mv criu .local/share/omview; "
-        "printf '%s\\n' '[global]' no-index=yes find-links=$HOME/wheels compile=no >.config/pip/pip.conf",
-        user,
-    )
-
-
-def install(machine: Machine, folder: str) -> None:
-    """Install omview as root for all users; `folder`/bin/omview is the program."""
-    machine.push(PACKAGES, find_paths().criu, user="root")
-    site, cache = f"{folder}/lib/python{PYTHON}/site-packages", "/var/cache/omview"
-    program = "import sys\\nfrom omview.__main__ import main\\nsys.exit(main())"
-    machine.run(
-        f"set -e; python3 -m venv --without-pip {folder}; mv packages/* {site}; "
-        f"rmdir packages; mkdir -p {cache}; rm -rf {cache}/criu; mv criu {cache}; "
-        f"{folder}/bin/python -m compileall -qq {site}/{_OFTEN_LOADED}; "
-        f"printf '#!{folder}/bin/python\\n{program}\\n' >{folder}/bin/omview; chmod 755 {folder}/bin/omview",
+        f"set -e; cd {home}; rm -rf clone .local/share/omview/criu; mkdir -p .local/{{bin,share/omview}} .config/pip; "
+        f"cp -a /etc/skel/.profile {SUPPLIES}/clone .; cp -a {SUPPLIES}/criu .local/share/omview; "
+        f"printf '%s\\n' '[global]' no-index=yes find-links={SUPPLIES}/wheels compile=no >.config/pip/pip.conf; "
+        "chown -hR --reference=. .",
         "root",
     )

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from pathlib import Path
 
-from tools.machines.installed import install
+from tools.machines import clock
+from tools.machines.installed import FOLDER, PROGRAM
 from tools.machines.qemu import Machine
 from tools.machines.scenes import Cluster, goes_on, until
 
-FOLDER = "/opt/omview-bea"
-PROGRAM = f"{FOLDER}/bin/omview"
 JOBS = Path(__file__).with_name("nfs_jobs.py")
 ACCOUNT = "id bea || useradd --no-log-init --uid 250001 --home /nfs/home/bea --shell /bin/bash bea"
 SERVE = """set -e
 mkdir -p /srv/{3,4.2,own,auto,home/bea/.local/share/omview}
-cp -a /home/ana/.ssh /srv/home/bea; cp -a /var/cache/omview/criu /srv/home/bea/.local/share/omview
+cp -a /home/ana/.ssh /srv/home/bea; cp -a /opt/supplies/criu /srv/home/bea/.local/share/omview
 chown -R bea: /srv/{3,4.2,own,auto,home/bea}; echo late >/srv/auto/file
 printf '/srv/%s 10.99.0.0/24(rw,sync,root_squash,no_subtree_check)\\n' 3 4.2 own auto home >/etc/exports
 systemctl start nfs-server; exportfs -r; echo Y >/proc/fs/nfsd/v4_end_grace || true
@@ -31,6 +31,14 @@ mkdir -p /srv/own; [ $(uname -n) = m1 ] || mountpoint -q /srv/own || mount -o ac
 STALL = """nft 'add table inet stall; add chain inet stall in { type filter hook input priority 0; }'
 nft add rule inet stall in tcp dport 2049 drop"""
 STALL_S = 90.0
+WRITERS = """
+lines() { n=0; until [ $(uname -n) = m2 ]; do eval "echo $1 $2"; n=$((n + 1)); sleep 2; done; echo $n >$1; }
+exec 3>>log
+lines open '>&3' & open=$!
+(exec 3>&-; lines closed '>>log') & closed=$!
+exec 4>lock; flock 4; echo ready $open $closed; wait
+[ $(wc -l <log) = $(($(cat open) + $(cat closed))) ] && ! flock -n lock true && echo right || echo Error
+"""
 
 
 class Work(Cluster):
@@ -68,10 +76,9 @@ class Work(Cluster):
 
 
 def nfs(first: Machine, second: Machine) -> None:
-    """with one home on NFS, a user's service starts and stops on the host where she says so, and on no other"""
+    """with one home on NFS, a service affects only its own host, a job sees no keys, and doctor names the shares"""
     for machine in (first, second):
-        machine.run(f"{ACCOUNT}; rm -rf {FOLDER}", "root")
-        install(machine, FOLDER)
+        machine.run(ACCOUNT, "root")
         machine.run(f"cat >{FOLDER}/{JOBS.name}", "root", JOBS.read_text())
         machine.run(SERVE * (machine is first) + MOUNT, "root")
     bea = Cluster(first, second, PROGRAM, "bea")
@@ -85,6 +92,12 @@ def nfs(first: Machine, second: Machine) -> None:
     bea.say("service install", second)
     second.run(f"{PROGRAM} join -", "bea", bea.say("invite").split()[-1])
     until("both hear each other", lambda: bea.say("nodes --json").count('"up"') == 2)
+    keys = "find .local/state/omview -name node.key"
+    assert len(first.run(keys, "bea").split()) == 2
+    assert not (said := bea.say(f"run -- sh -c '{keys} 2>/dev/null; true'")), said
+    said = bea.tries("doctor")[1]
+    for line in ("/nfs/home: also on m2", "/srv/own: also on m2", "/srv/home: not on m2"):
+        assert line in said, said
 
 
 def names(first: Machine, second: Machine) -> None:
@@ -104,11 +117,24 @@ def results(first: Machine, second: Machine) -> None:
     """NFS 3 and 4.2: a parent sees the files of its part at once, and make those of a recipe that ran on m2"""
     for version in ("4.2", "3"):
         bea = Work(first, second, version)
-        bea.say(f"migrate {bea.name}/{bea.start('parent').split()[-1]} m2")
+        bea.say(f"migrate --allow-unknown {bea.name}/{bea.start('parent').split()[-1]} m2")
         bea.hear("right")
         rules = f"all: lib/made\n\tcat $<\nlib/made:\n\t{PROGRAM} run --on m2 -- sh -c 'uname -n >$@'\n"
         said = first.run(f"cd {bea.place}; mkdir lib; cat >Makefile; ls lib/made; make -s </dev/null", "bea", rules)
         assert said == "m2\n", said
+
+
+def writers(first: Machine, second: Machine) -> None:
+    """NFS 3 and 4.2: children that append to their job's log stay; the job moves with its lock, and loses no line"""
+    for version in ("4.2", "3"):
+        bea = Work(first, second, version)
+        bea.say(f"run --detach --name {bea.name} -- sh -c {shlex.quote(WRITERS)}")
+        for child in bea.hear("ready").split()[1:]:
+            refused, said = bea.tries(f"migrate {bea.name}/{child} m2")
+            assert refused, said
+            assert "over the network" in " ".join(said.split()), said
+        bea.say(f"migrate {bea.name} m2")
+        bea.hear("right")
 
 
 def deleted(first: Machine, second: Machine) -> None:
@@ -150,7 +176,7 @@ def automount(first: Machine, second: Machine) -> None:
 def server(first: Machine, second: Machine) -> None:
     """m1 uses as a local disk what it serves to m2: a part's files show at once, and checkpoints are good on both"""
     bea = Work(first, second, "own")
-    bea.say(f"migrate {bea.name}/{bea.start('parent', '--on m2').split()[-1]} m1")
+    bea.say(f"migrate --allow-unknown {bea.name}/{bea.start('parent', '--on m2').split()[-1]} m1")
     bea.hear("right")
     bea = Work(first, second, "own")
     bea.start("appends", "--checkpoint 1h")
@@ -175,10 +201,11 @@ def outlast_stall(user: Cluster, name: str) -> None:
     goes_on("it", lambda: user.counted("stalled"))
     user.first.run(STALL, "root")
     try:
-        last = time.monotonic() + STALL_S
-        while time.monotonic() < last:
+        last = clock.monotonic() + STALL_S
+        while clock.monotonic() < last:
             for machine in (user.first, user.second):
                 assert '"lost"' not in (said := machine.run(ask, "root")), said
+            time.sleep(5 * clock.SLOWER)  # a lost node would stay so until the stall ends
     finally:
         user.first.run("nft delete table inet stall", "root")
     until("its output comes", lambda: str(int(STALL_S)) in user.tries("logs stalled")[1].split())
@@ -186,4 +213,4 @@ def outlast_stall(user: Cluster, name: str) -> None:
     user.say("kill stalled")
 
 
-SCENES = (nfs, names, results, automount, stall, deleted, server)
+SCENES = (nfs, names, results, writers, automount, stall, deleted, server)

@@ -19,13 +19,22 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tools.machines import clock
+from tools.machines.logins import Done, Logins
+
 HERE = Path(__file__).resolve().parent
 PLACE = HERE.parents[1] / "build/machines"
 RUNNING = PLACE / "running"
 SUITE = "trixie"
 BOOT_S = 900.0
-"""An emulated processor is ten to thirty times slower than a real one."""
 MOST = 4
+PROCESSOR = "max,la57=off,erms=off,fsrm=off,smap=off"
+"""With the last three, programs and the kernel choose instructions that QEMU is slow at."""
+KERNEL = (
+    "root=/dev/vda rw console=ttyS0 quiet cryptomgr.notests mitigations=off init_on_alloc=0 "
+    "lsm=landlock,yama,apparmor nokaslr norandmaps"
+)
+"""QEMU translates a library again for each address at which it is loaded."""
 
 
 class Failed(Exception):
@@ -39,6 +48,7 @@ class Machine:
         self.number = number
         self.name = f"m{number}"
         self.folder = RUNNING / site / self.name
+        self.logins = Logins(self.folder, PLACE / "key")
         self._memory_mib = memory_mib
 
     def start(self) -> None:
@@ -55,50 +65,55 @@ class Machine:
             "name": self.name,
             "machine": "q35",
             "accel": "tcg,thread=multi",
-            "cpu": "max,la57=off",
+            "cpu": PROCESSOR,
             "m": str(self._memory_mib),
             "display": "none",
             "pidfile": "pid",
             "kernel": "vmlinuz",
             "initrd": "initrd",
-            "append": "root=/dev/vda rw console=ttyS0 quiet cryptomgr.notests mitigations=off",
+            "append": KERNEL,
             "drive": "file=disk,if=virtio,format=raw,cache=unsafe",
             "serial": "file:console",
             "monitor": "unix:monitor,server=on,wait=off",
-            "rtc": "base=utc",
+            "rtc": f"base={clock.date(since=(self.folder.parent / 'cable.pid').stat().st_mtime)}",
         }
         words = [word for name, value in options.items() for word in (f"-{name}", value)]
         for net, netdev in (("01", "stream,id=lan,server=off,addr.type=unix,addr.path=../cable"), ("02", login)):
             card = f"virtio-net-pci,netdev={netdev.split('id=')[1].split(',')[0]},mac={self._mac(net)},romfile="
             words += ["-netdev", netdev, "-device", card]
         command = ["qemu-system-x86_64", "-nodefaults", "-daemonize", "-device", "virtio-rng-pci", *words]
-        subprocess.run(command, cwd=self.folder, check=True)
+        subprocess.run(command, cwd=self.folder, env=clock.environment(), check=True)
 
     def wait(self) -> None:
         """Return when one can log in; raises Failed when that takes too long."""
-        _until(f"{self.name} boots", BOOT_S, lambda: self._ssh("root", "true").returncode == 0)
+        _until(f"{self.name} boots", BOOT_S, lambda: self.tries("test ! -e /run/nologin", "root")[0] == 0)
 
     def run(self, command: str, user: str = "ana", text: str = "") -> str:
         """What a line for the shell there prints; raises Failed with its words where it fails."""
-        done = self._ssh(user, command, text)
+        return self.output(self.logins.shell(user, command, text))
+
+    def output(self, done: Done) -> str:
+        """What a command there has printed; raises Failed if it failed."""
         if done.returncode:
-            raise Failed(f"{self.name}: {command}\n{done.stdout}{done.stderr}exit status {done.returncode}")
+            raise Failed(f"{self.name}: {done.args}\n{done.stdout}{done.stderr}exit status {done.returncode}")
         return done.stdout
 
     def tries(self, command: str, user: str = "ana") -> tuple[int, str]:
         """Exit status and all that it says, whatever comes of it."""
-        done = self._ssh(user, command)
+        done = self.logins.shell(user, command)
         return done.returncode, done.stdout + done.stderr
 
     def push(self, *paths: Path, user: str = "ana") -> None:
         """Copy files and folders into a home directory there."""
         names = [word for path in paths for word in ("-C", str(path.resolve().parent), path.name)]
         with subprocess.Popen(["tar", "-c", *names], stdout=subprocess.PIPE) as packed:
-            subprocess.run([*self.login(user), "tar -x"], stdin=packed.stdout, check=True)
+            subprocess.run([*self.logins.words(user), "tar -x"], stdin=packed.stdout, check=True)
 
     def cut(self) -> None:
         """Take its power away."""
         _end(self.folder / "pid")
+        if (self.folder / "port").exists():
+            self.logins.close()
 
     def wake(self) -> None:
         """Press its button while it is suspended."""
@@ -111,23 +126,6 @@ class Machine:
         """Switch it off, and delete its disk."""
         self.cut()
         shutil.rmtree(self.folder, ignore_errors=True)
-
-    def login(self, user: str) -> list[str]:
-        """The words of ssh that lead there; a command may follow."""
-        words = ["ssh", "-F", "none", "-i", str(PLACE / "key"), "-p", (self.folder / "port").read_text()]
-        for option in (
-            "StrictHostKeyChecking=no",
-            "UserKnownHostsFile=/dev/null",
-            "LogLevel=ERROR",
-            "IdentitiesOnly=yes",
-            "ConnectTimeout=60",
-            "ServerAliveInterval=60",
-        ):
-            words += ["-o", option]
-        return [*words, f"{user}@127.0.0.1"]
-
-    def _ssh(self, user: str, command: str, text: str = "") -> subprocess.CompletedProcess[str]:
-        return subprocess.run([*self.login(user), command], input=text, capture_output=True, text=True, check=False)
 
     def _mac(self, net: str) -> str:
         return f"52:54:00:00:{net}:{self.number:02}"
@@ -189,11 +187,11 @@ def down(site: str) -> None:
 
 
 def build() -> None:
-    """Make the disk that all machines start with, unless it is up to date."""
-    disk = PLACE / SUITE / "disk"
-    if disk.exists() and disk.stat().st_mtime >= (HERE / "image.sh").stat().st_mtime:
+    """Install the Debian that all machines start with, unless it is up to date."""
+    mark = PLACE / SUITE / "complete"
+    if mark.exists() and mark.stat().st_mtime >= (HERE / "image.sh").stat().st_mtime:
         return
-    print(f"building a disk with Debian {SUITE}, once ...", flush=True)
+    print(f"installing Debian {SUITE}, once ...", flush=True)
     PLACE.mkdir(parents=True, exist_ok=True)
     log = PLACE / f"{SUITE}.log"
     with open(log, "w") as output:
@@ -223,4 +221,4 @@ def _until(what: str, most_s: float, true: Callable[[], bool]) -> None:
     while not true():
         if time.monotonic() > last:
             raise Failed(f"it took longer than {most_s:.0f} s until {what}")
-        time.sleep(0.2)
+        time.sleep(1.0)

@@ -10,13 +10,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from tools.machines import clock
 from tools.machines.first_steps import follow_readme
-from tools.machines.qemu import Failed, Machine
+from tools.machines.installed import give_clone
+from tools.machines.qemu import BOOT_S, Failed, Machine
 
 STEADY = Path(__file__).with_name("steady.py")
 FOLDER = "~/.local/share/pipx/venvs/omview"
 OMVIEW = f"{FOLDER}/bin/omview"
-PATIENCE_S = 600.0
+PATIENCE_S = 240.0
 FOUR = """
 for n in 1 2 3 4; do sh -c "trap 'echo one >/tmp/four.$$.$n; exit $n' USR1; while :; do :; done" & pids[n]=$!; done
 trap '' USR1
@@ -42,12 +44,12 @@ table inet mine {
 
 
 def until(what: str, true: Callable[[], object], most_s: float = PATIENCE_S) -> None:
-    """Ask until it is true; raises Failed where that takes too long."""
-    last = time.monotonic() + most_s
+    """Ask until it is true; raises Failed where that takes too long by the clocks of the machines."""
+    last = clock.monotonic() + most_s
     while not true():
-        if time.monotonic() > last:
+        if clock.monotonic() > last:
             raise Failed(f"it took longer than {most_s:.0f} s until {what}")
-        time.sleep(3.0)  # asking keeps the machine's one core from the work
+        time.sleep(6.0)  # asking keeps the machine's one core from the work
 
 
 def in_order(name: str, said: str) -> list[int]:
@@ -74,11 +76,13 @@ class Cluster:
 
     def say(self, words: str, where: Machine | None = None) -> str:
         """What an omview command prints, on the first machine if nothing else is said."""
-        return (where or self.first).run(f"{self._omview} {words}", self._user)
+        machine = where or self.first
+        return machine.output(machine.logins.omview(self._user, self._omview, words))
 
     def tries(self, words: str) -> tuple[int, str]:
         """Its exit status and all that it says."""
-        return self.first.tries(f"{self._omview} {words}", self._user)
+        done = self.first.logins.omview(self._user, self._omview, words)
+        return done.returncode, done.stdout + done.stderr
 
     def job(self, name: str) -> dict[str, Any]:
         """What is known of the job of this name, best of one that lives; {} where there is none."""
@@ -113,6 +117,7 @@ def joins(first: Machine, second: Machine) -> None:
     ana = Cluster(first, second)
     first.push(STEADY)
     second.push(STEADY)
+    give_clone(first, "/home/ana")
     said = follow_readme(first, second, "ana")
     assert "does not start at boot" in said, said
     nodes = json.loads(ana.say("nodes --json"))
@@ -120,12 +125,13 @@ def joins(first: Machine, second: Machine) -> None:
 
 
 def doctor(first: Machine, second: Machine) -> None:
-    """doctor saves and restores a program under Yama's scope 2; its fix for forbidden user namespaces works"""
+    """doctor saves and restores a program under Yama's scope 2; it and `run` name a fix for user namespaces"""
     ana = Cluster(first, second)
     first.run("sysctl kernel.yama.ptrace_scope=2 user.max_user_namespaces=0", "root")
     try:
         fix = re.search(r"fix: as root: (echo user.*)", said := ana.tries("doctor")[1])
         assert fix, said
+        assert fix[1] in (said := ana.tries("run -- true")[1]), said
         first.run(fix[1], "root")
         assert "a program was saved and restored" in (said := ana.say("doctor")), said
     finally:
@@ -183,6 +189,7 @@ def logout(first: Machine, second: Machine) -> None:
     logins = "$(loginctl list-sessions --no-legend | awk '$3 == \"ana\" && !/manager/ { print $1 }')"
     for machine in (first, second):
         machine.run(f"for one in {logins}; do loginctl terminate-session $one; done; sleep 15", "root")  # systemd: 10 s
+        machine.logins.close()
     ana.hop("steady", second)
 
 
@@ -202,7 +209,7 @@ def suspend(first: Machine, second: Machine) -> None:
         for to in (first, second):
             ana.hop("sleeper", to)
     finally:
-        second.run(f"date -s @{time.time():.0f}", "root")
+        second.run(f"date -s @{first.run('date +%s')}", "root")
         ana.say("kill sleeper")
 
 
@@ -333,7 +340,13 @@ def restarts(machine: Machine) -> None:
     """Say so to systemd, as people do, and wait until one can log in again."""
     boot = machine.run("cat /proc/sys/kernel/random/boot_id").strip()
     machine.tries("systemctl reboot", "root")
-    until(f"{machine.name} is up again", lambda: not machine.tries(f"! grep {boot} /proc/sys/kernel/random/boot_id")[0])
+
+    def has_booted() -> bool:
+        machine.logins.close()
+        return not machine.tries(f"! grep {boot} /proc/sys/kernel/random/boot_id", "root")[0]
+
+    until(f"{machine.name} is up again", has_booted, BOOT_S)
+    machine.wait()
 
 
 def restart(first: Machine, second: Machine) -> None:

@@ -8,19 +8,17 @@ import shlex
 import time
 from functools import partial
 
-from tools.machines.installed import install
+from tools.machines.installed import FOLDER, PROGRAM, SUPPLIES
 from tools.machines.qemu import Machine
 from tools.machines.scenes import STEADY, Cluster, goes_on, in_order, restarts, spread, until
 
-FOLDER = "/opt/omview"
-SERVICE = f"{FOLDER}/bin/omview"
 SETTINGS = 'homes = ["*"]\nadopt = "auto"\nadopt_programs = ["awk"]\nguest_tasks = 50\nguest_memory = 536870912\n'
 MINUTES = float(os.environ.get("MINUTES") or 60)
 
 
 def users(first: Machine, second: Machine) -> tuple[Cluster, Cluster]:
     """The service as ana has it, and as root has it."""
-    return Cluster(first, second, SERVICE), Cluster(first, second, SERVICE, "root")
+    return Cluster(first, second, PROGRAM), Cluster(first, second, PROGRAM, "root")
 
 
 def service(first: Machine, second: Machine) -> None:
@@ -28,18 +26,18 @@ def service(first: Machine, second: Machine) -> None:
     _, root = users(first, second)
     for machine in (first, second):
         machine.push(STEADY)
-        machine.run(f"mkdir -p /etc/omview && cat >/etc/omview/config.toml && rm -rf {FOLDER}", "root", SETTINGS)
-        install(machine, FOLDER)
+        machine.run("mkdir -p /etc/omview /var/cache/omview && cat >/etc/omview/config.toml", "root", SETTINGS)
+        machine.run(f"cp -a {SUPPLIES}/criu /var/cache/omview", "root")
         machine.push(STEADY, user="root")
         machine.run(f"cp steady.py {FOLDER}/steady.py; chmod 755 {FOLDER} {FOLDER}/steady.py", "root")
         root.say("service install", machine)
     token = root.say("invite").split()[-1]
     second.run("date -s '1 hour'", "root")
-    refused, said = second.tries(f"echo {token} | {SERVICE} join -", "root")
+    refused, said = second.tries(f"echo {token} | {PROGRAM} join -", "root")
     second.run("date -s '1 hour ago'", "root")
     assert refused, said
     assert "clock" in said, said
-    second.run(f"{SERVICE} join -", "root", token)
+    second.run(f"{PROGRAM} join -", "root", token)
     until(
         "both know each other", lambda: [node["state"] for node in json.loads(root.say("nodes --json"))] == ["up"] * 2
     )
@@ -141,7 +139,7 @@ def blackout(first: Machine, second: Machine) -> None:
     first.cut()
     first.start()
     first.wait()
-    until("it is restored", lambda: '"restored"' in first.tries(f"{SERVICE} audit --json", "root")[1], 300)
+    until("it is restored", lambda: '"restored"' in first.tries(f"{PROGRAM} audit --json", "root")[1], 300)
     goes_on("saved", counted)
     first.run("test -s /var/cache/omview/set-aside/$(id -u)/*$PWD/saved.out")
     ana.say("kill saved")
@@ -149,7 +147,7 @@ def blackout(first: Machine, second: Machine) -> None:
 
 def roots_own(first: Machine, second: Machine) -> Cluster:
     """Root's own engines as a cluster beside the service, which has too few rights to run programs of root."""
-    program = f"XDG_RUNTIME_DIR=/run/user/0 OMVIEW_CRIU=/var/cache/omview/criu {SERVICE}"
+    program = f"XDG_RUNTIME_DIR=/run/user/0 OMVIEW_CRIU=/var/cache/omview/criu {PROGRAM}"
     root = Cluster(first, second, program, "root")
     for machine in (first, second):
         root.say("serve --daemon", machine)
@@ -162,6 +160,8 @@ def roots_own(first: Machine, second: Machine) -> Cluster:
 def hour(first: Machine, second: Machine) -> None:
     """jobs of ana and of root and a program typed into a shell go there and back all the time, and nothing is lost"""
     ana, root = users(first, second)[0], roots_own(first, second)
+    for machine in (first, second):
+        machine.run("sysctl kernel.randomize_va_space=2", "root")
     pid = begin_typed(first)
     before = {job["id"] for job in json.loads(ana.say("jobs --json"))}
     ana.say(f"migrate {pid} home")
