@@ -92,8 +92,9 @@ class Leaver:
         """Raise CheckpointFailed if the stopped process is tied to its job otherwise than when it still ran."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
         stood = await owner.do(stand, self._question)
+        waived = {check.code for check in self._stood.checks if check.fatal}  # by --allow-unknown
         for check in stood.checks:
-            if check.fatal and check.code != STOPPED:
+            if check.fatal and check.code not in (STOPPED, *waived):
                 raise CheckpointFailed(check.text, check.hint)
         before, now = self._stood.standing, stood.standing
         if (now.start, now.ends, shares_input(now)) != (before.start, before.ends, shares_input(before)):
