@@ -5,12 +5,12 @@ from __future__ import annotations
 import shlex
 
 from tools.machines.first_steps import follow_readme
-from tools.machines.installed import PROGRAM, give_clone
+from tools.machines.installed import PROGRAM, READERS, give_installation
 from tools.machines.nfs_scenes import outlast_stall
 from tools.machines.qemu import Machine
 from tools.machines.scenes import Cluster, goes_on, until
 
-UID = 250002
+UID = READERS["cleo"][0]
 SERVE = f"""set -e
 mkdir -p /srv/ldap/db /srv/home/cleo; cd /srv/ldap
 cp -a /home/ana/.ssh /srv/home/cleo; chown -R {UID}:{UID} /srv/home/cleo
@@ -85,7 +85,7 @@ def readme(first: Machine, second: Machine) -> None:
     for machine in (first, second):
         machine.tries(f"{PROGRAM} service remove", "bea")
     first.run(SERVE, "root")
-    give_clone(first, "/srv/home/cleo")
+    give_installation(first, "cleo", "/srv/home/cleo")
     _use(NSLCD, first, second)
     for machine in (first, second):
         machine.run("loginctl enable-linger cleo", "root")

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 import subprocess
 
-from tools.machines.installed import PROJECT
+from tools.machines.installed import readme_commands
 from tools.machines.qemu import Failed, Machine
 
 JOB_S = 900
 
 
 def follow_readme(first: Machine, second: Machine, user: str) -> str:
-    """Install, add the second machine, and move a job there; returns what the commands before the job printed."""
-    (block,) = re.findall(r"^pipx install \..*?(?=^```)", (PROJECT / "README.md").read_text("utf-8"), re.M | re.S)
-    *setup, run, migrate = re.sub(r"\bash\b", second.name, block).splitlines()
+    """After `give_installation`, add the second machine and move a job there; returns what `add` printed."""
+    _install, *setup, run, migrate = readme_commands(second.name)
     said = first.run(_in_login_shell("cd clone", *setup, "pwd"), user)
     words = [*first.logins.words(user), "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
     with subprocess.Popen(["timeout", str(JOB_S), *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as terminal:

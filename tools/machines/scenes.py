@@ -12,7 +12,7 @@ from typing import Any
 
 from tools.machines import clock
 from tools.machines.first_steps import follow_readme
-from tools.machines.installed import give_clone
+from tools.machines.installed import give_installation
 from tools.machines.qemu import BOOT_S, Failed, Machine
 
 STEADY = Path(__file__).with_name("steady.py")
@@ -117,7 +117,7 @@ def joins(first: Machine, second: Machine) -> None:
     ana = Cluster(first, second)
     first.push(STEADY)
     second.push(STEADY)
-    give_clone(first, "/home/ana")
+    give_installation(first, "ana", "/home/ana")
     said = follow_readme(first, second, "ana")
     assert "does not start at boot" in said, said
     nodes = json.loads(ana.say("nodes --json"))
