@@ -15,7 +15,8 @@ def follow_readme(first: Machine, second: Machine, user: str) -> str:
     """After `give_installation`, add the second machine and move a job there; returns what `add` printed."""
     _install, *setup, run, migrate = readme_commands(second.name)
     said = first.run(_in_login_shell("cd clone", *setup, "pwd"), user)
-    words = [*first.logins.words(user), "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
+    # A shared connection would give the terminal the modes of our pipe, in which Ctrl-C sends no signal.
+    words = [*first.logins.words(user), "-Snone", "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
     with subprocess.Popen(["timeout", str(JOB_S), *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as terminal:
         try:
             _read_until(terminal, first.name)
