@@ -295,6 +295,7 @@ def apparmor(first: Machine, second: Machine) -> None:
 def power(first: Machine, second: Machine) -> None:
     """m2 loses its power: its job may be lost, a signal waits, and after the boot the job is known to be lost"""
     ana = Cluster(first, second)
+    ana.begin("steady")
     if ana.runs_on("steady") != "m2":
         ana.hop("steady", second)
     second.cut()
@@ -304,7 +305,7 @@ def power(first: Machine, second: Machine) -> None:
     second.start()
     second.wait()
     second.run("~/.local/bin/omview serve --daemon")
-    until("the job is lost", lambda: "rebooted" in ana.job("steady").get("note", ""))
+    until("the job is lost", lambda: "rebooted" in (ana.job("steady").get("note") or ""))
 
 
 def connections(first: Machine, second: Machine) -> None:
