@@ -21,7 +21,7 @@ HOOK
     chmod +x "$1/etc/initramfs-tools/hooks/machines"
 }
 
-boot_less() { # under emulation, what no scene uses would take two thirds of each boot
+boot_less() { # under emulation, what no scene uses would slow each boot
     local root=$1 name
     find "$root/etc/apparmor.d" -maxdepth 1 -type f ! -name '*sssd' -delete
     chroot "$root" systemctl --quiet disable nfs-server nfs-client.target nfs-blkmap fsidd autofs rpcbind.service
