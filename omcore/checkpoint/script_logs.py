@@ -7,6 +7,7 @@ for a moment, and no look at descriptors would see it.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
 from collections.abc import Iterable, Iterator
@@ -32,22 +33,29 @@ _CALLS = (
 """How other languages append.  A bare `>>` is a shift in most of them."""
 _LITERAL = re.compile(r"""(["'])([^"']+)\1""")
 _SCRIPT_NAME = re.compile(r"(?<![\w./-])(?:[\w./-]{1,200}\.(?:sh|bash|py|pl|rb|awk|R|js|jl)\b|\./[\w./-]{1,200})")
-_IMPORT = re.compile(r"^[ \t]{0,40}(?:from|import) ([\w.]{1,200})", re.MULTILINE)
-_SCRIPT_BYTES, _FIRST_WORDS, _MOST_SCRIPTS, _MOST_NAMES = 1 << 18, 6, 16, 100
+_IMPORT = re.compile(r"(?:\bfrom[ \t]{1,40}([\w.]{1,200})[ \t]{1,40}|\b)import\b[ \t]*+(\([^()]*+|[\w., \t]*+)")
+_SCRIPT_BYTES, _FIRST_WORDS, _MOST_SCRIPTS, _MOST_PATHS = 1 << 18, 6, 32, 5000
 UNNAMED = "a file"
 
 
 def find(pids: Iterable[int]) -> str:
     """Such a log of one of these processes, as its script spells it; "" if none is found."""
+    searched = set()
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
             program = os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))
             shell = bool(_SHELL.fullmatch(program))
             if (shell or _INTERPRETER.fullmatch(program)) and (mounts := NetworkMounts(procfs.mounts(pid))):
                 cwd = os.readlink(f"/proc/{pid}/cwd")
-                for text, of_shell in _texts(pid, cwd, shell):
+                line = os.fsdecode(procfs.read(pid, "cmdline"))
+                places = (cwd, *_started_in(pid))
+                if (same := (program, line, places)) in searched:  # such as the workers of a pool
+                    continue
+                for text, of_shell in _texts(f"/proc/{pid}/root", line, places, shell):
                     for log in logs_in(text, of_shell, cwd, mounts):
                         return os.fsencode(log).decode("utf-8", "replace")
+                if os.path.exists(f"/proc/{pid}/root"):  # otherwise it ended, and its scripts were not seen
+                    searched.add(same)
     return ""
 
 
@@ -69,29 +77,50 @@ def _opened(text: str) -> Iterator[str]:
             yield literal[2].replace("\0", "") if literal else found.groupdict().get("word", UNNAMED)
 
 
-def _texts(pid: int, cwd: str, shell: bool) -> Iterator[tuple[str, bool]]:
+def _started_in(pid: int) -> list[str]:
+    return [word[4:] for word in os.fsdecode(procfs.read(pid, "environ")).split("\0") if word.startswith("PWD=/")]
+
+
+def _texts(root: str, line: str, places: tuple[str, ...], shell: bool) -> Iterator[tuple[str, bool]]:
     """The command line, its script, and the scripts and modules that those name; each with whether a shell reads it.
 
-    A script has been closed by now, so it is found by its name, also where the program was started.
+    A script has been closed by now, so it is found by its name, in each of `places`.
     """
-    yield (line := os.fsdecode(procfs.read(pid, "cmdline"))), shell
-    started = [word[4:] for word in os.fsdecode(procfs.read(pid, "environ")).split("\0") if word.startswith("PWD=/")]
+    yield line, shell
     words = [word.removeprefix("--file=") for word in line.split("\0")[1:_FIRST_WORDS] if word]
-    given = _paths((cwd, *started), words)
-    waiting, scripts = list(given | _paths((cwd,), _named_in(line.replace("\0-m\0", "\nimport ")))), 0
-    for path in waiting:  # grows
-        if scripts < _MOST_SCRIPTS and os.path.isfile(there := f"/proc/{pid}/root{path}"):
-            scripts += 1
-            text = os.fsdecode((read_bytes(there, _SCRIPT_BYTES) or b"").partition(b"\0")[0])
-            yield text, (shell and path in given) or path.endswith("sh") or bool(re.match(r"#!.{0,80}sh\b", text))
-            named = [one for one in _paths((cwd, os.path.dirname(path)), _named_in(text)) if one not in waiting]
-            waiting += named[: max(0, _MOST_NAMES - len(waiting))]
+    given = _paths(places, words)
+    known = given | _paths(places, _named_in(line.replace("\0-m\0", "\nimport ")))
+    waiting, read = list(known), set[str]()
+    for path in itertools.islice(waiting, _MOST_PATHS):  # grows
+        if not os.path.isfile(root + path) or (real := os.path.realpath(path)) in read:
+            continue
+        read.add(real)
+        text = os.fsdecode((read_bytes(root + path, _SCRIPT_BYTES) or b"").partition(b"\0")[0])
+        yield text, (shell and path in given) or path.endswith("sh") or bool(re.match(r"#!.{0,80}sh\b", text))
+        if len(read) == _MOST_SCRIPTS:
+            return
+        beside = (os.path.dirname(path), os.path.dirname(real))
+        if path in given:  # Python looks there for the modules of all other files, too
+            places = (*places, *beside)
+        named = _paths((*places, *beside), _named_in(text))
+        waiting += [one for one in named if one not in known]
+        known |= named
 
 
 def _named_in(text: str) -> list[str]:
-    modules = (f"{name.lstrip('.').replace('.', '/')}.py" for name in _IMPORT.findall(text.replace("\0", "\n")))
-    return [*_SCRIPT_NAME.findall(text), *modules][:_MOST_NAMES]
+    modules = (module + end for module in _modules(text) for end in (".py", "/__init__.py", "/__main__.py"))
+    return list(dict.fromkeys((*_SCRIPT_NAME.findall(text), *modules)))[:_MOST_PATHS]
+
+
+def _modules(text: str) -> Iterator[str]:
+    """The paths without ending of all that a Python text may import, with the packages above them."""
+    for package, names in _IMPORT.findall(text.replace("\\\n", " ")):
+        above = "../" * (len(package) - len(package.lstrip(".")) - 1)
+        for name in ("", *re.findall(r"(?:^\(?|,)\s*+([\w.]{1,200})", re.sub("#.*", "", names))):
+            parts = f"{package}.{name}".replace(".", " ").split()
+            yield from (above + path for path in itertools.accumulate(parts, "{}/{}".format))
 
 
 def _paths(places: tuple[str, ...], names: list[str]) -> dict[str, None]:
-    return dict.fromkeys(os.path.normpath(os.path.join(place, name)) for name in names for place in places)
+    """Each name in each place.  `..` stays as it is, because it may follow a symbolic link."""
+    return dict.fromkeys(os.path.join(place, name) for name in names for place in dict.fromkeys(places))

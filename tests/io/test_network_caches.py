@@ -162,6 +162,40 @@ def test_an_append_is_found_in_the_files_that_a_script_names(share, command, mod
 
 
 @pytest.mark.parametrize(
+    ("imports", "files"),
+    [
+        ("import os as system, notes", {"notes.py": ""}),
+        ("import os; import pack.other", {"pack/__init__.py": ""}),
+        ("from pack import other, \\\n notes", {"pack/notes.py": ""}),
+        ("from pack import (\n other,  # first\n notes as n,\n)", {"pack/notes.py": ""}),
+        ("from pack import *", {"pack/__init__.py": "from . import notes", "pack/notes.py": ""}),
+        ("import pack.sub.one", {"pack/sub/one.py": "from ..notes import note", "pack/notes.py": ""}),
+        ("import pack.one", {"pack/one.py": "import pack.notes", "pack/notes.py": ""}),
+        ("".join(f"import m{n}\n" for n in range(300)) + "import notes", {"notes.py": ""}),
+    ],
+    ids=["list", "package", "continued", "brackets", "relative", "above", "absolute", "many"],
+)
+def test_an_append_is_found_behind_each_form_of_import(share, imports, files):
+    (share / "a/main.py").write_text(f"print(flush=True)\nopen(0).read() or exit()\n{imports}\n")
+    for name, text in files.items():
+        (share / "a" / name).parent.mkdir(parents=True, exist_ok=True)
+        (share / "a" / name).write_text(text or "open('log', 'a')")
+    with subprocess.Popen(
+        [sys.executable, "a/main.py"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as it:
+        it.stdout.readline()
+        assert script_logs.find([it.pid]) == "log"
+
+
+def test_a_script_is_found_above_a_symbolic_link(share):
+    (share / "link").symlink_to("a/b")
+    (share / "a/script").write_text("echo; read x || exit; echo >>log\n")
+    with subprocess.Popen(["sh", "link/../script"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+        shell.stdout.readline()
+        assert script_logs.find([shell.pid]) == "log"
+
+
+@pytest.mark.parametrize(
     ("there", "has"),
     [
         ("/data/lab rw - nfs server:/x/lab rw,addr=192.0.2.1", True),
