@@ -21,6 +21,7 @@ from omcore.adoption import image
 from omcore.adoption.deputy_registry import deputy_stands
 from omcore.adoption.part_rules import STOPPED, shares_input
 from omcore.adoption.steps import Stood, stand
+from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.steps import Look, Seen
 from omcore.errors import CheckpointFailed, NotMovable, PodError
 from omcore.handoff.records import FIRST, CopyState, Record
@@ -30,7 +31,8 @@ from omcore.jobs.store import RecordStore, replace_file
 from omcore.pod.part import Departure, Streams
 from omcore.pod.pod import DumpReport, Scratch
 from omcore.protocol.codec import pack, unpack
-from omcore.types import JobId, replace
+from omcore.protocol.messages.parts import BeginPart
+from omcore.types import replace
 
 log = logging.getLogger(__name__)
 
@@ -48,14 +50,15 @@ class Origin(msgspec.Struct, frozen=True):
 class Leaver:
     """One such process; `jobs/runner/source.py` has it saved and replaced when its move comes to that."""
 
-    def __init__(self, jobs: Jobs, job: JobId, whole: JobId, question: Look, stood: Stood, line: Departure) -> None:
+    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, stood: Stood, line: Departure) -> None:
         self._jobs = jobs
-        self._job = job
+        self._job = order.part
+        self._allow_unknown = order.allow_unknown
         self._question = question
         self._stood = stood
         self._line = line
         self._one = asyncio.Lock()  # it is replaced or let go, never both
-        self.whole = whole
+        self.whole = order.job
         self.pid = stood.standing.pid
         self.began = jobs.context.now()
         self.gone = False
@@ -92,10 +95,8 @@ class Leaver:
         """Raise CheckpointFailed if the stopped process is tied to its job otherwise than when it still ran."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
         stood = await owner.do(stand, self._question)
-        waived = {check.code for check in self._stood.checks if check.fatal}  # by --allow-unknown
-        for check in stood.checks:
-            if check.fatal and check.code not in (STOPPED, *waived):
-                raise CheckpointFailed(check.text, check.hint)
+        if check := first_obstacle((check for check in stood.checks if check.code != STOPPED), self._allow_unknown):
+            raise CheckpointFailed(check.text, check.hint)
         before, now = self._stood.standing, stood.standing
         if (now.start, now.ends, shares_input(now)) != (before.start, before.ends, shares_input(before)):
             raise CheckpointFailed("it has just changed what it is connected to", "Try again.")

@@ -109,7 +109,7 @@ class PartRunner:
             line = await Departure.begin(pod, pid, self._jobs.context.patience())
             try:
                 self.doors.open(order.job, pod)  # or nobody would hear its deputy
-                self._hold(sender, order, Leaver(self._jobs, order.part, order.job, question, stood, line))
+                self._hold(sender, order, Leaver(self._jobs, order, question, stood, line))
             except OSError as error:
                 self._jobs.events.dropped(order.part)
                 await line.close()
