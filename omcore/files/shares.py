@@ -43,7 +43,7 @@ def _share(path: str, mounts: list[procfs.Mount], network: NetworkMounts) -> Sha
     mount, source = mount_at(path, mounts), ""
     if mount and network.kind_at(mount.point) and mount.point not in network.exported:
         source = os.path.normpath(f"{mount.source}/{path.removeprefix(mount.point)}")
-    return Share(path, network.kind_at(path), source, servers(path))
+    return Share(path, network.kind_at(path), source, servers(path, mounts))
 
 
 def _same(one: Share, other: Share) -> bool:

@@ -26,9 +26,9 @@ def identity(directory: str) -> str:
     return f"{kind or f'{_BOOT.read_text().strip()} {info.st_dev}'} {info.st_ino}"
 
 
-def servers(directory: str) -> tuple[str, ...]:
+def servers(directory: str, mounts: list[procfs.Mount] | None = None) -> tuple[str, ...]:
     """Return the address of a directory's NFS server; all our addresses if that is this node."""
-    mounts = procfs.mounts()
+    mounts = mounts or procfs.mounts()
     mount = network_mounts.mount_at(directory, mounts)
     if mount is None or network_mounts.NetworkMounts(mounts).kind_at(directory) != "nfs":
         return ()
