@@ -74,13 +74,13 @@ async def test_silence_is_an_error_with_the_nodes_name() -> None:
 
 async def test_errors_are_carried_as_what_they_are() -> None:
     def refuse(question: Any) -> object:
-        raise NotMovable("no " * 500, "hint")
+        raise NotMovable("no " * 500, "hint" * 500)
 
     wire = Wire(refuse)
     with pytest.raises(NotMovable) as caught:
         await wire.calls[A].ask(B, AskRoster(1), RosterPage, 5)
     assert len(caught.value.text) == 400
-    assert caught.value.hint == "hint"
+    assert caught.value.hint == "hint" * 250
     assert len(wire.asked) == 1
 
 
