@@ -39,7 +39,6 @@ boot_less() { # under emulation, what no scene uses would slow each boot
     chroot "$root" update-initramfs -u
     sed -i /pam_motd/d "$root/etc/pam.d/sshd"
     chroot "$root" python3 -m venv /opt/pipx # or pipx would install and compile a pip for each user
-    echo PIPX_SHARED_LIBS=/opt/pipx >>"$root/etc/environment"
 }
 
 after_packages() { # two users, ana and root, who reach themselves and root on every machine

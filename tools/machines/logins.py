@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import select
 import shlex
 import subprocess
 import time
@@ -52,6 +53,9 @@ class Logins:
         began, process = time.monotonic(), self._preloaded(user, program)
         assert process.stdout is not None
         print(json.dumps(shlex.split(words)), file=process.stdin, flush=True)
+        if not select.select([process.stdout], [], [], COMMAND_S)[0]:
+            self._unload(user)
+            return self._logged(user, began, Done(f"omview {words}", 124, "", f"no answer in {COMMAND_S} s\n"))
         answer = process.stdout.readline() or '[255, "", "the login has ended"]'
         return self._logged(user, began, Done(f"omview {words}", *json.loads(answer)))
 
