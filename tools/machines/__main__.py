@@ -1,11 +1,11 @@
 """`make test-machines`: two whole machines do the main job of omview; a line for each thing they must be able to do.
 
-python -m tools.machines [--keep] [SCENE]...    --keep: machines stay as they are afterwards; the next run goes on there
+python -m tools.machines [--keep] [SCENE]...    --keep: machines stay as they are afterwards, for named scenes
 python -m tools.machines ssh SITE m1 [COMMAND]  a shell, or a command, on one of them
 python -m tools.machines down                   end them, and forget their disks
 
 Each site (user, service, nfs) has its own two machines, which keep about one core busy.  Sites run side by side.
-A run of all scenes that is interrupted leaves the machines, and the next one continues with the scene that was cut off.
+After an interrupted run of all scenes, the next one sets up new machines and continues with the scene that was cut off.
 Machines keep the omview that they were first started with.  SLOWER=4 is how many times slower their clocks run.
 """
 
@@ -22,6 +22,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from omcore.jobs.store import replace_file
 from tools.machines import directory_scenes, installed, nfs_scenes, qemu, scenes, service_scenes
 from tools.machines.ahead_scene import ahead
 
@@ -31,6 +32,8 @@ SITES: dict[str, tuple[Scene, ...]] = {
     "service": service_scenes.SCENES,
     "nfs": (*nfs_scenes.SCENES, *directory_scenes.SCENES),
 }
+PREPARING = (scenes.joins, service_scenes.service, nfs_scenes.nfs, directory_scenes.readme)
+"""The later scenes of their site need these, and no others."""
 
 
 def main(words: list[str]) -> int:
@@ -49,35 +52,42 @@ def main(words: list[str]) -> int:
     known = [scene.__name__ for site in SITES.values() for scene in site]
     if unknown := names.difference(known):
         raise SystemExit(f"there is no scene {' '.join(sorted(unknown))}; there are: {' '.join(known)}")
+    play_site = partial(play, names=names, keep=keep, version=installed.version())
     qemu.build()
     installed.package()
     at_once = min(len(SITES), len(os.sched_getaffinity(0)) + 1)
     with multiprocessing.get_context("fork").Pool(at_once, signal.signal, (signal.SIGINT, signal.SIG_DFL)) as pool:
-        results = [one for site in pool.map(partial(play, names=names, keep=keep), SITES, 1) for one in site]
+        results = [one for site in pool.map(play_site, SITES, 1) for one in site]
     print(f"{sum(results)} of {len(results)} scenes passed.")
-    if not keep and not names:
+    if not names:
         _forget_results()
     return 0 if all(results) else 1
 
 
-def play(site: str, names: set[str], keep: bool) -> list[bool]:
-    """Play the named scenes of a site, or all that are left; returns for each whether it passed."""
+def play(site: str, names: set[str], keep: bool, version: str) -> list[bool]:
+    """Play the named scenes of a site, or all that this version has left; returns for each whether it passed."""
     note = _note(site)
-    passed: dict[str, bool] = json.loads(note.read_text()) if note.exists() and not names else {}
+    passed: dict[str, bool] = json.loads(note.read_text()).get(version, {}) if note.exists() and not names else {}
+    due = names or _left(SITES[site], passed)
+    if due and not names:
+        qemu.down(site)  # a scene that was cut off may have left a firewall up, or a server stalled
     machines: list[qemu.Machine] = []
     for scene in SITES[site]:
-        if (name := scene.__name__) in passed:
-            print(f"{'ok  ' if passed[name] else 'FAIL'}  earlier  {name}: {scene.__doc__}", flush=True)
-        elif not names or name in names:
+        if (name := scene.__name__) in due:
             machines = machines or qemu.up(site, 2)
-            passed[name] = passes(scene, *machines)
+            passed[name] = passes(scene, *machines) and passed.get(name, True)
             if not names:
-                note.write_text(json.dumps(passed))
+                replace_file(note, json.dumps({version: passed}).encode())
+        elif name in passed:
+            print(f"{'ok  ' if passed[name] else 'FAIL'}  earlier  {name}: {scene.__doc__}", flush=True)
     if passed and not keep:
         qemu.down(site)
-        if names:  # an interrupted run has lost its machines with that
-            note.unlink(missing_ok=True)
     return list(passed.values())
+
+
+def _left(site: tuple[Scene, ...], played: dict[str, bool]) -> set[str]:
+    left = {scene.__name__ for scene in site}.difference(played)
+    return left | {scene.__name__ for scene in site if left and scene in PREPARING}
 
 
 def passes(scene: Scene, first: qemu.Machine, second: qemu.Machine) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shutil
 import subprocess
@@ -25,12 +26,22 @@ READERS = {"ana": (1000, "/home/ana"), "cleo": (250002, "/nfs/home/cleo")}
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux_2_17_x86_64", "manylinux2014_x86_64")
 
 
+def version() -> str:
+    """Identifies what `package` would give the machines."""
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=PROJECT)
+    return hashlib.sha256(commit + _changes()).hexdigest()
+
+
+def _changes() -> bytes:
+    return subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=PROJECT)
+
+
 def package() -> None:
     """Make the disk of new machines: with a clone and its uncommitted changes, wheels, CRIU and the installations."""
     for folder in (CLONE, CRIU, Path(f"{ROOT}{FOLDER}"), *(CLONE.with_name(user) for user in READERS)):
         shutil.rmtree(folder, ignore_errors=True)
     subprocess.run(["git", "clone", "-q", "--depth=1", PROJECT.as_uri(), CLONE], check=True)
-    if changes := subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=PROJECT):
+    if changes := _changes():
         subprocess.run(["git", "apply"], input=changes, cwd=CLONE, check=True)
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))
     needs, builders = project["project"]["dependencies"], project["build-system"]["requires"]

@@ -201,9 +201,12 @@ def build() -> None:
 
 
 def _lives(note: Path) -> bool:
-    """Whether the process runs whose number is written there."""
+    """Whether the machine or cable runs whose PID is written there.  Another process may have that PID by now."""
     try:
-        return Path(f"/proc/{int(note.read_text())}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+        process = Path(f"/proc/{int(note.read_text())}")
+        name, _, facts = (process / "stat").read_text().rpartition(")")
+        ours = "(qemu-system" in name or b"tools.machines.cable" in (process / "cmdline").read_bytes()
+        return ours and facts.split()[0] != "Z"
     except (OSError, ValueError):
         return False
 

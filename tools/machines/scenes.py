@@ -224,6 +224,7 @@ def opening(ana: Cluster, to: Machine, program: str) -> str:
 def firewall(first: Machine, second: Machine) -> None:
     """behind firewalld m2 dials for its guest; with nftables on m1 as well, the commands of can-move open the way"""
     ana = Cluster(first, second)
+    ana.begin("steady")
     if ana.runs_on("steady") != "m1":
         ana.hop("steady", first)
     second.run("systemctl start firewalld", "root")
