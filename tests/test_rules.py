@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 import re
 import shutil
 import subprocess
@@ -33,7 +34,7 @@ OWNERS = {
 FRONT_END_MAY = {
     f"omcore.{name}"
     for name in "agentless audit client config errors language lab launch linux paths protocol remote requests setup"
-    " remedies replace_engine sim ssh startup stored text types users".split()
+    " processor remedies replace_engine sim ssh startup stored text types users".split()
 }
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
 BANNED_CALLS = {"eval", "exec", "recv_pyobj", "send_pyobj", "system", "popen", "getoutput", "getstatusoutput"}
@@ -147,6 +148,25 @@ def test_the_files_of_proc_have_one_parser() -> None:
     }
     reads = re.compile(r'(?:open|Path)\(f?"/proc/[^"]+/(?:stat|status|maps|smaps|mountinfo|fdinfo/[^"]+)"')
     assert [path for path in TREES if path not in may and reads.search((ROOT / path).read_text())] == []
+
+
+def test_possessive_groups_are_atomic() -> None:
+    """Others match too much in Python before 3.11.5, which Debian 12 has."""
+
+    def faulty(part: object) -> bool:
+        if not isinstance(part, (list, tuple, re._parser.SubPattern)):
+            return False
+        if isinstance(part, tuple) and part[0] is re._parser.POSSESSIVE_REPEAT:
+            kinds = [str(kind) for kind, _ in part[1][2]]
+            if kinds not in (["ATOMIC_GROUP"], ["IN"], ["LITERAL"], ["NOT_LITERAL"], ["ANY"]):
+                return True
+        return any(map(faulty, part))
+
+    assert faulty(re._parser.parse("x((?:a*b)*+)"))
+    for path in (path for path in TREES if re.search(r"[)}][*+?]\+|\d}\+", (ROOT / path).read_text())):
+        for name, value in vars(importlib.import_module(path.removesuffix(".py").replace("/", "."))).items():
+            for one in value if isinstance(value, (list, tuple)) else [value]:
+                assert not (isinstance(one, re.Pattern) and faulty(re._parser.parse(one.pattern))), (path, name)
 
 
 def test_every_file_says_what_it_is_for() -> None:

@@ -9,18 +9,19 @@ import re
 from collections.abc import Iterator
 
 _RESERVED = r"(?:if|then|elif|else|fi|for|select|while|until|do|done|case|esac|function|[{}!])(?![^\s;&|<>])"
-_PLAIN = r"""(?:[^\n'"`\\()<;&|\#$]++|\$(?!\{)|\$\{\w++\}|<(?!<)|'[^'\n]*+'|"(?:[^"\n`\\$]|\$(?![({]))*+")"""
+# A group before *+ or ++ must be atomic: Python before 3.11.5 keeps what a failed repetition has consumed.
+_PLAIN = r"""(?>[^\n'"`\\()<;&|\#$]++|\$(?!\{)|\$\{\w++\}|<(?!<)|'[^'\n]*+'|"(?>[^"\n`\\$]|\$(?![({]))*+")"""
 _SIMPLE_COMMAND = rf"[ \t]*+(?!{_RESERVED}){_PLAIN}++"
-_SIMPLE_LINE = re.compile(rf"{_SIMPLE_COMMAND}(?:(?:&&|\|\||[;&|]){_SIMPLE_COMMAND})*+\n")
+_SIMPLE_LINE = re.compile(rf"{_SIMPLE_COMMAND}(?>(?:&&|\|\||[;&|]){_SIMPLE_COMMAND})*+\n")
 """Most lines are certainly whole commands; one match of this settles that."""
-_NO_COMMAND = re.compile(r"(?:[^\S\n]*+(?:#.*)?\n)*+")
-_BLANKS = re.compile(r"(?:[ \t]++|\\\n(?!\Z))*+(?:#.*)?")
+_NO_COMMAND = re.compile(r"(?>[^\S\n]*+(?:#.*)?\n)*+")
+_BLANKS = re.compile(r"(?>[ \t]++|\\\n(?!\Z))*+(?:#.*)?")
 _OPERATOR = re.compile(r"\n|;;&?|;&|&&|\|[|&]?|[;&]|<<<|<<-?|[<>][&>|]?|\([ \t]*\)|[()]")
 _IN_WORD = re.compile(r"""[^ \t\n;&|<>()'"`\\$]*+""")
 _IN_QUOTES = re.compile(r"""[^"`\\$]*+""")
 _IN_BRACES = re.compile(r"""[^}'"`\\$]*+""")
 _IN_ARITHMETIC = re.compile(r"""[^()`\\$]*+""")
-_BACKQUOTES = re.compile(r"`(?:[^`\\]|\\.)*+`", re.DOTALL)
+_BACKQUOTES = re.compile(r"`(?>[^`\\]|\\.)*+`", re.DOTALL)
 _SPOILT_CONTINUATION = re.compile(r"(?<=[ \t])\\[ \t]+\n[ \t]+\S")
 _PATTERN_REMOVAL = re.compile(r"\w+[#%]")
 _QUOTING = re.compile(r"""\\\n|\\(.)|'([^']*)'|"([^"]*)\"""")
