@@ -154,7 +154,7 @@ def _version(found: os.stat_result) -> tuple[int, int, int]:
 def mount(directory: str) -> None:
     """Cover a directory with its cached view, until this host ends.  Raises LabError."""
     server = subprocess.Popen(
-        [sys.executable, "-m", __name__, directory],
+        [sys.executable, "-W", "ignore::RuntimeWarning:runpy", "-m", __name__, directory],
         cwd=Path(__file__).parents[2],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
