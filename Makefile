@@ -37,11 +37,12 @@ test-fast: venv ## The tests that need neither CRIU nor root: three minutes at m
 
 test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; 12 to 20 minutes on two cores
 	@$(MAKE) -j2 check compile-tests
+	@bash tools/apt.sh g++
 	@$(PYTEST) -m "not long"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh chromium slapd nscd nslcd=libnss-ldapd
+	@bash tools/apt.sh g++ chromium slapd nscd nslcd=libnss-ldapd
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
@@ -70,6 +71,7 @@ bench: venv criu ## Measure the numbers the project promises, each against its r
 	@$(BIN)/python -m tools.bench
 
 bench-migrate: venv apt criu ## What moves cost, beside the same moves with bare CRIU: freeze, lazy, ten at once, a shim
+	@bash tools/apt.sh g++
 	@$(BIN)/python -m tools.bench_migrate
 
 bench-balance: venv ## Simulate the balancer at full size, beside reference figures

@@ -117,6 +117,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How long jobs have to leave when the machine shuts down. `auto` is a minute, and more on a slow machine."""
     net: Annotated[str, Meta(pattern="^(host|home|none)$")] = "host"
     """The network of jobs that are started here without `--net`."""
+    processor: Annotated[str, Meta(pattern="^(auto|any|common|own)$")] = "auto"
+    """The processors that jobs may use if they are started here without `--processor`."""
     net_allow: Annotated[tuple[str, ...], Meta(max_length=1024)] = ()
     """Where jobs with `--net home` may connect; by default anywhere."""
     job_addresses: tuple[str, ...] = ()
@@ -186,6 +188,7 @@ ALLOWED = {
     "guests": 'a list of user names, e.g. ["ana", "ben"]; none named: jobs of all are taken',
     "shutdown_s": '"auto", or seconds from 0 (jobs end with the machine) to 3600',
     "net": '"host", "home" or "none"',
+    "processor": '"auto", "any", "common" or "own"',
     "net_allow": 'a list of addresses or networks, with ports or without, e.g. ["10.1.0.0/16", "10.2.0.5:22", "*:443"]',
     "job_addresses": 'a list of IPv4 addresses, ranges and networks, e.g. ["192.168.1.200-192.168.1.220"]',
     "gossip.interval_s": "seconds from 0.2 to 60",

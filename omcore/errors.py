@@ -96,6 +96,10 @@ class ImageRefused(CheckpointFailed):
     """What was restored is not what had left: the image was tampered with."""
 
 
+class WrongProcessor(CheckpointFailed):
+    """The frozen job cannot run on the destination's processor."""
+
+
 class CopyDiffers(CheckpointFailed):
     """The restored copy is not the same as the original; the text says what differs."""
 

@@ -20,6 +20,8 @@ import msgspec
 
 from omcore.client import SocketClient, connect
 from omcore.errors import EngineUnreachable, OmError, UsageError
+from omcore.processor.kind import kind_of
+from omcore.processor.rules import difference
 from omcore.ssh import LOGIN_S, Session, remote_command
 from omcore.text import clean
 from omcore.types import ClusterView, NodeState
@@ -173,12 +175,14 @@ async def _agreed(client: SocketClient, session: Session, program: str | None, s
                 break
     except (TimeoutError, ValueError):
         pass
-    met = number and await hears(
-        lambda view: any(node.number == number and node.state is NodeState.UP for node in view.nodes), client
-    )
+
+    def is_up(view: ClusterView) -> bool:
+        return any(node.number == number and node.state is NodeState.UP and node.info.proto for node in view.nodes)
+
+    met = await hears(is_up, client) if number else None
     closed = await _closed(session)
     if met:
-        for note in closed:
+        for note in (*closed, *other_processor(met, number)):
             say(note)
         return
     raise OmError(
@@ -186,6 +190,13 @@ async def _agreed(client: SocketClient, session: Session, program: str | None, s
         " ".join(closed or await closed_ways())
         or "A firewall between them? See `omview net`, here and there; what is lacking comes by itself once they do.",
     )
+
+
+def other_processor(view: ClusterView, number: int) -> list[str]:
+    """Return a sentence if the processor of this node differs from ours."""
+    ours = next((kind_of(node.info.processor) for node in view.nodes if node.me), None)
+    its = next((kind_of(node.info.processor) for node in view.nodes if node.number == number), None)
+    return [difference(ours, its, "its processor")] if ours and its and ours != its else []
 
 
 async def _closed(session: Session) -> list[str]:

@@ -5,11 +5,12 @@ lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`t
 restore).  Prints both, and ends with 1 if a promise is broken.
 
 bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [comparison]
-                 [--rounds N]
+                 [traced] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
-a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison
+a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison;
+the speed of a traced job
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from pathlib import Path
 from omcore import lab
 from tests.pipes import wide_pipes
 from tests.released.unpack import LATEST, unpack
+from tools.bench_traced import TRACED_ROUNDS, traced
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, gaps, hosts, wait_for
 from tools.tui_cost import pss_mib, tree
 
@@ -321,7 +323,7 @@ def _is_shim(pid: int) -> bool:
 
 def main() -> int:
     """Measure what was asked for; each line is printed as soon as it is known."""
-    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim", *REFERENCES]
+    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim", "traced", *REFERENCES]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", metavar="WHAT", help=" ".join(known))
     parser.add_argument("--rounds", type=int, default=0, help="pairs of hops (at least 5 to mean anything)")
@@ -341,6 +343,8 @@ def main() -> int:
         elif what in REFERENCES:
             runs = (beside_engines(REFERENCES[what], size, asked.rounds or PAIRS[size]) for size in PAIRS)
             numbers = chain.from_iterable(runs)
+        elif what == "traced":
+            numbers = traced(asked.rounds or TRACED_ROUNDS)
         elif what == "lazy":
             numbers = lazy(asked.rounds or LAZY_ROUNDS)
         elif what == "ten":

@@ -150,12 +150,12 @@ class Adoptions:
         number, name = self._context.info.number, looked.needs.name
         return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
 
-    async def _asked(self, look: Look, dest: NodeId, files: Files) -> None:
+    async def _asked(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
         """Ask the destination before anything is touched."""
         name = self._context.cluster.name(dest)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me)
         answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
-        fatal = next((check for check in answer.checks if check.fatal), None)
+        fatal = first_obstacle(answer.checks, unasked=unasked)
         if fatal is not None:
             raise Refused(f"{_name(look.standing)} cannot move to {name}: {fatal.text}.", fatal.hint)
 
@@ -190,7 +190,7 @@ class Adoptions:
                 raise NotMovable(f"{_name(look.standing)} cannot be adopted: {fatal.text}.", fatal.hint)
             check_policy(self._jobs, files or "check")
             if dest != self._context.me:
-                await self._asked(look, dest, files or "check")
+                await self._asked(look, dest, files or "check", bool(unasked))
             # Who asked may hang up at any moment; half a deputy would be in nobody's hands.
             work = asyncio.create_task(self._adopt_or_say(look, files or "check", unasked))
             self._works.add(work)
@@ -345,7 +345,8 @@ class Adoptions:
         if self._jobs.criu is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
         probes = str(self._jobs.records.user_directory(account) / "adopting") if account else ""
-        question = Save(self._jobs.criu, standing, str(images), str(place), probes, look.waits)
+        history = look.looked.needs.processor.history
+        question = Save(self._jobs.criu, standing, str(images), str(place), probes, look.waits, history)
         return await self._jobs.permissions.as_user(account).do(save, question)
 
     async def _replace(

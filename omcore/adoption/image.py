@@ -38,10 +38,12 @@ def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> lis
     return argv + criu_words(procfs.stats(standing.pids), standing.pid)
 
 
-def finish(images: Path, standing: Standing, shut_in: bool = False, seen: interrupted_calls.Seen = ()) -> int:
+def finish(
+    images: Path, standing: Standing, shut_in: bool = False, seen: interrupted_calls.Seen = (), history: str = ""
+) -> int:
     """Make CRIU's image of the frozen tree one of a pod; returns its bytes.  Raises OSError or ValueError.
 
-    `shut_in`: of a pod with a user namespace, in which no job can gain rights.
+    `shut_in`: of a pod with a user namespace, in which no job can gain rights.  `history`: of its processors.
     """
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -64,7 +66,8 @@ def finish(images: Path, standing: Standing, shut_in: bool = False, seen: interr
         carried.collect(found, waits, settings.usual())
         carried.fix_images(directory, found)
         last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others
-        return carried.save(directory, found, clock, {"last": last, "papers": papers, "relay": relay_state(standing)})
+        own = {"last": last, "papers": papers, "relay": relay_state(standing), "processor": history}
+        return carried.save(directory, found, clock, own)
     finally:
         os.close(directory)
 

@@ -48,6 +48,7 @@ class Save(msgspec.Struct, frozen=True):
     place: str  # the cgroup that holds it still
     probes: str = ""  # where CRIU may keep what it finds out about this kernel; "": where root's does
     waits: interrupted_calls.Seen = ()
+    history: str = ""  # of its processors
 
 
 def stand(question: Look) -> Stood:
@@ -105,7 +106,7 @@ def save(question: Save) -> Saved:
         raise _why_not_saved(images)
     freezer.hold(place)
     try:
-        size = image.finish(images, question.standing, shut_in, question.waits)
+        size = image.finish(images, question.standing, shut_in, question.waits, question.history)
         return Saved(size, shared_ports.share(question.standing.pids))
     except (OSError, ValueError) as error:
         raise CheckpointFailed(f"Its image cannot be finished: {error}.") from error

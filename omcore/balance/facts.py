@@ -63,6 +63,7 @@ class Candidate(msgspec.Struct, frozen=True):
     moved_s: float | None = None  # since it last moved; None: never
     allowed: frozenset[int] | None = None  # node numbers; None: all
     forbidden: frozenset[int] = frozenset()
+    unfit: frozenset[int] = frozenset()  # by their processors
     moves_left: int | None = None  # of those it may make in this hour; None: no limit
     priority: int = 0  # who has more goes first to a better place, and last where one must go for want of memory
     scattered: bool = False  # its busy processes leave one by one: only want of memory sends all of it away
@@ -70,5 +71,9 @@ class Candidate(msgspec.Struct, frozen=True):
     spared_bytes: int = 0  # of `rss_bytes`, what copying ahead would take out of its freeze
 
     def may_go(self, number: int) -> bool:
-        """True if the job's settings allow that node."""
-        return number not in self.forbidden and (self.allowed is None or number in self.allowed)
+        """True if the job's settings and the node's processor allow that node."""
+        return (
+            number not in self.forbidden
+            and number not in self.unfit
+            and (self.allowed is None or number in self.allowed)
+        )

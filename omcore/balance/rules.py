@@ -28,6 +28,8 @@ LEAST_NEED = 0.05  # share of the memory to make free where waiting, not fullnes
 SOON_S = 5.0  # what memory does until a job that is sent away now has left
 REST = 3.0  # times its cost that a job stays where it came
 
+_OTHER_PROCESSOR = "none from this job's kind of processor"
+
 
 class Wish(msgspec.Struct, frozen=True):
     """A job that should leave, and the nodes that could take it; best first if the rule has an order."""
@@ -155,13 +157,13 @@ def considered(
     for node in seen:
         if node.number in good:
             thought = Thought.ACCEPTABLE
-        elif not node.open:
+        elif not node.open or node.number in job.unfit:
             thought = Thought.CLOSED
         elif not job.may_go(node.number):
             thought = Thought.NOT_ALLOWED
         else:
             thought = why_not(node)
-        why = "" if node.open else node.why_not
+        why = node.why_not if not node.open else _OTHER_PROCESSOR if node.number in job.unfit else ""
         with_it = node.load + job.load / node.capacity
         found.append(Considered(node.number, node.load, node.age_s, thought, why, with_it))
     return tuple(found)

@@ -3,6 +3,9 @@
 machine = this_machine(criu)          # blocking, once in an engine's life
 checks = compare(source, dest)        # pure
 problem = criu_says(criu, cpuinfo)    # blocking, the first time for each kind of CPU
+
+`processors.py` compares x86-64 processors.  The flags and CRIU decide on other architectures, and wherever a node, a
+pod or a checkpoint is of an older omview.
 """
 
 from __future__ import annotations
@@ -17,8 +20,12 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.checkpoint import processors
 from omcore.checkpoint.criu import Criu, last_errors
 from omcore.checkpoint.get_criu import MINIMUM
+from omcore.checkpoint.processors import ProcessorUse
+from omcore.processor.history import History, history_of, new_history
+from omcore.processor.kind import kind_of
 from omcore.text import clean
 from omcore.types import Check, Machine
 
@@ -49,7 +56,7 @@ _one_at_a_time = threading.Lock()
 _PATIENCE_S = 2.0
 
 
-def this_machine(criu: Criu | None) -> Machine:
+def this_machine(criu: Criu | None, processor: str = "") -> Machine:
     """Describe this machine for comparison with others; never raises, unknown fields stay empty."""
     model, features = _cpu()
     return Machine(
@@ -63,15 +70,21 @@ def this_machine(criu: Criu | None) -> Machine:
         cpuinfo=_cpuinfo(criu) if criu else b"",
         page_bytes=os.sysconf("SC_PAGE_SIZE"),
         keeps_clocks=os.path.exists("/proc/self/ns/time"),
+        processor=processor,
     )
 
 
-def compare(source: Machine, dest: Machine) -> tuple[Check, ...]:
-    """The reasons why a program of `source` cannot, or might not, go on at `dest`; "here" in them is `dest`."""
+def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, lazy: bool = False) -> tuple[Check, ...]:
+    """The reasons why a program of `source` cannot, or might not, go on at `dest`; "here" in them is `dest`.
+
+    `use` is that of one job; None: of any new one.
+    """
+    use = use or ProcessorUse(new_history(source.processor))
+    history, kind = history_of(use.history), kind_of(dest.processor)
     return (
         *versions(source.arch, source.criu, dest.arch, dest.criu),
         *_kernels(source, dest),
-        *_cpus(source, dest),
+        *(processors.checks(history, use, kind, lazy) if history and kind else _cpus(source, dest, history)),
         *_systems(source, dest),
     )
 
@@ -104,7 +117,10 @@ def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
         yield Check(False, True, "no_clocks", text, "Boot a kernel with CONFIG_TIME_NS.")
 
 
-def _cpus(source: Machine, dest: Machine) -> Iterator[Check]:
+def _cpus(source: Machine, dest: Machine, history: History | None) -> Iterator[Check]:
+    if history and history.lacking(history.last):
+        text = "The job has run on different processors, and the omview here is too old for that"
+        yield Check(False, True, "cpu", text, "Update omview here.")
     missing = sorted(set(source.features) - set(dest.features))
     if missing and dest.features:
         names = clean(", ".join(missing[:_SHOWN]), 100)

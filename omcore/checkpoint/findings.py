@@ -217,7 +217,7 @@ class _Examination:
                 group=stat.group,
                 uids=tuple(map(int, status.get("Uid", "").split())),
                 gid=int((status.get("Gid", "").split() or ["0"])[0]),
-                tracer=_name(tracer) if tracer else "",
+                tracer=_name(tracer) if tracer and not _is_shim(tracer) else "",
                 seccomp=status.get("Seccomp", "0") != "0" or (found.rootless and process_state.thread_filters(pid)),
                 parent=stat.ppid,
             )
@@ -319,6 +319,12 @@ def _status(pid: int) -> dict[str, str]:
         return procfs.status(pid)
     except OSError:
         return {}
+
+
+def _is_shim(pid: int) -> bool:
+    """Whether this is the PID 1 of a pod, which hands the job over to CRIU."""
+    status = _status(pid)
+    return status.get("Name") == "omview-pod" and status.get("NSpid", "").split()[1:][-1:] == ["1"]
 
 
 def _controls_jobs(status: dict[str, str]) -> bool:

@@ -21,13 +21,16 @@ from omcore.checkpoint.compatibility import FATAL_KERNEL, compare, cpu_checks, c
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
 from omcore.checkpoint.job_facts import Findings, OpenFile
+from omcore.checkpoint.obstacles import ON_REQUEST
 from omcore.checkpoint.priorities import Asked
+from omcore.checkpoint.processors import ProcessorUse
 from omcore.checkpoint.table import row_of
 from omcore.linux import io_uring
 from omcore.linux.memory import ARCSTATS, available_bytes
 from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
+from omcore.processor.history import history_of
 from omcore.shim.caches.network_mounts import refresh
 from omcore.shim.scratch.files import RUN, place_of
 from omcore.text import clean
@@ -44,8 +47,8 @@ _SHOWN = 6
 _ADDRESS_HINT = "It can move when that is closed; started with omview run --net own it takes its address along."
 _PORT_HINT = "End what listens there, or choose another node; or start the job with --net none."
 _PRIVATE = ("/proc/", "/sys/", "/dev/")  # each pod has its own
-_MACHINE_BYTES = 8000  # of `Needs.machine`, and what else is not in lists
-_OF_MACHINES = ("cpu", "kernel_older", *FATAL_KERNEL)
+_MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
+_OF_MACHINES = ("cpu", "cpu_differs", "cpu_one_way", ON_REQUEST, "kernel_older", *FATAL_KERNEL)
 _SHIP = "Take it along: omview migrate --files ship. Or install the same version here."
 
 
@@ -81,6 +84,7 @@ class Needs(msgspec.Struct, frozen=True):
     run_files: int = 0  # how many it has in its pod's own /run
     rings: tuple[int, ...] = ()  # the layout of its io_uring, if it has one
     databases: tuple[str, ...] = ()  # of SQLite: one for each place like /tmp, and one for all other places
+    processor: ProcessorUse = ProcessorUse()
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -177,6 +181,7 @@ def check_needs(
     machine: Machine | None = None,
     program: Criu | None = None,
     files: bool = True,
+    lazy: bool = False,
 ) -> tuple[Check, ...]:
     """Compare with this machine; blocking, about 10 us a file. No checks at all means: nothing is missing.
 
@@ -187,7 +192,7 @@ def check_needs(
     raises for what `needs` holds.
     """
     return (
-        *_machine(needs, criu, machine, program),
+        *_machine(needs, criu, machine, program, lazy),
         *_users(needs),
         *_room(needs, mem_free_bytes, image_dir),
         *_directories(needs, root),
@@ -256,13 +261,15 @@ def same_file(file: NeededFile, root: str = "") -> bool:
     return s is not None and s.st_ino == file.inode and s.st_mtime_ns >= file.mtime_ns
 
 
-def _machine(needs: Needs, criu: tuple[int, ...], machine: Machine | None, program: Criu | None) -> Iterator[Check]:
+def _machine(
+    needs: Needs, criu: tuple[int, ...], machine: Machine | None, program: Criu | None, lazy: bool
+) -> Iterator[Check]:
     yield from versions(needs.arch, needs.criu, os.uname().machine, criu)
     if machine is None or needs.machine is None:
         return
-    seen = [check for check in compare(needs.machine, machine) if check.code in _OF_MACHINES]
+    seen = [check for check in compare(needs.machine, machine, needs.processor, lazy) if check.code in _OF_MACHINES]
     yield from seen
-    if any(check.code == "cpu" for check in seen):
+    if any(check.code == "cpu" for check in seen) or (machine.processor and history_of(needs.processor.history)):
         return
     same = needs.machine.cpuinfo == machine.cpuinfo
     yield from cpu_checks(needs.machine, machine, "" if same else criu_says(program, needs.machine.cpuinfo))

@@ -9,6 +9,8 @@ from omcore.types import Check, Movable
 
 STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED, Movable.LOSS)
 """Jobs that balancing leaves where they are."""
+ON_REQUEST = "cpu_lacks"
+"""The code of a note which only a person may pass over."""
 
 
 def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False) -> Check | None:
@@ -20,4 +22,4 @@ def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked
     checks = tuple(checks)
     waived = UNKNOWN if allow_unknown and not unasked else None
     fatal = next((check for check in checks if check.fatal and check.code != waived), None)
-    return fatal or next((check for check in checks if unasked and check.loss), None)
+    return fatal or next((check for check in checks if unasked and (check.loss or check.code == ON_REQUEST)), None)

@@ -19,7 +19,7 @@ from omcore.shim.caches.network_mounts import NetworkMounts
 _SHELL = re.compile(r"(a|da|ba|z|m?k|t?c|fi)?sh[\d.]*|busybox")
 _INTERPRETER = re.compile(r"(python|pypy|perl|ruby|[gmn]?awk|R|node|nodejs|julia|lua|luajit|php|octave(-cli)?)[\d.]*t?")
 _REDIRECTION = re.compile(r"(?:>>|\btee\s+(?:-a|--append)\s)\s*([^\0\s;&|()<>]{1,4096})")
-_ARGUMENT = r"(?P<file>(?:[^,()\n\0]|\((?:[^()\0]|\([^()\0]{0,200}\)){0,200}+\)){1,200}+)"
+_ARGUMENT = r"(?P<file>(?>[^,()\n\0]|\((?>[^()\0]|\([^()\0]{0,200}\)){0,200}+\)){1,200}+)"
 _APPEND_MODE = r"""(?:mode\s?[=:]\s?)?["']a[bt+]{0,2}["']"""
 _CALLS = (
     rf"(?:open|openSync|file)\(\s*+{_ARGUMENT},\s*+{_APPEND_MODE}",
@@ -33,7 +33,9 @@ _CALLS = (
 """How other languages append.  A bare `>>` is a shift in most of them."""
 _LITERAL = re.compile(r"""(["'])([^"']+)\1""")
 _SCRIPT_NAME = re.compile(r"(?<![\w./-])(?:[\w./-]{1,200}\.(?:sh|bash|py|pl|rb|awk|R|js|jl)\b|\./[\w./-]{1,200})")
-_IMPORT = re.compile(r"(?:\bfrom[ \t]{1,40}([\w.]{1,200})[ \t]{1,40}|\b)import\b[ \t]*+(\([^()]*+|[\w., \t]*+)")
+_IMPORT = re.compile(
+    r"(?:\bfrom[ \t]{1,40}([\w.]{1,200})[ \t]{1,40}|\b)import\b[ \t]*+(\((?>[^()#]++|#.*+)*+|[\w., \t]*+)"
+)
 _SCRIPT_BYTES, _FIRST_WORDS, _MOST_SCRIPTS, _MOST_PATHS = 1 << 18, 6, 32, 5000
 UNNAMED = "a file"
 
@@ -78,7 +80,7 @@ def _opened(text: str) -> Iterator[str]:
 
 
 def _started_in(pid: int) -> list[str]:
-    return [word[4:] for word in os.fsdecode(procfs.read(pid, "environ")).split("\0") if word.startswith("PWD=/")]
+    return [path] if (path := procfs.environment(pid).get("PWD", "")).startswith("/") else []
 
 
 def _texts(root: str, line: str, places: tuple[str, ...], shell: bool) -> Iterator[tuple[str, bool]]:

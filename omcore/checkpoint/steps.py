@@ -12,7 +12,8 @@ from omcore.checkpoint.findings import examine
 from omcore.checkpoint.job_facts import Findings
 from omcore.checkpoint.needs import Needs, check_needs, image_room, needs_of
 from omcore.checkpoint.preflight import judge
-from omcore.types import Check, Machine, Movable
+from omcore.checkpoint.processors import use_of
+from omcore.types import Check, Machine, Movable, replace
 
 
 class Look(msgspec.Struct, frozen=True):
@@ -27,6 +28,8 @@ class Look(msgspec.Struct, frozen=True):
     spaces: dict[str, str] = {}  # of process 1, which not everybody may read
     part: bool = False  # it is to leave its job alone
     glance: bool = False  # no move depends on the answer
+    history: str = ""  # of its processors
+    mixed: bool = False  # the cluster has several kinds of processors
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -49,6 +52,7 @@ class Compare(msgspec.Struct, frozen=True):
     machine: Machine | None
     program: Criu | None
     files: bool
+    lazy: bool = False
 
 
 def look(question: Look) -> Seen:
@@ -61,7 +65,8 @@ def look(question: Look) -> Seen:
 def judged(findings: Findings, question: Look) -> Seen:
     """Judge the findings about a tree, and check that this node has room for its image."""
     movable, checks = judge(findings, question.tcp)
-    needs = needs_of(findings, question.criu, question.machine)
+    use = use_of(question.history, findings.tasks if question.mixed and not question.glance else [])
+    needs = replace(needs_of(findings, question.criu, question.machine), processor=use)
     room = tuple(image_room(findings.rss_bytes, question.images))
     if room:
         movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
@@ -78,4 +83,5 @@ def compare(question: Compare) -> tuple[Check, ...]:
         machine=question.machine,
         program=question.program,
         files=question.files,
+        lazy=question.lazy,
     )

@@ -41,6 +41,7 @@ from omcore.migration.reachability import Reachability
 from omcore.migration.resolve import Resolver
 from omcore.migration.scratch_home import ScratchHome
 from omcore.migration.stopped_copies import StoppedCopies
+from omcore.migration.stranded import StrandedJobs
 from omcore.migration.takeover import Takeovers
 from omcore.parts import leaver
 from omcore.parts.home import Parts
@@ -53,6 +54,7 @@ from omcore.protocol.messages import (
     Owner,
     PieceOut,
     Progressed,
+    Stranded,
     StreamOut,
 )
 from omcore.recovery.orders import Orders
@@ -106,6 +108,7 @@ class JobManager:
         self.examining = Preflight(jobs, reachability)
         self.shipping = FileTransfer(jobs, self.examining)
         self.moving = Migrator(jobs, self.job_settings, self.home_files, reachability)
+        self._stranded = StrandedJobs(jobs, self.moving)
         self.parking = ParkedImages(jobs)
         self.scratch_home = ScratchHome(jobs)
         self.deciding = Resolver(jobs, self.moving, self.parking)
@@ -214,6 +217,7 @@ class JobManager:
         self.part_runner.tick(now)
         self.job_settings.tick(now, resting)
         self.networks.tick()
+        self._stranded.tick(now)
         self.examining.tick(now)
         self.recovery.tick(now)
         self.jobs.pod_fork_server.reap()
@@ -271,6 +275,9 @@ class JobManager:
                     held.message(sender, message)
                     if held.empty:
                         self.held.pop(held.id, None)
+        elif isinstance(message, Stranded):
+            if home is not None:
+                self._stranded.heard(home, sender, message)
         elif isinstance(message, FROM_OWNER):
             if home is not None:
                 self._to_home(home, sender, message)

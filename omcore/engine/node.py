@@ -37,6 +37,7 @@ from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
 from omcore.monitor.metrics import MetricsServer
 from omcore.paths import RUNTIME_MODE, Paths, claim_images, make_images, make_private, make_public
+from omcore.processor.cpuid import this_kind
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import PROTO
 from omcore.protocol.messages import PEER
@@ -466,4 +467,5 @@ def own_info(
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
         knows=KNOWS_PROOF,
+        processor=str(this_kind() or ""),
     )

@@ -185,7 +185,8 @@ class JobContext:
     async def machine(self) -> Machine:
         """What this machine is, as far as moves depend on it; the first time it takes a tenth of a second."""
         if self._machine is None:
-            self._machine = asyncio.create_task(asyncio.to_thread(this_machine, self._criu))
+            processor = self.context.info.processor
+            self._machine = asyncio.create_task(asyncio.to_thread(this_machine, self._criu, processor))
         return await asyncio.shield(self._machine)
 
     def room(self) -> int:

@@ -22,6 +22,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
 from omcore.jobs.network_options import Ties, ties_for
 from omcore.jobs.ownership import account_for, check_request, keep_cgroups
+from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
@@ -86,6 +87,7 @@ class JobStarter:
         spec = replace(spec, net=f"own={ties.address}" if ties.address else ties.net)
         wishes = self._settings.wishes(spec.wishes)
         owner = self._place(spec.on, spec.mem_bytes, wishes)
+        spec = replace(spec, processor=mode_for(self._context, spec, owner))
         if owner == self._context.me and self._context.settings.drain:
             name = self._context.info.name
             raise Refused(

@@ -31,6 +31,11 @@ def read(of: int | str, name: str) -> bytes:
         os.close(fd)
 
 
+def environment(of: int | str) -> dict[str, str]:
+    """The variables with which a process has started its program."""
+    return dict(item.partition("=")[::2] for item in os.fsdecode(read(of, "environ")).split("\0") if item)
+
+
 # -- stat
 
 

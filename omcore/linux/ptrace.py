@@ -11,14 +11,15 @@ import ctypes
 import os
 import struct
 
-CONT, _SINGLESTEP, _DETACH, _SYSCALL = 7, 9, 17, 24
+_PEEKTEXT, CONT, _SINGLESTEP, _DETACH, _SYSCALL = 1, 7, 9, 17, 24
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
 _GET_RSEQ_CONFIGURATION = 0x420F
-_PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4209, 0x420A, 0x420B
+_GETSIGINFO, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4202, 0x4209, 0x420A, 0x420B
 _GETEVENTMSG, _GETREGSET, _SETREGSET, SEIZE, _INTERRUPT, _LISTEN = 0x4201, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
 _O_FORK, _O_VFORK, _O_CLONE, _O_EXIT = 0x02, 0x04, 0x08, 0x40
 _EVENT_BIRTH, _EVENT_EXIT, _EVENT_STOP = (1, 2, 3), 6, 128
-_NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
+_NT_PRSTATUS, _NT_PRFPREG, _NT_X86_XSTATE, _NT_ARM_SYSTEM_CALL = 1, 2, 0x202, 0x404
+_MOST_XSAVE_BYTES = 1 << 16
 _STOPPING = (19, 20, 21, 22)  # SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU
 _SIGINFO, _AT_ONCE, _OF_PROCESS = 128, 64, 1
 _UNTOUCHED = 2**64 - 1
@@ -85,9 +86,10 @@ MACHINES = {
             **{"rt_sigaction": 13, "madvise": 28, "waitid": 247, "userfaultfd": 323, "io_uring_setup": 425},
             **{"mincore": 27, "mlockall": 151, "munlock": 150, "set_tid_address": 218, "set_robust_list": 273},
             **{"mlock2": 325, "pkey_mprotect": 329, "pkey_alloc": 330, "pkey_free": 331, "fcntl": 72, "mseal": 462},
+            "arch_prctl": 158,
         },
         {
-            **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88},
+            **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88, "rbx": 40},
             **{"first": 112, "second": 104, "third": 96, "fourth": 56, "fifth": 72, "sixth": 64},
         },
     ),
@@ -121,28 +123,61 @@ def ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> None:
         raise SeizeError(f"thread {tid} cannot be taken hold of: {os.strerror(number)}")
 
 
+def _read_set(tid: int, which: int, most: int) -> bytes:
+    data = ctypes.create_string_buffer(most)
+    vector = _Iovec(ctypes.addressof(data), most)
+    ptrace(_GETREGSET, tid, which, ctypes.addressof(vector))
+    return data.raw[: vector.size]
+
+
+def _write_set(tid: int, which: int, values: bytes) -> None:
+    data = ctypes.create_string_buffer(values, len(values))
+    vector = _Iovec(ctypes.addressof(data), len(values))
+    ptrace(_SETREGSET, tid, which, ctypes.addressof(vector))
+
+
 def registers(tid: int, machine: Machine) -> bytes:
     """Read the registers of a stopped thread; raises SeizeError."""
-    data = ctypes.create_string_buffer(machine.size)
-    vector = _Iovec(ctypes.addressof(data), machine.size)
-    ptrace(_GETREGSET, tid, _NT_PRSTATUS, ctypes.addressof(vector))
-    if vector.size != machine.size:
+    if len(values := _read_set(tid, _NT_PRSTATUS, machine.size)) != machine.size:
         raise SeizeError("it is a program of another kind of processor (32 bits)")
-    return data.raw
+    return values
 
 
 def set_registers(tid: int, values: bytes) -> None:
     """Write the registers of a stopped thread; raises SeizeError."""
-    data = ctypes.create_string_buffer(values, len(values))
-    vector = _Iovec(ctypes.addressof(data), len(values))
-    ptrace(_SETREGSET, tid, _NT_PRSTATUS, ctypes.addressof(vector))
+    _write_set(tid, _NT_PRSTATUS, values)
+
+
+def xsave_area(tid: int) -> bytes:
+    """The floating-point and vector registers of a stopped thread on x86-64; raises SeizeError."""
+    try:
+        return _read_set(tid, _NT_X86_XSTATE, _MOST_XSAVE_BYTES)
+    except SeizeError:  # a processor without xsave has only the first 512 bytes
+        return _read_set(tid, _NT_PRFPREG, _MOST_XSAVE_BYTES)
+
+
+def set_xsave_area(tid: int, values: bytes) -> None:
+    """Write what `xsave_area` reads; raises SeizeError."""
+    _write_set(tid, _NT_X86_XSTATE, values)
 
 
 def no_restart(tid: int) -> None:
     """Keep the kernel from restarting an interrupted call on ARM, where its number is in a separate register set."""
-    data = ctypes.create_string_buffer(struct.pack("<i", -1), 4)
-    vector = _Iovec(ctypes.addressof(data), 4)
-    ptrace(_SETREGSET, tid, _NT_ARM_SYSTEM_CALL, ctypes.addressof(vector))
+    _write_set(tid, _NT_ARM_SYSTEM_CALL, struct.pack("<i", -1))
+
+
+def word(tid: int, address: int) -> bytes:
+    """Eight bytes of a stopped thread's memory; none if they cannot be read."""
+    ctypes.set_errno(0)
+    value = _libc.ptrace(_PEEKTEXT, tid, address, 0)
+    return b"" if ctypes.get_errno() else struct.pack("q", value)
+
+
+def signal_of(tid: int) -> bytes:
+    """The kernel's description of the signal for which a thread has stopped; raises SeizeError."""
+    data = ctypes.create_string_buffer(_SIGINFO)
+    ptrace(_GETSIGINFO, tid, 0, ctypes.addressof(data))
+    return data.raw
 
 
 def mask(tid: int, blocked: int | None = None) -> int:
@@ -193,10 +228,11 @@ def watch(pid: int, births: bool = False) -> None:
     ptrace(SEIZE, pid, 0, _O_EXIT | (_O_FORK | _O_VFORK | _O_CLONE if births else 0))
 
 
-def _message(pid: int) -> int:
-    message = ctypes.c_ulong(0)
-    _libc.ptrace(_GETEVENTMSG, pid, None, ctypes.byref(message))
-    return message.value
+def message(pid: int) -> int:
+    """The number that belongs to the event for which a thread has stopped, such as the ID of its new child."""
+    number = ctypes.c_ulong(0)
+    _libc.ptrace(_GETEVENTMSG, pid, None, ctypes.byref(number))
+    return number.value
 
 
 def dying(pid: int, status: int) -> bool:
@@ -204,12 +240,12 @@ def dying(pid: int, status: int) -> bool:
 
     It still holds the processes that it traces then, until `let_on`.
     """
-    return status >> 16 == _EVENT_EXIT and _message(pid) != 0
+    return status >> 16 == _EVENT_EXIT and message(pid) != 0
 
 
 def bearing(pid: int, status: int) -> int:
     """The process that a stopped, watched child has just made, 0 if that is not why it stopped."""
-    return _message(pid) if status >> 16 in _EVENT_BIRTH else 0
+    return message(pid) if status >> 16 in _EVENT_BIRTH else 0
 
 
 def newborn(status: int) -> bool:
@@ -228,7 +264,12 @@ def let_on(pid: int, status: int) -> None:
     if event == _EVENT_STOP and signal in _STOPPING:
         _libc.ptrace(_LISTEN, pid, None, None)
     else:
-        _libc.ptrace(CONT, pid, None, 0 if event else signal)
+        go_on(pid, 0 if event else signal)
+
+
+def go_on(tid: int, signal: int = 0) -> None:
+    """Let a stopped thread run, unless it was killed."""
+    _libc.ptrace(CONT, tid, None, signal)
 
 
 def hold(tid: int) -> None:
@@ -242,9 +283,17 @@ def interrupt(tid: int) -> None:
     ptrace(_INTERRUPT, tid)
 
 
+def set_options(tid: int, options: int) -> None:
+    """Replace the options with which a stopped thread is traced; raises SeizeError."""
+    ptrace(_SETOPTIONS, tid, 0, options)
+
+
 def suspend_filter(tid: int) -> None:
-    """Let a held thread make any call, whatever its filter says, until `release`; raises SeizeError for a user."""
-    ptrace(_SETOPTIONS, tid, 0, _O_SUSPEND_SECCOMP)
+    """Let a held thread make any call, whatever its filter says, until `release` or `set_options`.
+
+    Raises SeizeError for an ordinary user.
+    """
+    set_options(tid, _O_SUSPEND_SECCOMP)
 
 
 def stop_of(tid: int, wait: bool = True) -> int | None:

@@ -154,14 +154,15 @@ def release_process(pid: int, threads: list[int]) -> None:
     if pid in threads:
         ptrace.let_go(pid)
         until = time.monotonic() + _TAKES_S
-        while len(threads) > 1 and _has_signal_to_take(pid) and time.monotonic() < until:
+        while len(threads) > 1 and has_signal_to_take(pid) and time.monotonic() < until:
             time.sleep(_PAUSE_S)
     for thread in threads:
         if thread != pid:
             ptrace.let_go(thread)
 
 
-def _has_signal_to_take(pid: int) -> bool:
+def has_signal_to_take(pid: int) -> bool:
+    """Whether a signal for a process waits for a handler in its main thread."""
     try:
         fields = procfs.status(pid)
     except OSError:

@@ -19,6 +19,7 @@ from omcore.files.missing import Lacking, find_lacking
 from omcore.homenet.requirements import tun_checks
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.ahead import has_room
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -26,6 +27,7 @@ from omcore.jobs.runner.second_look import outline
 from omcore.linux import freezer
 from omcore.migration.reachability import Reachability
 from omcore.pod.pod import Scratch
+from omcore.processor.history import new_history
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
 from omcore.runtime.handlers import Handlers
@@ -138,7 +140,9 @@ class Preflight:
                 ties = self._jobs.records.ties(job)
                 tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
                 before = None if glance else await asyncio.to_thread(outline, pid)
-                looked = await self.look(pid, await self._system_v(held), tcp_fate, owner, glance)
+                counts = await self._system_v(held)
+                history = held.pod.history if held and held.pod else ""
+                looked = await self.look(pid, counts, tcp_fate, owner, glance, history)
                 if held is not None and before is not None:
                     held.second_look.note(before, looked.checks)
             if job in self._jobs.held:
@@ -158,16 +162,19 @@ class Preflight:
         tcp: str = "refuse",
         account: Account | None = None,
         glance: bool = False,
+        history: str = "",
     ) -> Looked:
         """Look at the tree of any process of this machine, as this user: can it move, what does it need elsewhere?"""
-        question = replace(await self.question(pid, system_v, tcp), glance=glance)
+        question = replace(await self.question(pid, system_v, tcp), glance=glance, history=history)
         return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
 
     async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
-        """What is to be asked about the tree of a process."""
+        """What is to be asked about the tree of a process; the history is that of one outside of all jobs."""
         jobs = self._jobs
         version = jobs.criu.version if jobs.criu else ()
-        return Look(pid, tcp, system_v, str(jobs.images), version, await jobs.machine())
+        history = new_history(self._context.info.processor, self._context.config.processor)
+        mixed = len(kinds(self._context)) > 1
+        return Look(pid, tcp, system_v, str(jobs.images), version, await jobs.machine(), history=history, mixed=mixed)
 
     def answered(self, seen: Seen) -> Looked:
         """Add to a look at a process what this node lacks for its move: CRIU, or memory."""
@@ -300,5 +307,5 @@ class Preflight:
         criu = self._jobs.criu
         version = criu.version if criu else ()
         images = str(self._jobs.images)
-        question = Compare(needs, version, self._jobs.room(), images, machine, criu, files)
+        question = Compare(needs, version, self._jobs.room(), images, machine, criu, files, lazy)
         return self._jobs.permissions.as_user(account).call(compare, question)

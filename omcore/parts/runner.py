@@ -22,6 +22,8 @@ from omcore.parts.doors import Doors
 from omcore.parts.leaver import Leaver
 from omcore.pod.part import Departure, inner_pid
 from omcore.pod.pod import Pod
+from omcore.processor.history import history_of
+from omcore.processor.rules import TRACED_JOB
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import (
     AskDeputies,
@@ -59,7 +61,8 @@ class PartRunner:
     async def look(self, job: JobId, pid: int) -> Stood:
         """Return how a process of a job here stands, with all checks; raises UsageError if it has ended."""
         account = self._jobs.records.owner(job)
-        stood = await self._jobs.permissions.as_user(account).do(stand, await self._question(pid))
+        question = await self._question(job, pid)
+        stood = await self._jobs.permissions.as_user(account).do(stand, question)
         if stood.seen is None:
             raise UsageError(f"Process {pid} has ended.")
         checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]
@@ -68,10 +71,13 @@ class PartRunner:
         if self._jobs.records.files(job).home:
             text = "its job works on home's files from another node"
             checks.append(Check(False, True, "home_files", text, "Bring the job home first: omview migrate JOB home"))
+        if (history := history_of(question.history)) and history.lacking(history.last):
+            checks.append(Check(False, True, "traced_job", *TRACED_JOB))
         return replace(stood, checks=tuple(checks))
 
-    async def _question(self, pid: int) -> Look:
-        return replace(await self._preflight.question(pid), part=True)
+    async def _question(self, job: JobId, pid: int) -> Look:
+        pod = self._jobs.running_pod(job)
+        return replace(await self._preflight.question(pid), part=True, history=pod.history if pod else "")
 
     def _pod(self, job: JobId, asker: NodeId) -> Pod:
         """Return the pod in which a job of that home runs; raises Refused."""
@@ -95,7 +101,7 @@ class PartRunner:
     async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
         stood = await self.look(order.job, pid)
-        standing, question = stood.standing, await self._question(pid)
+        standing, question = stood.standing, await self._question(order.job, pid)
         if (check := first_obstacle(stood.checks, order.allow_unknown)) is not None:
             raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
         about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))

@@ -22,6 +22,7 @@ from omcore.pod.events import (
     Continued,
     Ended,
     Gone,
+    MissesInstruction,
     Output,
     OutputEof,
     Piece,
@@ -43,6 +44,7 @@ from omcore.pod.spawn import (
     short_name,
     spawn,
 )
+from omcore.processor.history import history_of
 from omcore.protocol import frames
 from omcore.runtime.cpu_shares import CpuShare
 
@@ -112,6 +114,8 @@ class PodConnection:
         self.fetching = False  # it was restored lazily, and its memory is not all here
         self.copies_ahead = False  # the shim of an older omview does not
         self.has_deputies = False  # a process has left its job
+        self.history = ""  # of the job's processors; the shim of an older omview keeps none
+        self.stranded = False  # see `MissesInstruction`
         self.criu = criu
         self._on_event = on_event
         self._link = _Link(self)
@@ -321,6 +325,10 @@ class PodConnection:
         elif kind == frames.K_STOPPED:
             self.stopped = payload[0]
             self._on_event(Stopped(self.stopped) if self.stopped else Continued())
+        elif kind == frames.K_HISTORY:
+            self._learn_history(payload.decode())
+            if self.stranded:
+                self._on_event(MissesInstruction())
         elif kind == frames.K_WHOLE:
             self.fetching = False
             self._on_event(Whole())
@@ -335,12 +343,17 @@ class PodConnection:
         if waiting and not waiting.done():
             waiting.set_result(answer)
 
+    def _learn_history(self, text: str) -> None:
+        if text != self.history and (history := history_of(text)):
+            self.history, self.stranded = text, bool(history.waits_at)
+
     def _learn(self, state: dict[str, Any]) -> None:
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
         self.copies_ahead = state.get("ahead", False)
         self.has_deputies = state.get("deputies", False)
+        self._learn_history(state.get("processor", ""))
         self.tty = tuple(state["tty"])
         for name, (made, acked, _) in state["streams"].items():
             self.counters.made[name] = made

@@ -60,8 +60,14 @@ class Whole(msgspec.Struct, frozen=True):
     """The memory of a job that was restored lazily is all here."""
 
 
+class MissesInstruction(msgspec.Struct, frozen=True):
+    """A thread waits in front of an instruction that this processor lacks."""
+
+
 class Gone(msgspec.Struct, frozen=True):
     """The shim died or another engine took the connection; not sent after `retire`, `end` or `close`."""
 
 
-PodEvent = Output | OutputEof | Piece | Taken | SignalTaken | Stopped | Continued | Ended | Whole | Gone
+PodEvent = (
+    Output | OutputEof | Piece | Taken | SignalTaken | Stopped | Continued | Ended | Whole | MissesInstruction | Gone
+)

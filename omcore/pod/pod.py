@@ -42,6 +42,7 @@ from omcore.errors import (
     CopyDiffers,
     ImageRefused,
     PodError,
+    WrongProcessor,
 )
 from omcore.pod.connection import Counters, PodConnection
 from omcore.pod.events import (
@@ -108,10 +109,10 @@ class Scratch(msgspec.Struct, frozen=True):
 class Pod(PodConnection):
     """The calls that an engine makes to a pod: start, dump, restore, resume."""
 
-    async def start(self, run: RunSpec, first: int = 0) -> int:
+    async def start(self, run: RunSpec, first: int = 0, history: str = "") -> int:
         """Start the job's root; returns its PID here.  Raises PodError with the reason in words.
 
-        `first`: the number that it gets inside; 0: the next one.
+        `first`: the number that it gets inside; 0: the next one.  `history`: see `omcore.processor.history`.
         """
         if not run.command:
             raise PodError("there is no command to run")
@@ -131,6 +132,7 @@ class Pod(PodConnection):
                 "umask": run.umask,
                 "limits": run.limits,
                 "first": first,
+                "processor": history,
                 "ignored": run.ignored,
                 "blocked": run.blocked,
                 "settings": run.settings,
@@ -266,11 +268,14 @@ class Pod(PodConnection):
         """
         return await self._restore(images, timeout, verify=verify, last_copy=last_copy)
 
-    async def rehearse(self, images: Path, timeout: float) -> None:
-        """Restore a copy only to compare it; the pod is empty afterwards.  Raises CheckpointFailed."""
-        await self._restore(images, timeout, rehearsal=True)
+    async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
+        """Restore a copy only to compare it; the pod is empty afterwards.  Raises CheckpointFailed.
 
-    async def _restore(self, images: Path, timeout: float, **proof: bool) -> float:
+        `destination`: the kind of processor that the copy must fit.
+        """
+        await self._restore(images, timeout, rehearsal=True, destination=destination)
+
+    async def _restore(self, images: Path, timeout: float, **proof: bool | str) -> float:
         try:
             stdio = await asyncio.to_thread(read_stdio, images)  # another node wrote it: it may be big
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -358,6 +363,8 @@ def _start_error(answer: dict[str, Any]) -> PodError:
 def _checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
     if answer.get("doctored"):
         return ImageRefused(answer["text"], answer["hint"])
+    if answer.get("unfit"):
+        return WrongProcessor(clean(answer["text"], 360), answer["hint"])
     if answer.get("differs"):
         hint = IN_A_MOMENT if answer["momentary"] else "Leave it where it is, or try again when it no longer has that."
         return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint)

@@ -59,6 +59,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     account: Account | None = None  # whose it is, where that is not the engine's own user
     helper: Helper | None = None  # who makes it then
     tap: TapSpec | None = None  # its own network leads to its home
+    processor: str = ""  # this node's, see `omcore.processor.kind`
 
 
 @contextlib.contextmanager
@@ -190,6 +191,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "kept": [prefix_of(spec.criu)] if spec.criu else [],
             "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
             "home": root_of(spec.home, spec.criu, *spec.call_back) if spec.home else {},
+            "processor": spec.processor,
             "lock": -1,
             "maps": [],
         }

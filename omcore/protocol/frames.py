@@ -50,6 +50,7 @@ K_STOPPED = 22  # one byte: the signal; 0: goes on
 K_ENDED = 23  # packed {"status", "totals", "lost"}
 K_WHOLE = 24  # no payload: all pages of a lazy restore are here
 K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
+K_HISTORY = 26  # the text of `omcore.processor.history`, when a wait for an instruction begins or ends
 
 IMAGES_FD = 20
 """Descriptor of the images directory in criu."""

@@ -14,6 +14,7 @@ from omcore.file_server import deferred
 from omcore.language.node_names import usable_name
 from omcore.language.node_settings import checked as settings_within
 from omcore.linux.firewall import FIREWALLS, PORTS, firewall_here, opening
+from omcore.processor.kind import kind_of
 from omcore.protocol.codec import FIRST_KINDS, PROTO, from_json, to_json, understands
 from omcore.protocol.messages import PEER, Hello
 from omcore.text import clean
@@ -76,6 +77,7 @@ def checked(info: NodeInfo) -> NodeInfo:
         ports=info.ports if PORTS.fullmatch(info.ports) else "",  # both become part of a command
         firewall=info.firewall if info.firewall in FIREWALLS else "",
         knows=info.knows,
+        processor=str(kind_of(info.processor) or ""),
     )
 
 

@@ -34,6 +34,7 @@ from omcore.balance import (
 from omcore.checkpoint.obstacles import STAYS
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState
+from omcore.jobs import processors
 from omcore.jobs.guests import guests_most
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
@@ -209,6 +210,7 @@ class Balancing:
         found: list[Candidate] = []
         weighs, speed = self._settings.balances and self._context.sample.load > 1, self._balancer.config.bandwidth
         resting = () if self._settings.balances else jobs.measuring.resting  # else only their load is wanted
+        kinds = processors.kinds(self._context) if self._settings.balances else {}
         for job, held in jobs.held.items():
             if job in resting and jobs.settings.of(job).hint != "cpu":
                 continue
@@ -231,6 +233,7 @@ class Balancing:
                     moved_s=None if record.epoch.number < 2 else now - since,
                     allowed=known.allowed,
                     forbidden=known.forbidden,
+                    unfit=processors.closed_to(held.pod.history if held.pod else "", kinds),
                     moves_left=known.moves_left,
                     priority=known.priority,
                     near_files=known.hint == "io",

@@ -73,7 +73,7 @@ class Machines:
                 if source == dest:
                     continue
                 checks = list(compare(machine, known[dest]))
-                if not any(check.code == "cpu" for check in checks):
+                if not (_described(machine, known[dest]) or any(check.code == "cpu" for check in checks)):
                     checks += cpu_checks(machine, known[dest], found.get(machine.cpuinfo, ""))
                 if checks:
                     cells.append(MatrixCell(source, dest, tuple(checks)))
@@ -81,8 +81,8 @@ class Machines:
 
     async def _check(self, number: int, known: dict[int, Machine], gate: asyncio.Semaphore) -> dict[bytes, str]:
         """What CRIU of this node has against the CPUs of the others."""
-        own = known[number].cpuinfo
-        cpus = tuple(sorted({machine.cpuinfo for machine in known.values()} - {own, b""}))[:MOST_CPUS]
+        others = {machine.cpuinfo for machine in known.values() if not _described(machine, known[number])}
+        cpus = tuple(sorted(others - {known[number].cpuinfo, b""}))[:MOST_CPUS]
         if not cpus:
             return {}
         async with gate:
@@ -99,3 +99,8 @@ class Machines:
         if isinstance(told, OmError):
             return MatrixNode(number, name, error=told.text, shared=tuple((path, None) for path in paths))
         return MatrixNode(number, name, told.machine, shared=tuple(zip_longest(paths, told.shared[: len(paths)])))
+
+
+def _described(source: Machine, dest: Machine) -> bool:
+    """Whether both have told their kind of processor, so that CRIU need not be asked."""
+    return bool(source.processor and dest.processor)

@@ -17,13 +17,16 @@ import os
 import termios
 import time
 
-from omcore.linux import ptrace
+from omcore.linux import procfs, ptrace
+from omcore.processor.history import History, history_of
+from omcore.processor.rules import TRACED_JOB, Unfit
 from omcore.shim import exec, network, part, processes, tap
 from omcore.shim.ahead import memory
 from omcore.shim.caches import image as network_paths
 from omcore.shim.caches import used
 from omcore.shim.caches.network_mounts import NetworkMounts, refresh
-from omcore.shim.carried import listings, socket_names
+from omcore.shim.carried import listings, socket_names, stops
+from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory import criu_calls
 from omcore.shim.dump import Dumping
 from omcore.shim.job import KDAT, CriuRun, Refused
@@ -37,6 +40,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+_AT_A_TIME = 256  # wait statuses; a traced job can make them without end
 _NEEDED = {
     "start": "empty",
     "system_v": "running",
@@ -60,6 +64,9 @@ _NEEDED = {
 class Copy(Dumping, Restoring):
     """The job of a pod, and the calls that an engine may make."""
 
+    senders: frozenset[int] = frozenset()  # the forks that send parts off
+    unreaped = False  # `reap` has made way for other work
+
     def call(self, call: dict[str, Any]) -> None:
         """Do what an engine asks, or say why not; a dump and a restore are answered when criu has ended."""
         try:
@@ -69,11 +76,16 @@ class Copy(Dumping, Restoring):
             getattr(self, "_" + operation)(call)
         except Refused as refusal:
             self._answer(call, ok=False, text=refusal.text, hint=refusal.hint, log="")
+        except Unfit as unfit:
+            self._unfit(call, unfit)
         except OSError as error:
             subject = f" {error.filename}" if error.filename else ""
             self._answer(call, ok=False, text=f"{error.strerror}{subject}", hint="", log="")
         except termios.error as error:
             self._answer(call, ok=False, text=f"terminal: {error}", hint="", log="")
+
+    def _unfit(self, call: dict[str, Any], unfit: Unfit) -> None:
+        self._answer(call, ok=False, text=unfit.text, hint=unfit.hint, log="", unfit=True)
 
     def _start(self, call: dict[str, Any]) -> None:
         run = call["run"]
@@ -86,7 +98,10 @@ class Copy(Dumping, Restoring):
             relay.pty.apply(run["term"])
         if run["first"]:
             processes.count_from(run["first"] - 1)
-        pid, number, step, subject = exec.start_job(run, relay, self.hardening)
+        if self.kind:
+            self.tracer.begin(history_of(run.get("processor", "")) or History(self.kind))
+        trace = self.tracer.take_first if self.tracer.wanted else None
+        pid, number, step, subject = exec.start_job(run, relay, self.hardening, trace)
         relay.close_job_ends()
         if not pid:
             relay.close()
@@ -134,13 +149,37 @@ class Copy(Dumping, Restoring):
             raise Refused("its memory is still arriving here", "Try again in a moment.")
         if self.hardening.home:
             raise Refused("it works on its home's files", "Move all of the job.")
+        if self.tracer.catches:
+            raise Refused(*TRACED_JOB)
         self._fetch_kdat()
         self._watch_directories()
-        part.send_off(call["root"], self.pages.stream(), self.host, self.hardening, self.usual, self.watch.copy())
+        line = self.pages.stream()
+        try:
+            self._pause_tracer()
+        except Refused:
+            os.close(line)
+            raise
+        watch, history = self.watch.copy(), self.history()
+        self.senders |= {part.send_off(call["root"], line, self.host, self.hardening, self.usual, watch, history)}
         self._answer(call, ok=True)
 
+    def _pause_tracer(self) -> None:
+        """Let the sender of a part trace it; `reap` ends the pause."""
+        if self.tracer.traced:
+            self._hold_traced(waits := Waits(processes.pids(), self._clock()))
+            stops.all_wait_on(self.tracer.threads, waits)
+            try:
+                self.tracer.pause()
+            except ptrace.SeizeError as error:
+                self.tracer.release()
+                raise Refused(str(error), "Move all of the job.") from error
+
     def _deputies(self, call: dict[str, Any]) -> None:
-        self._answer(call, ok=True, states="".join(map(part.deputy_state, call["pids"])))
+        self._answer(
+            call,
+            ok=True,
+            states="".join(part.deputy_state(self.tracer.as_untraced(procfs.stats([pid]))) for pid in call["pids"]),
+        )
 
     def _merge(self, call: dict[str, Any]) -> None:
         """Put the scratch files of a part that has ended where this job sees them."""
@@ -186,14 +225,18 @@ class Copy(Dumping, Restoring):
             self._kill_all()
 
     def reap(self) -> None:
-        """Take note of every child that ended, stopped or goes on."""
-        while True:
-            try:
-                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
+        self.unreaped = False
+        for _ in range(_AT_A_TIME):
+            try:  # a tracer that asked for continued processes would take that news from their parents
+                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | (0 if self.tracer.traced else os.WCONTINUED))
             except ChildProcessError:
                 break
             if pid == 0:
                 break
+            if self.tracer.traced and self.tracer.hears(pid, status):
+                if pid == self.root and ptrace.newborn(status):
+                    self.stopped = (self.stopped or self.tracer.stopped[pid]) if pid in self.tracer.stopped else 0
+                continue
             if self.phase in ("running", "dumping") and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
                 continue  # we had given up waiting for it to stop
             if self.criu and self.phase == "restoring" and os.WIFSTOPPED(status):
@@ -206,8 +249,14 @@ class Copy(Dumping, Restoring):
                     self._pages_done(status)
             elif pid == self.root:
                 self._root_changed(status)
+            elif pid in self.senders and not os.WIFSTOPPED(status) and not os.WIFCONTINUED(status):
+                self.senders -= {pid}
+                if self.tracer.wanted and self.phase == "running" and not self.senders:
+                    self.tracer.take_rest()
             elif self.hold.threads and not os.WIFSTOPPED(status) and not os.WIFCONTINUED(status):
                 os._exit(3)  # a part of a stopped copy was killed: as with its root
+        else:
+            self.unreaped = True
         if self.phase == "ended" and self.relay and self.relay.pty:
             self.relay.pty.close_slave()
 
@@ -250,6 +299,9 @@ class Copy(Dumping, Restoring):
                 self._dumped(work, failed, took, killed=os.WIFSIGNALED(status))
             else:
                 self._restored(work, failed, took)
+        except Unfit as unfit:
+            self._clear()
+            self._unfit(work.call, unfit)
         except (OSError, ValueError, KeyError, TypeError, termios.error) as error:
             if self.phase != "restoring":
                 raise

@@ -21,6 +21,7 @@ from omcore.shim.carried import (
     loopback,
     rings,
     round_trips,
+    stop_reports,
     stops,
     tcp,
     tcp_windows,
@@ -73,7 +74,9 @@ class Dumping(JobCopy):
         if _is_move(call):
             self._watch_directories()
             self.watch.work(FINISH_S)
-        found = part.tasks_without_senders()
+        if call["lazy"] and self.tracer.wanted:
+            raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
+        found = self.tracer.as_untraced(part.tasks_without_senders())
         if left := processes.strays(found, self.root):
             names = ", ".join(f"{task.pid} ({task.name})" for task in left[:3])
             raise Refused(
@@ -113,12 +116,14 @@ class Dumping(JobCopy):
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
         connected = call["tcp"] == "keep"
-        self.stood = not call["lazy"] and (
-            terminals or ringed or connected or leased or waits.endangered(pids) or stops.parent_listens(found)
-        )
-        if self.stood:
-            stops.stand_still()
-            waits.confirm()
+        delicate = terminals or ringed or connected or leased or self.tracer.wanted
+        self.stood = not call["lazy"] and (delicate or waits.endangered(pids) or stops.parent_listens(found))
+        try:
+            if self.stood:
+                self._stand_still(waits)
+        except Refused:
+            os.close(images)
+            raise
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
@@ -143,6 +148,16 @@ class Dumping(JobCopy):
         self.criu.saved, self.criu.skipping = {"tasks": len(found)}, skipping
         self.phase = "dumping"
         faults.point("source.dump.start")
+
+    def _stand_still(self, waits: interrupted_calls.Waits) -> None:
+        if self.tracer.traced:
+            self._hold_traced(waits)
+            self.tracer.hand_over()
+            stops.stand_still()  # debuggers, which were not traced
+            stop_reports.make_plain(self.carried.asleep)
+        else:
+            stops.stand_still()
+            waits.confirm()
 
     def _take_out_rings(self) -> None:
         try:
@@ -217,9 +232,11 @@ class Dumping(JobCopy):
         if self.watch.mounts or not moves:
             network_paths.save(work.images, living, self.watch.changed() if moves else [], same_files=moves)
         ahead = work.skipping.runs(work.images) if work.skipping else b""
+        # An older pod would leave these out.
+        versions = {1: True, 2: self.rings.save(), 3: ahead, 4: relay.channels.open, 5: self.tracer.catches}
         own = {
-            # An older pod would leave these out.
-            "version": 4 if relay.channels.open else 3 if ahead else 2 if self.rings.save() else 1,
+            "version": max(version for version, needed in versions.items() if needed),
+            "processor": self.history(),
             "ahead": ahead,
             "rings": self.rings.save(),
             "loopback": loopback.save(found, self.borrowed) if work.call["tcp"] == "inner" else [],

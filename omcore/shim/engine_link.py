@@ -11,6 +11,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from omcore.processor.history import History
+
 
 class Link:
     """One connected engine.  At most one data frame and a few control frames wait for the socket."""
@@ -25,6 +27,7 @@ class Link:
         self._told_stop = 0
         self._told_wanted = (0, 0)
         self._told_end = False
+        self._told_waits_at = 0
 
     def read(self) -> bytes:
         """What the engine sent; b"" at its end, raises BlockingIOError when there is nothing."""
@@ -48,6 +51,12 @@ class Link:
     def tell_whole(self) -> None:
         """Queue the news that the job's memory is all here."""
         self._waiting += frames.frame(frames.K_WHOLE)
+
+    def tell_history(self, history: History | None) -> None:
+        """Queue the news that the job waits for an instruction, or no longer does."""
+        if self.ready and history and history.waits_at != self._told_waits_at and len(self._waiting) < frames.WINDOW:
+            self._told_waits_at = history.waits_at
+            self._waiting += frames.frame(frames.K_HISTORY, str(history).encode())
 
     def queue_piece(self, piece: bytes) -> None:
         """Queue a piece for `omview run`; while the engine does not read, it is dropped, and repeated later."""

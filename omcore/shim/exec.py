@@ -28,25 +28,38 @@ _SIGPIPE, _SIGXFSZ = 13, 25
 _ENOEXEC, _EINVAL = 8, 22
 
 
-def start_job(run: dict[str, Any], relay: Relay, hardening: Hardening) -> tuple[int, int, str, str]:
-    """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind."""
+def start_job(
+    run: dict[str, Any], relay: Relay, hardening: Hardening, trace: Callable[[int], None] | None = None
+) -> tuple[int, int, str, str]:
+    """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind.
+
+    `trace` gets the new process before its exec().
+    """
     descriptors = run.get("descriptors", [])
     for one in descriptors:
         if one["kind"] in ("in", "out"):
             relay.channels.add(one["number"], one["kind"])
     ours, theirs = os.pipe2(os.O_CLOEXEC)
+    gate, opener = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
     if pid == 0:
         os.close(ours)
+        os.close(opener)
         step = ["setup", ""]
         try:
+            if trace:
+                os.read(gate, 1)
+            os.close(gate)
             theirs = first_process.apart(theirs, descriptors)
             _become_job(run, relay, hardening, step, theirs)
         except OSError as error:
             os.write(theirs, f"{error.errno}\0{step[0]}\0{step[1]}".encode("utf-8", "surrogateescape"))
         finally:
             os._exit(127)
-    os.close(theirs)
+    if trace:
+        trace(pid)
+    for fd in (theirs, gate, opener):
+        os.close(fd)
     with open(ours, "rb") as file:
         problem = file.read()
     if not problem:

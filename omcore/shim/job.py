@@ -7,6 +7,7 @@ import sys
 import time
 
 from omcore.linux.ptrace import SeizeError
+from omcore.processor.kind import Kind
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.ahead.fill import Store
@@ -23,14 +24,17 @@ from omcore.shim.carried import (
     loopback,
     rings,
     settings,
+    stops,
     tcp,
     waking,
 )
+from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
+from omcore.shim.processor.tracer import Tracer
 from omcore.shim.proof.fingerprint import Fingerprint
 from omcore.shim.scratch.places import Scratch
 from omcore.shim.stdio import Relay
@@ -71,10 +75,12 @@ class CriuRun:
 class JobCopy:
     """One job's processes and what is known of them; `answer` tells the engine how a call went."""
 
-    def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int) -> None:
+    def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
+        self.kind = kind  # of this node's processor
+        self.tracer = Tracer(self.reap)
         self.pages = Pages(pages)
         self.hold = Hold()
-        self.rounds = Rounds()
+        self.rounds = Rounds(self.tracer)
         self.store = Store()
         self.lock = lock
         self.host = host
@@ -111,6 +117,14 @@ class JobCopy:
     def _tell_whole(self) -> None:
         raise NotImplementedError
 
+    def reap(self) -> None:
+        """Take note of every child that ended, stopped or goes on."""
+        raise NotImplementedError
+
+    def history(self) -> str:
+        """The processors that the job has met, as text."""
+        return str(self.tracer.history or "")
+
     def state(self) -> dict[str, Any]:
         """Everything an engine must know to go on with this pod."""
         relay = self.relay
@@ -126,6 +140,7 @@ class JobCopy:
             "began": self.began,
             "fetching": self.pages.fetching,
             "lost": self.pages.lost,
+            "processor": self.history(),
             **counters,
         }
 
@@ -183,7 +198,22 @@ class JobCopy:
     def _wake(self, stopped: list[processes.Task], half: str = "", frozen: bool = False) -> None:
         was = self.carried
         ignored_traps.ignore_again([] if frozen else was.trapless)
-        waking.go_on(stopped, was.asleep, was.owed, was.waits, was.reports, half, frozen)
+        tracer = self.tracer.take_over if self.tracer.wanted else None
+        waking.go_on(stopped, was.asleep, was.owed, was.waits, was.reports, half, frozen, tracer)
+        if tracer:
+            self.tracer.take_rest()
+
+    def _hold_traced(self, waits: Waits) -> None:
+        """Have the tracer hold all of the running job; raises Refused, and then the job runs on."""
+        try:
+            self.tracer.take(processes.pids)
+        except SeizeError as error:
+            stops.all_wait_on(self.tracer.threads, waits)
+            self.tracer.release()
+            raise Refused(str(error), "Try again in a moment.") from error
+        if self.phase != "running":
+            raise Refused("the job has just ended")
+        waits.confirm()
 
     def _clock(self) -> clocks.Clock:
         return clocks.Clock(self.own_time, self.root)

@@ -12,6 +12,7 @@ import sys
 import time
 
 from omcore.linux import syscalls
+from omcore.processor.kind import Kind, kind_of
 from omcore.protocol import frames
 from omcore.shim.copy import Copy
 from omcore.shim.engine_link import Link
@@ -33,8 +34,10 @@ _ENDS_S = 5.0  # that a job has to end by itself, where all ends and no engine l
 class Pod(Copy):
     """The copy of the job and the engine that looks after it."""
 
-    def __init__(self, host: Host, hardening: Hardening, listener: int, pages: int, kdat: str, lock: int) -> None:
-        super().__init__(host, hardening, kdat, pages, lock)
+    def __init__(
+        self, host: Host, hardening: Hardening, listener: int, pages: int, kdat: str, lock: int, kind: Kind | None
+    ) -> None:
+        super().__init__(host, hardening, kdat, pages, lock, kind)
         self.listener = listener
         self.link: Link | None = None
         self.children = syscalls.watch_children()
@@ -52,6 +55,7 @@ class Pod(Copy):
         while True:
             look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
             channels_ms = self._look_at_channels()
+            tracer_ms = self.tracer.tick() if self.phase == "running" else None
             self._push()
             if self.phase == "running":
                 self.store.close()
@@ -60,8 +64,7 @@ class Pod(Copy):
             alone = self.link is None and self.phase == "empty"
             stands = self.phase == "restored" and not self.hold.threads
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
-            if channels_ms is not None:
-                timeout = channels_ms if timeout is None else min(timeout, channels_ms)
+            timeout = min((one for one in (timeout, channels_ms, tracer_ms) if one is not None), default=None)
             if self.phase == "running" and self.watch.busy:
                 timeout = 0
             if self.criu:
@@ -70,6 +73,9 @@ class Pod(Copy):
                 timeout = self._ends_alone_ms()
                 if not timeout:
                     return
+            if self.unreaped:
+                self.reap()
+                timeout, alone, stands = 0, False, False
             ready = self.poll.poll(timeout)
             if alone and not ready:
                 return
@@ -161,6 +167,7 @@ class Pod(Copy):
         self.blocked = False
         if self.link:
             try:
+                self.link.tell_history(self.tracer.history)
                 quiet = self.phase in ("restored", "restoring")
                 self.blocked = self.link.send(self.relay, self.stopped, self.status, quiet, self.pages.lost)
             except OSError:
@@ -271,7 +278,7 @@ def serve(config: dict[str, Any], listener: int, pages: int) -> None:
     try:
         held = lock(config["directory"], config["lock"])
         host, hardening = enter(config)
-        pod = Pod(host, hardening, listener, pages, config["kdat"], held)
+        pod = Pod(host, hardening, listener, pages, config["kdat"], held, kind_of(config.get("processor", "")))
         syscalls.listen(listener)
         syscalls.listen(pages)
         null = os.open("/dev/null", os.O_RDWR)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.linux import procfs, ptrace, syscalls
+from omcore.linux import ptrace, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.linux.seizure import Seizure
 from omcore.linux.thread_hold import ThreadHold
@@ -66,8 +66,10 @@ class Refused(Exception):
         self.log = log
 
 
-def send_off(root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch) -> None:
-    """Let a fork of this process do what an engine asks on `line` for the process `root`; returns in PID 1 only."""
+def send_off(
+    root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch, history: str
+) -> int:
+    """Let a fork of this process do what an engine asks on `line` for the process `root`; returns its PID."""
     child = -1
     try:
         child = os.fork()
@@ -76,11 +78,11 @@ def send_off(root: int, line: int, host: Host, hardening: Hardening, usual: sett
             os.close(line)
             watch.close()
     if child:
-        return
+        return child
     try:
         _keep_only(line, host.root, watch.fd)
         syscalls.set_name(_NAME.encode())
-        Departure(root, line, host, hardening, usual, watch).serve()
+        Departure(root, line, host, hardening, usual, watch, history).serve()
     finally:
         os._exit(0)
 
@@ -98,9 +100,9 @@ def tasks_without_senders() -> list[processes.Task]:
         time.sleep(_PAUSE_S)
 
 
-def deputy_state(pid: int) -> str:
-    """Return the state letter of the deputy with this PID; "X" only where there certainly is none."""
-    deputies = [task for task in procfs.stats([pid]) if task.name == os.path.basename(DEPUTY) and not task.ended]
+def deputy_state(found: list[processes.Task]) -> str:
+    """Return the state letter of the deputy among these processes; "X" only where there certainly is none."""
+    deputies = [task for task in found if task.name == os.path.basename(DEPUTY) and not task.ended]
     return deputies[0].state if deputies else "X"
 
 
@@ -136,8 +138,16 @@ class Departure:
     """One part on its way out."""
 
     def __init__(
-        self, root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch
+        self,
+        root: int,
+        line: int,
+        host: Host,
+        hardening: Hardening,
+        usual: settings.Settings,
+        watch: Watch,
+        history: str,
     ) -> None:
+        self.history = history  # of the job's processors
         self.root = root
         self.watch = watch
         self.usual = usual
@@ -292,7 +302,9 @@ class Departure:
         Scratch([]).save(images, wanted)
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
         relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
-        return self.carried.save(images, found, self.clock, {"last": call["first"], "relay": relay})
+        return self.carried.save(
+            images, found, self.clock, {"last": call["first"], "relay": relay, "processor": self.history}
+        )
 
     # -- the end of it here
 

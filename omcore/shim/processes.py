@@ -18,6 +18,7 @@ SIGSTOP = 19
 MOUNTS_NOTE = "/run/omview/mounts"
 """In a pod of root: the IDs of the mounts that were there before the job."""
 _OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
+_HARMLESS = 1 << 16 | 1 << 17 | 1 << 22 | 1 << 27  # SIGCHLD, SIGCONT, SIGURG, SIGWINCH
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -103,6 +104,12 @@ def own_groups() -> str:
 def catches(pid: int, number: int) -> bool:
     """Whether a process handles a signal itself."""
     return bool(int(procfs.status(pid)["SigCgt"], 16) >> (number - 1) & 1)
+
+
+def ignores(pid: int, number: int) -> bool:
+    """Whether a signal has no effect on a process."""
+    fields = procfs.status(pid)
+    return bool((int(fields["SigIgn"], 16) | _HARMLESS & ~int(fields["SigCgt"], 16)) >> (number - 1) & 1)
 
 
 def notices(pid: int, number: int) -> bool:

@@ -8,6 +8,8 @@ import time
 
 from omcore import faults
 from omcore.linux import ptrace
+from omcore.processor.kind import kind_of
+from omcore.processor.rules import Unfit
 from omcore.protocol.frames import GATE_FD
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
@@ -19,6 +21,7 @@ from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_fil
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
+from omcore.shim.processor.arrival import Arrival
 from omcore.shim.proof import fingerprint, rehearsal
 from omcore.shim.proof.check import Comparison
 from omcore.shim.stdio import Relay
@@ -45,6 +48,8 @@ class Restoring(JobCopy):
                 real, images = images, rehearsal.lay_out(images)
                 os.close(real)
             saved = podimages.read_relay(images)
+            if arrival := self._arrival(call, saved):
+                arrival.check_images(images)
             changed, self.named = network_paths.load(images, same_files=not call.get("last_copy"))
             # Those of a part are dated before its pod: its parent knows them, and need not be told at its end.
             self.watch.note(changed, self.made_at - 2 * SKEW_S if saved.get("outsider") else time.time())
@@ -66,10 +71,10 @@ class Restoring(JobCopy):
             busy = podimages.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
             self.carried.before_restore(images, saved, call.get("last_copy", False))
-        except (ValueError, KeyError, TypeError) as error:
+        except (ValueError, LookupError, TypeError) as error:
             os.close(images)
             raise Refused(f"the relay state is damaged: {error}") from error
-        except OSError:
+        except (OSError, Unfit):
             os.close(images)
             raise
         if self.hardening.own_net:
@@ -89,6 +94,12 @@ class Restoring(JobCopy):
             self.criu.original = fingerprint.read(images)
         except (OSError, ValueError):
             return  # `_restored` meets it again, and can then empty the pod
+
+    def _arrival(self, call: dict[str, Any], saved: dict[str, Any]) -> Arrival | None:
+        kind = kind_of(call.get("destination", "")) or self.kind
+        if kind is None and saved["version"] >= 5:
+            raise Unfit("it must be traced, and the other node cannot tell which processor it has")
+        return Arrival(saved, kind) if kind else None
 
     def _start_restore(self, call: dict[str, Any], saved: dict[str, Any], images: int, relay: Relay | None) -> int:
         """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run.
@@ -201,6 +212,8 @@ class Restoring(JobCopy):
         inner_terminals.hang_up(self.unread)
         if not self._proven(work, comparison, found):
             return
+        if arrival := self._arrival(work.call, saved):
+            self.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
         if rehearsed:
             self._clear()
             self._answer(work.call, ok=True, criu_s=micro(took), told=[])

@@ -36,6 +36,7 @@ from omcore.types.jobs import (
     StoppedView,
 )
 from omcore.types.moves import (
+    BY_PROCESSOR,
     COPY_AHEAD,
     NO_CHOICE,
     PACE,
@@ -84,6 +85,7 @@ from omcore.types.sessions import Connection, SessionEvent, SessionProc, Session
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 
 __all__ = [
+    "BY_PROCESSOR",
     "Account",
     "Actor",
     "AlertView",

@@ -200,3 +200,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     blocked: tuple[int, ...] = ()
     settings: tuple[tuple[str, str], ...] = ()  # priorities and processors, see `omcore.linux.thread_settings`
     descriptors: tuple[Descriptor, ...] = ()
+    processor: str = ""  # "auto", "any", "common" or "own"; "": as the setting says

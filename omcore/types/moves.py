@@ -38,6 +38,10 @@ class CopiedAhead(msgspec.Struct, frozen=True):
     given_up: str = ""  # why the move goes on as a plain one
 
 
+BY_PROCESSOR = "processor"
+"""`MoveView.by` for a job that needed an instruction which its node lacks."""
+
+
 class MoveView(msgspec.Struct, frozen=True):
     """One migration, running or ended."""
 

@@ -205,6 +205,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     ports: str = ""  # that its firewall must let in, e.g. "4632-4664"
     firewall: str = ""  # which one it has, of `omcore.linux.firewall`
     knows: int = 0  # which later questions it answers, see `KNOWS_NEWS`; others would count them as nonsense
+    processor: str = ""  # see `omcore.processor.kind`; "": no x86-64, or an older omview
 
 
 class NodeView(msgspec.Struct, frozen=True):
@@ -249,6 +250,7 @@ class Machine(msgspec.Struct, frozen=True):
     cpuinfo: bytes = b""  # as `criu cpuinfo dump` says it; empty: not known
     page_bytes: int = 0  # of memory; 0: not known
     keeps_clocks: bool = True  # time namespaces: a job's clocks can go on where they stood
+    processor: str = ""  # as in `NodeInfo`
 
 
 class MatrixNode(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from omcore.client import Client
 from omcore.errors import UsageError
 from omcore.protocol.requests import Decisions
 from omcore.text import clean
-from omcore.types import ClusterView, Considered, DecisionView, MoveView, Step, Thought, Weighed, replace
+from omcore.types import BY_PROCESSOR, ClusterView, Considered, DecisionView, MoveView, Step, Thought, Weighed, replace
 from omview import format as fmt
 from omview.cli.connect import first_view, view_with, with_client
 from omview.cli.find import find_job, node_name
@@ -163,6 +163,8 @@ def _ordered(view: ClusterView, move: MoveView) -> str:
     """Return a line about a move that no balancer decided."""
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
     result = f"{RESULTS[move.step]}, {move.error or f'frozen {freeze(move.freeze_s)}'}"
+    if move.by == BY_PROCESSOR and move.step is Step.DONE:
+        result += f". It is not sent to a processor like that of {node_name(view, move.source)} again."
     return clean(f"{_ago(move.started_age_s)}: a move {way} was asked for {asked_by(move)}: {result}", 400)
 
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import textwrap
+
 import click
 
 from omcore.client import Client
+from omcore.processor.kind import Kind, kind_of
+from omcore.processor.rules import difference
 from omcore.types import Check, MatrixNode, MatrixView, Verdict, verdict
 from omview import format as fmt
 from omview.cli.can_move import check_fields
@@ -19,6 +23,9 @@ WORDS = {
     "criu_missing": ("v", "no CRIU there"),
     "criu_old": ("v", "older CRIU there"),
     "cpu": ("c", "its CPU lacks instructions"),
+    "cpu_one_way": ("w", "a much newer processor: there is no way back"),
+    "cpu_lacks": ("f", "fewer instructions there: the balancer needs run --processor any"),
+    "cpu_differs": ("p", "another processor"),
     "kernel_older": ("k", "older kernel there"),
     "system": ("s", "another distribution or C library"),
 }
@@ -145,6 +152,22 @@ def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
         lines.append((start + "".join(parts)).rstrip())
     lines.append("")
     lines += _legend(seen, letters, any(node.machine is None for node in nodes))
+    return lines + _processors(nodes)
+
+
+def _processors(nodes: tuple[MatrixNode, ...]) -> list[str]:
+    """Return a sentence for each further kind of processor, as seen from the first."""
+    kinds: dict[Kind, list[str]] = {}
+    for node in nodes:
+        if node.machine and (kind := kind_of(node.machine.processor)):
+            kinds.setdefault(kind, []).append(node.name)
+    if len(kinds) < 2:
+        return []
+    (first, names), *others = kinds.items()
+    lines = ["", f"Compared with the processor of {names[0]}:"]
+    for kind, (name, *alike) in others:
+        sentence = difference(first, kind, name + (f" (like {len(alike)} more)" if alike else ""))
+        lines += textwrap.wrap(f"{sentence}.", 79, initial_indent="  ", subsequent_indent="    ")
     return lines
 
 

@@ -90,6 +90,12 @@ from omview.terminal.delivery import DIFFERS, Deliveries
     help="Where it finds its files on another node: the same ones must be there (check), they go along (ship), or they "
     "are home's (home).",
 )
+@click.option(
+    "--processor",
+    type=click.Choice(("auto", "any", "common", "own")),
+    help="Where processors differ: you may move it to one with fewer instructions (auto), the balancer may too (any), "
+    "it uses only what all nodes have (common), or it stays with its kind (own).",
+)
 @click.option("--lazy", is_flag=True, help="Resume before all memory has arrived; for large programs.")
 @click.option(
     "--checkpoint",
@@ -118,6 +124,7 @@ def run(
     ports: tuple[str, ...],
     home_ports: tuple[int, ...],
     files: Files,
+    processor: str | None,
     lazy: bool,
     checkpoint: float,
     restart: Restart | None,
@@ -155,6 +162,7 @@ def run(
 
     def with_all(spec: RunSpec) -> RunSpec:
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
+        spec = replace(spec, processor=processor or "")
         return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
 
     if each is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omcore.types import ClusterView, MoveView
+from omcore.types import BY_PROCESSOR, ClusterView, MoveView
 from omview import format as fmt
 from omview.model.cluster import node_name
 from omview.model.decisions import RESULTS, Entry, move_of
@@ -40,4 +40,6 @@ def explaining(move: MoveView, began: float, entries: Sequence[Entry], view: Clu
 
 def asked_by(move: MoveView) -> str:
     """Return who wanted a move: "by a drain"."""
+    if move.by == BY_PROCESSOR:
+        return "because the job needed an instruction that its node lacked"
     return {"you": "by a person", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")

@@ -27,11 +27,26 @@ from omcore.pod.pod import (
     Taken,
 )
 from omcore.pod.spawn import PodForkServer
+from omcore.processor.cpuid import this_kind
+from omcore.processor.features import BITS
+from omcore.processor.history import History
+from omcore.processor.kind import Kind
 from omcore.types import HomeDoor, JobId, RunSpec
 
 CRIU = find_criu()
 PYTHON = os.path.realpath(sys.executable)
 LIMIT_S = 40.0
+HERE = this_kind()
+RICHER = HERE and Kind(HERE.features | BITS["3DNow"], HERE.layout)
+"""This processor with instructions that none has had since 2010."""
+
+
+def traced_history() -> str:
+    """That of a job which is traced here, both for missing instructions and for CPUID."""
+    history = History(RICHER, "common", HERE.features & ~BITS["RDRAND"])
+    history.arrive(HERE)
+    return str(history)
+
 
 WAIT_FOR_SIGNALS = """
 import os, signal, sys
@@ -150,6 +165,8 @@ class Home:
         self.files = Places()
         self.home: HomeDoor | None = None
         self.apart: tuple[str, ...] = ()
+        self.kind = HERE  # that the next pod takes its processor for
+        self.history = traced_history() if os.environ.get("TRACED") else ""
 
     def bring(self, program: str, place: Path) -> Path:
         """From now on each pod has a copy of a program at `place`/tool, from a store of its own; returns its path.
@@ -182,7 +199,7 @@ class Home:
         return PodSpec(
             JobId("0" * 32), directory, CRIU, self.path / "kdat", masks,
             own_net=self.own_net, store=store, files=self.files, home=self.home,
-            apart=self.apart,
+            apart=self.apart, processor=str(self.kind or ""),
         )  # fmt: skip
 
     async def pod(self, on_event: Callable[[PodEvent], None]) -> Pod:
@@ -201,7 +218,7 @@ class Home:
         sink.pod = job.pod
         env = (f"PATH={os.environ['PATH']}", "HOME=/", "TERM=dumb", "PS1=> ", "LC_ALL=C.UTF-8")
         run = RunSpec(tuple(command), cwd="/", env=env, tty=tty, rows=24, cols=80)
-        await job.pod.start(run)
+        await job.pod.start(run, history=self.history)
         return job
 
     async def clean(self) -> None:

@@ -167,7 +167,7 @@ def test_an_append_is_found_in_the_files_that_a_script_names(share, command, mod
         ("import os as system, notes", {"notes.py": ""}),
         ("import os; import pack.other", {"pack/__init__.py": ""}),
         ("from pack import other, \\\n notes", {"pack/notes.py": ""}),
-        ("from pack import (\n other,  # first\n notes as n,\n)", {"pack/notes.py": ""}),
+        ("from pack import (\n other,  # first (old)\n notes as n,\n)", {"pack/notes.py": ""}),
         ("from pack import *", {"pack/__init__.py": "from . import notes", "pack/notes.py": ""}),
         ("import pack.sub.one", {"pack/sub/one.py": "from ..notes import note", "pack/notes.py": ""}),
         ("import pack.one", {"pack/one.py": "import pack.notes", "pack/notes.py": ""}),

@@ -14,6 +14,7 @@ from omcore.errors import OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.messages import Drop
 from omcore.handoff.records import CopyState, End, Epoch, How, Record, first_record
+from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.network_options import Ties, checked, ties_for
@@ -22,6 +23,7 @@ from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
 from omcore.linux import freezer
+from omcore.pod.events import MissesInstruction
 from omcore.pod.pod import (
     Continued,
     Ended,
@@ -96,7 +98,8 @@ class LocalCopy(CopyPods):
         self.beginning = False
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
         try:
-            pid = await pod.start(spec, self._jobs.events.first_number())
+            spec, history = processors.prepared(self._context, spec)
+            pid = await pod.start(spec, self._jobs.events.first_number(), history)
         except PodError:
             await self.forget_pod(record.pod)
             self.machine.record = None
@@ -357,6 +360,8 @@ class LocalCopy(CopyPods):
                 self._context.post(record.authority, PieceOut(self.id, event.data))
             case Taken() | SignalTaken():
                 self.streams.say_owner()
+            case MissesInstruction():
+                self.streams.say_stranded()
             case Stopped():
                 self.streams.stands(event.signum)
             case Continued():

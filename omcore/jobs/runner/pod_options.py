@@ -43,6 +43,7 @@ class PodOptions:
             account=account,
             helper=self._jobs.permissions.helper,
             tap=tap,
+            processor=self._context.info.processor,
         )
 
     async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from omcore.checkpoint.criu import failed_at_network
-from omcore.errors import CheckpointFailed, CopyDiffers, OmError
+from omcore.errors import CheckpointFailed, CopyDiffers, OmError, WrongProcessor
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
@@ -34,8 +34,10 @@ async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[s
         spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
         pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
         held.pod_options.tie_to_owner(pod)
-        await pod.rehearse(records.images(held.id, move), REHEARSAL_S * context.patience())
-    except CopyDiffers:
+        dest = context.cluster.infos.get(held.record.peer) if held.record and held.record.peer else None
+        images = records.images(held.id, move)
+        await pod.rehearse(images, REHEARSAL_S * context.patience(), dest.processor if dest else "")
+    except (CopyDiffers, WrongProcessor):
         raise
     except (OmError, OSError) as error:
         if isinstance(error, CheckpointFailed) and error.log_tail and not failed_at_network(error.log_tail):

@@ -18,6 +18,7 @@ from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     Owner,
     PieceIn,
+    Stranded,
     StreamAck,
     StreamClose,
     StreamIn,
@@ -99,6 +100,12 @@ class RunnerStreams:
         said = Owner(self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
         self._context.post(record.authority, said)
 
+    def say_stranded(self) -> None:
+        """Tell home if the job waits for an instruction that this processor lacks."""
+        record, pod = self._held.record, self._held.pod
+        if record and pod and pod.stranded and pod.phase == "running":
+            self._context.post(record.authority, Stranded(self._held.id, pod.history))
+
     def say_hello(self) -> None:
         """Home must hear where the streams stand, until it has answered: the copy, the engine or the home is new."""
         self._welcome = False
@@ -145,6 +152,7 @@ class RunnerStreams:
 
     def tick(self, now: float) -> None:
         """Once a second: what home did not confirm is said again."""
+        self.say_stranded()
         if not self._welcome:
             self.say_owner(hello=True)
         if self._relay.due(now):

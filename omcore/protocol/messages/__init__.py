@@ -119,6 +119,7 @@ TABLE = (
     Row(16, jobs.Launch, WORK, ORDER, begins=True),
     Row(17, jobs.Launched, WORK, TALK),
     Row(210, jobs.Wished, WORK, JOB),  # taken from the job's home only
+    Row(143, jobs.Stranded, WORK, JOB),  # taken from the job's runner only
     Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
     Row(237, jobs.Network, WORK, TALK),
     Row(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is

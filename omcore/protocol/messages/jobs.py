@@ -82,6 +82,13 @@ class Wished(msgspec.Struct, frozen=True):
     spreads: bool = False  # its processes may leave one by one
 
 
+class Stranded(msgspec.Struct, frozen=True):
+    """From runner to home, once a second: the job waits for an instruction that its processor lacks."""
+
+    job: JobId
+    history: str  # of `omcore.processor.history`
+
+
 class AskNetwork(msgspec.Struct, frozen=True):
     """To the home of a `--net home` job: how does its pod here reach its network?"""
 

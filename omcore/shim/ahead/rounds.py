@@ -11,13 +11,15 @@ import os
 from omcore import faults
 from omcore.linux import syscalls
 from omcore.linux.ptrace import SeizeError
+from omcore.linux.thread_hold import ThreadHold
 from omcore.shim import processes
 from omcore.shim.ahead import line, memory
 from omcore.shim.ahead.watch import Protected, Watch
+from omcore.shim.carried import stops
 from omcore.shim.carried.clocks import Clock
-from omcore.shim.carried.holding import Still
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory import criu_calls, spans
+from omcore.shim.processor.tracer import Tracer
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,7 +29,8 @@ if TYPE_CHECKING:
 class Rounds:
     """The watches of one move.  They end with the worker's line, whoever dies or takes the move back."""
 
-    def __init__(self) -> None:
+    def __init__(self, tracer: Tracer) -> None:
+        self._tracer = tracer
         self.fd = -1
         self.watches: dict[int, Watch] = {}
         self.waits = Waits()  # that the last round interrupted
@@ -70,19 +73,22 @@ class Rounds:
             self.end()
 
     def _round(self, clock: Clock) -> dict[str, Any]:
-        found = processes.tasks()
+        found = self._tracer.as_untraced(processes.tasks())
         if processes.stopped_by_user(found):
             raise SeizeError("one of its processes is stopped")
         wanted = memory.candidates(found, tuple(pid for pid, watch in self.watches.items() if watch.alive()))
         self.waits = Waits((task.pid for task in found), clock, self.waits.lasting())
-        still = Still()
+        hold = self._tracer if self._tracer.traced else ThreadHold()
         try:
-            still.take()
+            hold.take(processes.pids)
             self.waits.confirm()
             faults.point("source.ahead.held")
-            protected = self._protect(list(wanted), set(still.threads.values()))
+            protected = self._protect(list(wanted), set(hold.threads.values()))
         finally:
-            still.leave(self.waits)
+            try:
+                stops.all_wait_on(hold.threads, self.waits)
+            finally:
+                hold.release()
         runs: list[line.Run] = []
         for pid, one in protected.items():
             needed, layout = self.watches[pid].begin_round(one), self.watches[pid].layout

@@ -132,7 +132,7 @@ class Waits:
                 call = seen if seen and seen[1] == call[1] else _restarted(thread, call[1])
             if call is None:
                 return
-            length = _length(thread, *call)
+            length = timeout_of(thread, *call)
             self._calls[thread] = call
             if length is not None:
                 self._ends[thread] = began.of(thread) + length
@@ -183,7 +183,7 @@ class Waits:
         Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.  Not so one
         that expects a signal: even after a good dump it would start the handler, and the copy would never get that.
         """
-        if any(_shows(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
+        if any(fails_after_stop(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
             return True
         return any(
             processes.expects_signal(pid) or (pid not in self._calls and processes.mostly_waits(pid)) for pid in pids
@@ -215,12 +215,12 @@ class Waits:
             if not known or known[1] != arguments:
                 return None
             number = known[0]
-        if not _shows(number, arguments):
+        if not fails_after_stop(number, arguments):
             return None
         same = known is not None and known == (number, arguments)
         if not same or thread not in self._ends or self.clock is None:
             return number, arguments
-        return _shortened(thread, number, arguments, max(0, self._ends[thread] - self.clock.now()))
+        return shortened(thread, number, arguments, max(0, self._ends[thread] - self.clock.now()))
 
     def timed(self, thread: int, number: int, arguments: list[int]) -> bool:
         """Whether it is known when this call of a thread has to end."""
@@ -285,14 +285,14 @@ def _restarted(thread: int, arguments: list[int]) -> Call | None:
     return (_POLL if "poll" in place else _FUTEX if "futex" in place else sleep), arguments
 
 
-def _length(thread: int, number: int, arguments: list[int]) -> int | None:
+def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
     """A call's timeout in nanoseconds; None if it has none, or if a restart needs no correction."""
     if number in _MILLISECONDS:
         wait = arguments[_MILLISECONDS[number]] & _FOREVER
         return wait * _MILLISECOND if wait <= _LONGEST else None
     if (
         number not in _TIMES
-        or not _shows(number, arguments)
+        or not fails_after_stop(number, arguments)
         or not arguments[_TIMES[number]]
         or _tells(number, arguments)
     ):
@@ -317,7 +317,7 @@ def _tells(number: int, arguments: list[int]) -> bool:
     return (number == _NANOSLEEP and first == second) or (number == _CLOCK_NANOSLEEP and third == fourth)
 
 
-def _shows(number: int, arguments: list[int]) -> bool:
+def fails_after_stop(number: int, arguments: list[int]) -> bool:
     """Whether a dump makes this call return EINTR; sleeps until an absolute time restart by themselves."""
     if number == _CLOCK_NANOSLEEP:
         return not arguments[1]
@@ -326,7 +326,7 @@ def _shows(number: int, arguments: list[int]) -> bool:
     return number in _PLAIN or number in _MILLISECONDS or number in _TIMES
 
 
-def _shortened(thread: int, number: int, arguments: list[int], left: int) -> Call:
+def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call:
     """A call that waits for `left` nanoseconds; it counts in ms, as the program's memory must not change."""
     wait = -(-left // _MILLISECOND)
     if wait > _LONGEST:

@@ -190,7 +190,7 @@ class CarriedState:
         state |= own
         state |= _finished_connections(found, state)
         if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
-            state["version"] = 4  # an older pod would leave these pages and pipes empty
+            state["version"] = max(4, state["version"])  # an older pod would leave these pages and pipes empty
         podimages.write_relay(images, state)
         return podimages.sum_of_images(images)
 

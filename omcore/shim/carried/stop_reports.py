@@ -111,7 +111,8 @@ def _continued(pids: list[int]) -> list[int]:
             tracer.append(_thread.get_native_id())
             for pid in pids:
                 try:
-                    ptrace.ptrace(ptrace.SEIZE, pid)
+                    if procfs.status_or_empty(pid).get("TracerPid") != str(os.getpid()):
+                        ptrace.ptrace(ptrace.SEIZE, pid)
                     news = os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG | os.WNOWAIT | _WALL)
                 except (SeizeError, ChildProcessError):
                     continue  # it has ended, or CRIU will not be able to trace it either

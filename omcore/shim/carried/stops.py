@@ -21,7 +21,7 @@ from omcore.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
@@ -212,6 +212,15 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
             short_calls.finish(thread, number, arguments, now)
         except (ptrace.SeizeError, OSError) as error:  # it may have no code in memory of its own making
             print(f"a call of thread {thread} stays short: {error}", file=sys.stderr, flush=True)
+
+
+def all_wait_on(threads: Iterable[int], waits: interrupted_calls.Waits) -> None:
+    """The same for threads of a running job that were held for a moment."""
+    for thread in threads:
+        try:
+            wait_on(thread, waits)
+        except ptrace.SeizeError:
+            continue  # it was killed
 
 
 def _unsay(pid: int, asleep: list[int], news: ChildNews) -> None:

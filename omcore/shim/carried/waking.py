@@ -18,6 +18,8 @@ from omcore.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from omcore.shim.carried.stop_reports import StopReports
 
 _CONTINUED = 6  # CLD_CONTINUED
@@ -36,16 +38,18 @@ def go_on(
     reports: StopReports,
     half: str = "",
     frozen: bool = False,
+    tracer: Callable[[int, list[int]], None] | None = None,
 ) -> None:
     """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
 
     `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
     last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
+    `tracer` gets each process with its held threads, and lets it run.
     """
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
     standing = set(stops.forget(stopped, asleep, waits, frozen, reports.news))
     pids = [task.pid for task in processes.leaves_first(processes.tasks())]
-    if frozen or (len(pids) == 1 and not _needs_hold(pids[0])):  # the usual job keeps its short freeze
+    if frozen or (len(pids) == 1 and not tracer and not _needs_hold(pids[0])):  # keeps the usual freeze short
         standing.clear()
     held = {pid: threads for pid in pids if pid in standing and (threads := _hold(pid))}
     told = [pid for pid in held if processes.pending(pid, SIGCHLD)]
@@ -63,7 +67,7 @@ def go_on(
         if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
             _continue(pid)
         send_again([row for row in reports.pending if row[0] == pid])
-        release_process(pid, held.get(pid, []))
+        (tracer or release_process)(pid, held.get(pid, []))
 
 
 def _needs_hold(pid: int) -> bool:

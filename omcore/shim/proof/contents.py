@@ -56,7 +56,7 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]
     memory = []
     seen: dict[str, list[Span]] = {}  # the offsets of each shared file that some process has shown already
     for pid, mappings in taken.mapped.items():
-        with _Memory(pid, everything) as its:
+        with Memory(pid, everything) as its:
             for one in mappings:
                 ours = rootless and one.deleted and descriptors.of_mapping(one) not in opened
                 if not (everything or ours or (one.deleted and one.size <= _SMALL)) or not _is_memory(one):
@@ -86,7 +86,7 @@ def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int,
             raise ValueError("the fingerprint sums no piece of memory")
         spans.setdefault(pid, []).append(row)
     for pid, rows in spans.items():
-        with _Memory(pid, everything) as its:
+        with Memory(pid, everything) as its:
             yield from (
                 (pid, f"the memory at {start:#x}") for start, end, total in rows if its.sum(start, end) != total
             )
@@ -139,7 +139,7 @@ def _of_file(pid: int, fd: int) -> int:
     return total + 1
 
 
-class _Memory:
+class Memory:
     """The memory of one stopped process, opened on first use.  `masked`: without what the kernel writes into it."""
 
     def __init__(self, pid: int, masked: bool) -> None:
@@ -151,7 +151,7 @@ class _Memory:
                 hold.take_stopped([pid])
                 self._masks = [area for thread in hold.threads if (area := ptrace.sequence_area(thread))]
 
-    def __enter__(self) -> _Memory:
+    def __enter__(self) -> Memory:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -162,6 +162,15 @@ class _Memory:
         if name not in self._files:
             self._files[name] = os.open(f"/proc/{self._pid}/{name}", os.O_RDONLY | os.O_CLOEXEC)
         return os.pread(self._files[name], size, at)
+
+    def padded(self, start: int, size: int) -> bytes:
+        """So many bytes, with zeros for those that cannot be read."""
+        try:
+            return self._read("mem", size, start).ljust(size, b"\0") if 0 <= start < 1 << 62 else bytes(size)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return bytes(size)
 
     def worth_reading(self, mapping: procfs.Mapping) -> Iterator[Span]:
         """Pieces of a mapping: all of a small one of a file, else the pages in use, since reading would make others."""

@@ -272,6 +272,10 @@ TABLE = (
         "A new mapping of 64 KiB, if the move interrupted a large write",
         "It holds the code that finishes the write.",
     ),
+    Expected(
+        "On another kind of processor: a size in the dynamic loader, and a new page for each signal frame",
+        "They make room for its registers; see [processors](processors.md).",
+    ),
 )
 
 

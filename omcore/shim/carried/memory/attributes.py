@@ -116,6 +116,11 @@ def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
     return _FUTURE_ON_FAULT if "lf" in own[-1] else _FUTURE
 
 
+def has_keys(saved: dict[str, Any]) -> bool:
+    """Whether what `save` has returned for a process names protection keys."""
+    return any(allocated for allocated, _, _ in podimages.rows(saved.get("process", []), 3))
+
+
 def give(pid: int, saved: dict[str, Any]) -> None:
     """Give them to a restored process; raises OSError, and ValueError, KeyError or TypeError for a bad image."""
     rows, ((allocated, rights, future),) = podimages.rows(saved["mappings"], 5), podimages.rows(saved["process"], 3)

@@ -1,0 +1,5 @@
+"""Runs a job on another kind of processor than the one on which it started; x86-64 only.
+
+Before the commit, `arrival.py` checks the restored copy and fits it to this processor.  After it, `tracer.py` catches
+the instructions that this processor lacks.  Between identical processors neither does anything.
+"""

@@ -1,0 +1,51 @@
+"""Recognises the programs that the shim must not trace.  A thread has one tracer, and these need to be that one."""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from omcore.linux import procfs
+
+_SANITIZERS = ("libasan.so", "liblsan.so", "libclang_rt.asan", "__lsan_")  # the search for leaks traces the process
+_SANITIZED, _32_BITS = "is built with a sanitizer", "is a program of 32 bits"
+_HEADER, _SECTION = struct.Struct("<4xB35xQ12xH2x"), struct.Struct("<4xI16xQQI20x")
+_DYNAMIC_SYMBOLS, _MOST_NAMES_BYTES, _MOST_CACHED = 11, 16 << 20, 1024
+
+_known: dict[tuple[int, ...], str] = {}
+
+
+def why_untraceable(pid: int) -> str:
+    """The reason, to follow the name of the process; "" if there is none."""
+    try:
+        if any(name in procfs.environment(pid).get("LD_PRELOAD", "") for name in _SANITIZERS):
+            return _SANITIZED
+        file = os.stat(f"/proc/{pid}/exe")
+        key = file.st_dev, file.st_ino, file.st_ctime_ns, file.st_size
+        if key not in _known:
+            if len(_known) == _MOST_CACHED:
+                _known.clear()
+            _known[key] = _read(pid)
+        return _known.get(key, "")
+    except PermissionError:
+        return "is a program that may not be read"
+    except (OSError, OverflowError, IndexError, struct.error):
+        return ""  # it has ended, or its table of sections is damaged
+
+
+def is_32_bit(pid: int) -> bool:
+    """Whether a process runs a program of 32 bits."""
+    return why_untraceable(pid) == _32_BITS
+
+
+def _read(pid: int) -> str:
+    with open(f"/proc/{pid}/exe", "rb", buffering=0) as file:
+        width, table, count = _HEADER.unpack(file.read(_HEADER.size))
+        if width == 1:
+            return _32_BITS
+        sections = list(_SECTION.iter_unpack(os.pread(file.fileno(), count * _SECTION.size, table)))
+        _, at, size, _ = next((sections[link] for kind, _, _, link in sections if kind == _DYNAMIC_SYMBOLS), (0,) * 4)
+        names = os.pread(file.fileno(), min(size, _MOST_NAMES_BYTES), at)
+    if any(name.encode() in names for name in _SANITIZERS):
+        return _SANITIZED
+    return "uses ptrace itself" if b"ptrace\0" in names else ""

@@ -1,0 +1,66 @@
+"""For `make bench-migrate`: the speed that a job loses while it is traced, beside untraced runs in turn."""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from omcore.linux import procfs
+from omcore.pod.pod import Ended, Pod, PodEvent, PodSpec
+from omcore.processor import cpuid
+from omcore.processor.features import BITS
+from omcore.processor.history import History
+from omcore.processor.kind import Kind
+from omcore.types import JobId, RunSpec
+from tools.benchlab import PYTHON, Number
+
+TRACED_ROUNDS = 15
+COMPUTING_LOSS, MAKE_LOSS = 2.0, 10.0  # percent
+SOURCE = Path(__file__).parents[1] / "tests/processors/program.c"
+FILES = 12
+
+
+def traced(rounds: int) -> Iterator[Number]:
+    """A loop in Python, and `make -j4` of small C files; each under both kinds of tracing."""
+    if (here := cpuid.this_kind()) is None:
+        return
+    abroad = History(Kind(here.features | BITS["3DNow"], here.layout))
+    abroad.arrive(here)
+    histories = {"": History(here), "traced": abroad}
+    if cpuid.can_fault():
+        histories["common"] = History(here, "common", here.features & ~BITS["RDRAND"])
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
+        objects = " ".join(f"{number}.o" for number in range(FILES))
+        Path(place, "Makefile").write_text(f"all: {objects}\n%.o:\n\tgcc -w -O2 -c {SOURCE} -o $@\n")
+        for name, command, limit in (
+            ("computing", (PYTHON, "-c", "sum(n * n for n in range(20_000_000))"), COMPUTING_LOSS),
+            ("make -j", ("make", "-sB", "-j4"), MAKE_LOSS),
+        ):
+            times: dict[str, list[float]] = {how: [] for how in histories}
+            for turn in range(rounds):
+                for how in sorted(histories, reverse=bool(turn % 2)):
+                    times[how].append(asyncio.run(_seconds(place, command, histories[how], is_traced=bool(how))))
+            plain = times.pop("")
+            for how, seconds in times.items():
+                loss = statistics.median(100 * (1 - one / other) for one, other in zip(plain, seconds, strict=True))
+                yield Number(f"{name}, {how}", loss, limit, "% of speed", f"untraced {statistics.median(plain):.2f} s")
+
+
+async def _seconds(place: str, command: Sequence[str], history: History, is_traced: bool) -> float:
+    events: asyncio.Queue[PodEvent] = asyncio.Queue()
+    spec = PodSpec(JobId("0" * 32), Path(place, "pod"), None, None, processor=str(history.last))
+    pod = await Pod.create(spec, events.put_nowait)
+    try:
+        began = time.monotonic()
+        pid = await pod.start(RunSpec(tuple(command), place, ("PATH=/usr/bin:/bin",)), history=str(history))
+        assert (procfs.status(pid)["TracerPid"] != "0") == is_traced
+        while not isinstance(event := await events.get(), Ended):
+            pass
+        assert event.status == 0
+        return time.monotonic() - began
+    finally:
+        await pod.retire()
