@@ -24,6 +24,8 @@ CLONE, WHEELS, CRIU = (Path(f"{ROOT}{SUPPLIES}/{name}") for name in ("clone", "w
 READERS = {"ana": (1000, "/home/ana"), "cleo": (250002, "/nfs/home/cleo")}
 """The uids and homes of the users who follow the README."""
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux_2_17_x86_64", "manylinux2014_x86_64")
+WHEEL_KIND = [f"--python-version={PYTHON}", "--only-binary=:all:", *(f"--platform={name}" for name in _PLATFORMS)]
+"""The options with which pip chooses wheels for the machines."""
 
 
 def version() -> str:
@@ -46,12 +48,11 @@ def package() -> None:
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))
     needs, builders = project["project"]["dependencies"], project["build-system"]["requires"]
     pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check"]
-    kind = [f"--python-version={PYTHON}", "--only-binary=:all:", *(f"--platform={name}" for name in _PLATFORMS)]
-    subprocess.run([*pip, "download", f"--dest={WHEELS}", *kind, *needs, *builders, "pip"], check=True)
+    subprocess.run([*pip, "download", f"--dest={WHEELS}", *WHEEL_KIND, *needs, *builders, "pip"], check=True)
     shutil.copytree(find_paths().criu, CRIU, symlinks=True)
     with ThreadPoolExecutor() as pool:
         readers = pool.map(_install_as, READERS)
-        _install(pip, ["--no-index", f"--find-links={WHEELS}", *kind, *needs])
+        _install(pip, ["--no-index", f"--find-links={WHEELS}", *WHEEL_KIND, *needs])
         list(readers)
     (disk := PLACE / SUITE / "disk").unlink(missing_ok=True)
     disk.touch()

@@ -14,7 +14,7 @@ from tools.machines import preloaded
 Done = subprocess.CompletedProcess[str]
 COMMAND_S = 2400
 _SOCKETS = Path("/run")  # their names must be short
-_OPTIONS = (
+OPTIONS = (
     "StrictHostKeyChecking=no",
     "UserKnownHostsFile=/dev/null",
     "LogLevel=ERROR",
@@ -37,7 +37,7 @@ class Logins:
 
     def words(self, user: str) -> list[str]:
         """The words of ssh that lead there; a command may follow."""
-        options = [word for option in _OPTIONS for word in ("-o", option)]
+        options = [word for option in OPTIONS for word in ("-o", option)]
         return ["ssh", "-F", "none", "-i", str(self._key), "-p", self._port(), *options, f"{user}@127.0.0.1"]
 
     def shell(self, user: str, command: str, text: str = "") -> Done:

@@ -28,8 +28,9 @@ RUNNING = PLACE / "running"
 SUITE = "trixie"
 BOOT_S = 900.0
 MOST = 4
-PROCESSOR = "max,la57=off,erms=off,fsrm=off,smap=off"
-"""With the last three, programs and the kernel choose instructions that QEMU is slow at."""
+FASTER = "erms=off,fsrm=off,smap=off"
+"""With these, programs and the kernel choose instructions that QEMU is slow at."""
+PROCESSOR = f"max,la57=off,{FASTER}"
 KERNEL = (
     "root=/dev/vda rw console=ttyS0 quiet cryptomgr.notests mitigations=off init_on_alloc=0 "
     "lsm=landlock,yama,apparmor nokaslr norandmaps"
@@ -86,7 +87,7 @@ class Machine:
 
     def wait(self) -> None:
         """Return when one can log in; raises Failed when that takes too long."""
-        _until(f"{self.name} boots", BOOT_S, lambda: self.tries("test ! -e /run/nologin", "root")[0] == 0)
+        until(f"{self.name} boots", BOOT_S, lambda: self.tries("test ! -e /run/nologin", "root")[0] == 0)
 
     def run(self, command: str, user: str = "ana", text: str = "") -> str:
         """What a line for the shell there prints; raises Failed with its words where it fails."""
@@ -170,7 +171,7 @@ def up(site: str, count: int) -> list[Machine]:
             start_new_session=True,
         )
         cable.with_suffix(".pid").write_text(str(process.pid))
-        _until("the network between them", 30, cable.exists)
+        until("the network between them", 30, cable.exists)
     machines = [Machine(site, number) for number in range(1, count + 1)]
     for machine in machines:
         machine.start()
@@ -215,11 +216,12 @@ def _end(note: Path) -> None:
     if _lives(note):
         with contextlib.suppress(ProcessLookupError):
             os.kill(int(note.read_text()), signal.SIGKILL)
-        _until("a process ends", 30, lambda: not _lives(note))
+        until("a process ends", 30, lambda: not _lives(note))
     note.unlink(missing_ok=True)
 
 
-def _until(what: str, most_s: float, true: Callable[[], bool]) -> None:
+def until(what: str, most_s: float, true: Callable[[], bool]) -> None:
+    """Ask each second until it is true; raises Failed where that takes too long."""
     last = time.monotonic() + most_s
     while not true():
         if time.monotonic() > last:
