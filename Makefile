@@ -12,7 +12,7 @@ STAMP := .venv/.installed
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -137,6 +137,10 @@ test-arm: venv ## Move and adopt on aarch64, which QEMU plays (an hour): ARM="te
 test-machines: venv criu ## Two whole machines under QEMU: clocks, firewall, power cut, reboot, an hour of moves: MINUTES=5
 	@bash tools/apt.sh mmdebstrap faketime qemu-system-x86_64=qemu-system-x86 debugfs=e2fsprogs
 	@$(BIN)/python -m tools.machines $(SCENES)
+
+test-processors: venv criu ## Move jobs between this processor and four that QEMU plays (root): CASES="frame program:lua"
+	@bash tools/apt.sh mmdebstrap qemu-system-x86_64=qemu-system-x86 mke2fs=e2fsprogs
+	@$(BIN)/python -m tools.processors $(CASES)
 
 fuzz: venv ## Random input for all that reads bytes of peers or text of users, a minute each
 	@$(BIN)/python -m tools.fuzz
