@@ -97,7 +97,7 @@ class ImageRefused(CheckpointFailed):
 
 
 class WrongProcessor(CheckpointFailed):
-    """The frozen job cannot run on the destination's processor."""
+    """The frozen job cannot run on the destination's processor, or with the vDSO of its kernel."""
 
 
 class CopyDiffers(CheckpointFailed):

@@ -36,6 +36,12 @@ def environment(of: int | str) -> dict[str, str]:
     return dict(item.partition("=")[::2] for item in os.fsdecode(read(of, "environ")).split("\0") if item)
 
 
+def limits(of: int | str) -> list[tuple[int, int, int]]:
+    """Number, soft and hard limit of each resource, -1 for none; prlimit() needs a capability for other users."""
+    rows = (line[26:].replace(b"unlimited", b"-1").split() for line in read(of, "limits").splitlines()[1:])
+    return [(number, int(soft), int(hard)) for number, (soft, hard, *_) in enumerate(rows)]
+
+
 # -- stat
 
 

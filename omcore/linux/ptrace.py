@@ -11,7 +11,7 @@ import ctypes
 import os
 import struct
 
-_PEEKTEXT, CONT, _SINGLESTEP, _DETACH, _SYSCALL = 1, 7, 9, 17, 24
+_TRACEME, _PEEKTEXT, CONT, _SINGLESTEP, _DETACH, _SYSCALL = 0, 1, 7, 9, 17, 24
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
 _GET_RSEQ_CONFIGURATION = 0x420F
 _GETSIGINFO, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4202, 0x4209, 0x420A, 0x420B
@@ -218,6 +218,12 @@ def step(tid: int) -> None:
 def to_next_call(tid: int) -> None:
     """Let a stopped thread run until it enters or leaves a system call.  Raises SeizeError."""
     ptrace(_SYSCALL, tid)
+
+
+def trace_me() -> None:
+    """Make our parent our tracer; raises OSError."""
+    if _libc.ptrace(_TRACEME, 0, None, None) < 0:
+        raise OSError(ctypes.get_errno(), "it cannot be traced")
 
 
 def watch(pid: int, births: bool = False) -> None:

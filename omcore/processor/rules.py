@@ -13,7 +13,7 @@ TRACED_JOB = "its job is traced, because it has run on a processor with more ins
 
 
 class Unfit(Exception):
-    """A job cannot run on a processor."""
+    """A job cannot run on a processor, or with the vDSO of its kernel."""
 
     def __init__(self, text: str, hint: str = SAME_KIND) -> None:
         super().__init__(text)

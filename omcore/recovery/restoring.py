@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore import faults
-from omcore.errors import CopyDiffers, ImageRefused, OmError, PodError, Refused
+from omcore.errors import CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
 from omcore.handoff.records import FORMER, CopyState, Epoch, Record
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
@@ -196,6 +196,9 @@ class Restorer:
     async def _restore(self, session: Session, record: Record) -> None:
         try:
             await session.held.adopt(session.images, record, _restored, session.files.as_is)
+        except WrongProcessor as error:  # its hint is for a move
+            hint = "Resume it on a node with the processor and kernel that it had, or from another checkpoint."
+            raise WrongProcessor(error.text, hint) from error
         except CopyDiffers as error:  # its hint is for a move
             again = f"{session.files.command} --as-is{' --put-back' * session.files.put_back}"
             raise CopyDiffers(error.text, f"To go on with that difference: {again}") from error

@@ -100,14 +100,15 @@ class Copy(Dumping, Restoring):
             processes.count_from(run["first"] - 1)
         if self.kind:
             self.tracer.begin(history_of(run.get("processor", "")) or History(self.kind))
-        trace = self.tracer.take_first if self.tracer.wanted else None
-        pid, number, step, subject = exec.start_job(run, relay, self.hardening, trace)
+        pid, number, step, subject = exec.start_job(run, relay, self.hardening, stopped=self.tracer.wanted)
         relay.close_job_ends()
         if not pid:
             relay.close()
             self._answer(call, ok=False, text="", hint="", log="", errno=number, step=step, subject=subject)
             return
         self.relay, self.root, self.phase = relay, pid, "running"
+        if self.tracer.wanted:
+            self._wake(self._tasks())
         self._answer(call, ok=True)
 
     def _address(self, call: dict[str, Any]) -> None:

@@ -27,7 +27,7 @@ from omcore.shim.carried import (
     tcp_windows,
 )
 from omcore.shim.carried.descriptors import proc_reads, terminal_files
-from omcore.shim.carried.memory import criu_calls, stand_ins, system_v
+from omcore.shim.carried.memory import criu_calls, stand_ins, system_v, vdso
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.job import CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -44,6 +44,7 @@ class Dumping(JobCopy):
 
     quick = -1  # the directory for the next dump that names none
     has_failed = False  # perhaps over a mapping that the job made after we had looked
+    reads_clocks = False  # so often that a dump has found it in the vDSO
     seen: interrupted_calls.Seen = ()  # for the next dump
 
     def _before_freeze(self, call: dict[str, Any]) -> None:
@@ -90,6 +91,7 @@ class Dumping(JobCopy):
         if self.hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
             raise Refused(text, "A job that root starts can move with it.")
+        self.reads_clocks |= bool(self.carried.memory.reading_clocks)
         self.carried = CarriedState(self.root, self.hardening.userns, call["lazy"], call.get("verify", False))
         lookups = self.carried.memory.lookups(self.root, found, thorough=self.has_failed)
         began = time.monotonic()  # the job stands still for this, too
@@ -116,7 +118,7 @@ class Dumping(JobCopy):
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
         connected = call["tcp"] == "keep"
-        delicate = terminals or ringed or connected or leased or self.tracer.wanted
+        delicate = terminals or ringed or connected or leased or self.tracer.wanted or self.reads_clocks
         self.stood = not call["lazy"] and (delicate or waits.endangered(pids) or stops.parent_listens(found))
         try:
             if self.stood:
@@ -158,6 +160,8 @@ class Dumping(JobCopy):
         else:
             stops.stand_still()
             waits.confirm()
+        if self.reads_clocks:
+            vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])
 
     def _take_out_rings(self) -> None:
         try:

@@ -6,7 +6,7 @@ import fcntl
 import os
 import resource
 
-from omcore.linux import syscalls
+from omcore.linux import ptrace, syscalls
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
 from omcore.shim.inherited import first_process
 from omcore.shim.namespaces import Hardening
@@ -24,42 +24,40 @@ CRIU_ENVIRONMENT = {
     "LC_ALL": "C",
     "GNUTLS_NO_IMPLICIT_INIT": "1",  # a quarter of its start, for encryption that it is never asked for
 }
-_SIGPIPE, _SIGXFSZ = 13, 25
+_SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
+_TRACE_EXEC = 0x10
 _ENOEXEC, _EINVAL = 8, 22
 
 
 def start_job(
-    run: dict[str, Any], relay: Relay, hardening: Hardening, trace: Callable[[int], None] | None = None
+    run: dict[str, Any], relay: Relay, hardening: Hardening, stopped: bool = False
 ) -> tuple[int, int, str, str]:
     """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind.
 
-    `trace` gets the new process before its exec().
+    `stopped`: SIGSTOP stops it before its first instruction.
     """
     descriptors = run.get("descriptors", [])
     for one in descriptors:
         if one["kind"] in ("in", "out"):
             relay.channels.add(one["number"], one["kind"])
     ours, theirs = os.pipe2(os.O_CLOEXEC)
-    gate, opener = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
     if pid == 0:
         os.close(ours)
-        os.close(opener)
         step = ["setup", ""]
         try:
-            if trace:
-                os.read(gate, 1)
-            os.close(gate)
+            if stopped:
+                ptrace.trace_me()
+                os.kill(os.getpid(), _SIGSTOP)
             theirs = first_process.apart(theirs, descriptors)
             _become_job(run, relay, hardening, step, theirs)
         except OSError as error:
             os.write(theirs, f"{error.errno}\0{step[0]}\0{step[1]}".encode("utf-8", "surrogateescape"))
         finally:
             os._exit(127)
-    if trace:
-        trace(pid)
-    for fd in (theirs, gate, opener):
-        os.close(fd)
+    os.close(theirs)
+    if stopped:
+        _stop_after_exec(pid)
     with open(ours, "rb") as file:
         problem = file.read()
     if not problem:
@@ -67,6 +65,20 @@ def start_job(
     os.waitpid(pid, 0)
     number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0")
     return 0, int(number), step_name, subject
+
+
+def _stop_after_exec(pid: int) -> None:
+    """Until its exec() the child is as closed to tracers as we are, so it has had to ask for us."""
+    try:
+        ptrace.stop_of(pid)
+        ptrace.set_options(pid, _TRACE_EXEC)
+        ptrace.go_on(pid)
+        while ptrace.signalled(status := ptrace.stop_of(pid) or 0):
+            ptrace.let_on(pid, status)
+    except ptrace.SeizeError:
+        return  # it has ended, and has written why
+    os.kill(pid, _SIGSTOP)
+    ptrace.let_go(pid)
 
 
 def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str], report: int) -> None:

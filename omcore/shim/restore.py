@@ -18,6 +18,7 @@ from omcore.shim.caches.network_mounts import NetworkMounts
 from omcore.shim.caches.watch import SKEW_S
 from omcore.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
 from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
+from omcore.shim.carried.memory import vdso
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
 from omcore.shim.namespaces import HELD, mark
@@ -212,6 +213,7 @@ class Restoring(JobCopy):
         inner_terminals.hang_up(self.unread)
         if not self._proven(work, comparison, found):
             return
+        vdso.give(podimages.rows(saved.get("vdso", []), vdso.SAVED), work.call.get("last_copy", False))
         if arrival := self._arrival(work.call, saved):
             self.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
         if rehearsed:

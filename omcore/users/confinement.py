@@ -9,10 +9,8 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import re
 import select
 import socket
-from pathlib import Path
 
 import msgspec
 
@@ -70,7 +68,9 @@ def _look(pid: int) -> Confinement:
         free.append(_surroundings(1))  # the engine may be the one with mounts of its own
     own = [what for what, value in theirs.items() if all(one[what] != value for one in free)]
     blind = "PID namespace" in own or proc_hides(os.fsdecode(procfs.read(pid, "mountinfo")))
-    return Confinement(f"has a {own[0]} of its own" if own else "", blind, cgroups.of_process(pid), _limits(pid))
+    return Confinement(
+        f"has a {own[0]} of its own" if own else "", blind, cgroups.of_process(pid), tuple(procfs.limits(pid))
+    )
 
 
 def _surroundings(pid: int) -> dict[str, object]:
@@ -84,13 +84,6 @@ def _surroundings(pid: int) -> dict[str, object]:
 
 def _status(pid: int, field: str) -> list[str]:
     return procfs.status(pid).get(field, "").split()
-
-
-def _limits(pid: int) -> Limits:
-    """Read them from /proc, whose lines are in the order of their numbers: prlimit() needs a further capability."""
-    text = Path(f"/proc/{pid}/limits").read_text().replace("unlimited", "-1")
-    pairs = re.findall(r" (-?\d+) +(-?\d+)", text)
-    return tuple((number, int(soft), int(hard)) for number, (soft, hard) in enumerate(pairs))
 
 
 def within(wished: Limits, own: Limits) -> Limits:

@@ -124,6 +124,18 @@ static void pestered(void) { /* signals that it ignores must not end a wait, nor
     printf("%zd\n", write(ends[1], data, sizeof data));
 }
 
+static void *reads_clock(void *unused) {
+    struct timespec now;
+    while (!over) clock_gettime(CLOCK_MONOTONIC, &now);
+    return 0;
+}
+
+static void clocks(void) {
+    pthread_t thread;
+    handle(SIGTRAP, own, 0), pthread_create(&thread, 0, reads_clock, 0);
+    ready(), over = 1, pthread_join(thread, 0), raise(SIGTRAP);
+}
+
 static void quits(void) { exit(has_rdrand()); }
 static void *asks(void *unused) { return (void *)(long)has_rdrand(); }
 
@@ -156,6 +168,6 @@ static void churn(void) { /* asks CPUID all the time: in an old thread, in new o
 int main(int argc, char **argv) {
     words = argv, setvbuf(stdout, 0, _IONBF, 0);
     MODE(missing) MODE(trap) MODE(raised) MODE(wild) MODE(sees) MODE(deaf) MODE(frame) MODE(live) MODE(small)
-    MODE(keys) MODE(binds) MODE(pestered) MODE(quits) MODE(churn)
+    MODE(keys) MODE(binds) MODE(pestered) MODE(quits) MODE(churn) MODE(clocks)
     return 2;
 }

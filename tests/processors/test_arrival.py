@@ -1,14 +1,16 @@
 """Before the commit: a copy is fitted to another layout of registers, or refused while the original is unharmed."""
 
+import asyncio
 import os
 
 import pytest
 
-from omcore.errors import WrongProcessor
+from omcore.errors import IN_A_MOMENT, WrongProcessor
 from omcore.linux import procfs, ptrace
 from omcore.linux.thread_hold import ThreadHold
 from omcore.processor.kind import PKRU, Kind
 from omcore.processor.rules import Unfit
+from omcore.protocol import frames
 from omcore.shim.carried import stops
 from omcore.shim.processor import registers
 from tests.io.podkit import HERE, RICHER, home
@@ -154,3 +156,28 @@ async def test_the_comparison_finds_a_changed_register(program, offset, name):
             with pytest.raises(Unfit, match=f"its {name} registers"):
                 registers.check_copy(directory, [pid], HERE)
         os.close(directory)
+
+
+async def test_a_thread_inside_another_kernels_vdso_is_refused_and_the_next_dump_leads_it_out(program):
+    async def is_dumped_inside():
+        await job.pod.dump(images, 20)
+        saved = frames.unpack((images / "relay.img").read_bytes())
+        saved["vdso"][0][1] += 1
+        (images / "relay.img").write_bytes(frames.pack(saved))
+        return saved["vdso"][0][2]
+
+    async with home() as place, asyncio.timeout(60):
+        job, images = await waiting(place, program, "clocks"), place.images()
+        while not await is_dumped_inside():
+            await job.pod.undo()
+            images = place.images()
+        with pytest.raises(WrongProcessor, match="reading a clock") as refused:
+            await (await place.pod(job.sink)).restore(images, 20)
+        assert refused.value.hint == IN_A_MOMENT
+        for _ in range(6):
+            await job.pod.undo()
+            images = place.images()
+            assert not await is_dumped_inside()
+        await (copy := await place.pod(job.sink)).restore(images, 20)
+        await job.go_on(copy)
+        assert await result(job) == "handled 5\n"

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from omcore.linux import procfs
 from omcore.shim import images as podimages
-from omcore.shim import processes, socket_options
+from omcore.shim import limits, processes, socket_options
 from omcore.shim.carried import (
     alarms,
     early_signals,
@@ -81,6 +81,7 @@ class CarriedState:
         self.reports = stop_reports.StopReports()
         self.waits = Waits()
         self.settings: dict[int, settings.Settings] = {}
+        self._limits: list[list[int]] = []
         self._timer_fds: list[tuple[int, int]] = []
         self._timers: list[timers.Timer] = []
         self._listings: list[listings.Listing] = []
@@ -169,6 +170,7 @@ class CarriedState:
             "trapless": [[pid] for pid in self.trapless],
             "waits": self.waits.save(self._restarted),
             "settings": {str(thread): values for thread, values in self.settings.items()},
+            "limits": limits.look([task.pid for task in found if not task.ended]),
             "timers": timers.look(self._timer_fds, clock),
             "listings": listings.look(pids),
             "leases": leases.take_out(images),
@@ -230,6 +232,7 @@ class CarriedState:
         self.trapless = [pid for (pid,) in podimages.rows(saved.get("trapless", []), 1)]
         self.waits = Waits.load(podimages.rows(saved.get("waits", []), interrupted_calls.SAVED), clock)
         self.settings = settings.load(saved.get("settings", {}))
+        self._limits = podimages.rows(saved.get("limits", []), limits.SAVED)
         self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)
         self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
         self._reuse = podimages.rows(saved.get("reuse", []), reuse.SAVED)
@@ -246,6 +249,7 @@ class CarriedState:
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
         early_signals.unblock(self._masks)
+        limits.give(self._limits)
         listings.go_on(self._listings)
         reuse.give(self._reuse)
         socket_names.check_unbound(self._forbidden_names, self._socket_names)

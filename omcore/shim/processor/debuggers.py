@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import struct
 
 from omcore.linux import procfs
+from omcore.shim import elf
 
 _SANITIZERS = ("libasan.so", "liblsan.so", "libclang_rt.asan", "__lsan_")  # the search for leaks traces the process
 _SANITIZED, _32_BITS = "is built with a sanitizer", "is a program of 32 bits"
-_HEADER, _SECTION = struct.Struct("<4xB35xQ12xH2x"), struct.Struct("<4xI16xQQI20x")
-_DYNAMIC_SYMBOLS, _MOST_NAMES_BYTES, _MOST_CACHED = 11, 16 << 20, 1024
+_MOST_CACHED = 1024
 
 _known: dict[tuple[int, ...], str] = {}
 
@@ -29,7 +28,7 @@ def why_untraceable(pid: int) -> str:
         return _known.get(key, "")
     except PermissionError:
         return "is a program that may not be read"
-    except (OSError, OverflowError, IndexError, struct.error):
+    except (OSError, ValueError):
         return ""  # it has ended, or its table of sections is damaged
 
 
@@ -40,12 +39,9 @@ def is_32_bit(pid: int) -> bool:
 
 def _read(pid: int) -> str:
     with open(f"/proc/{pid}/exe", "rb", buffering=0) as file:
-        width, table, count = _HEADER.unpack(file.read(_HEADER.size))
-        if width == 1:
+        if file.read(5) == b"\x7fELF\1":
             return _32_BITS
-        sections = list(_SECTION.iter_unpack(os.pread(file.fileno(), count * _SECTION.size, table)))
-        _, at, size, _ = next((sections[link] for kind, _, _, link in sections if kind == _DYNAMIC_SYMBOLS), (0,) * 4)
-        names = os.pread(file.fileno(), min(size, _MOST_NAMES_BYTES), at)
+        names = elf.names(lambda at, size: os.pread(file.fileno(), size, at))
     if any(name.encode() in names for name in _SANITIZERS):
         return _SANITIZED
     return "uses ptrace itself" if b"ptrace\0" in names else ""

@@ -75,14 +75,6 @@ class Tracer:
 
     # -- beginning and ending
 
-    def take_first(self, pid: int) -> None:
-        """Trace the job's first process before its exec()."""
-        try:
-            ptrace.ptrace(ptrace.SEIZE, pid, 0, _OPTIONS)
-            self.traced.add(pid)
-        except SeizeError as error:
-            _log(error)
-
     def take_over(self, pid: int, threads: list[int]) -> None:
         """Trace a process whose threads we hold, and let it go on; as `release_process`, the main thread first."""
         if debuggers.why_untraceable(pid):

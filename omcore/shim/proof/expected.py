@@ -23,6 +23,13 @@ _OF_A_STOP = (17, 18, 19, 20, 21, 22, 28)  # SIGCHLD, SIGCONT, the four that sto
 _HANG_UP, _EVENTS = 0x18, 0x0FFFFFE7  # of an epoll entry: EPOLLERR and EPOLLHUP; all others that it can wait for
 _OF_LIBC = 0b11 << 31  # signals 32 and 33
 _EXCL_UNLINK = 0x4000000  # of an inotify watch
+_MAY_SINK_TO = {
+    "processes": 1024,
+    "pending signals": 1024,
+    "locked memory": 0,
+    "core file size": 0,
+    "open files": 65536,
+}
 _OF_TIMERS = (14, 26, 27)  # SIGALRM, SIGVTALRM, SIGPROF
 
 
@@ -175,6 +182,20 @@ def _session(one: Difference, around: Surroundings) -> bool:
     return around.outsider > 0 and (one.fact, one.after) in (("session", "1"), ("process group", str(around.outsider)))
 
 
+def _limit_of_node(one: Difference, _: Surroundings) -> bool:
+    if not one.fact.startswith("limit on "):
+        return False
+    name, words = one.fact.removeprefix("limit on "), f"{one.before}:{one.after}".replace("unlimited", str(2**64))
+    soft, hard, new_soft, new_hard = map(int, words.split(":"))
+    ours = (line.split()[len(name.split()) + 2] for line in _own_limits() if line.startswith(f"Max {name} "))
+    capped = new_hard < hard and str(new_hard) in ours and new_soft == min(soft, new_hard)
+    return capped and new_soft >= min(soft, _MAY_SINK_TO.get(name, soft))
+
+
+def _own_limits() -> list[str]:
+    return procfs.read("self", "limits").decode().splitlines()
+
+
 def _listing(one: Difference, _: Surroundings) -> bool:
     return one.fact == "position" and one.old.get("type") == "d" and "0" not in (one.before, one.after)
 
@@ -265,12 +286,23 @@ TABLE = (
         _listing,
     ),
     Expected(
+        "A hard limit (`ulimit -H`) that is lower on the new node; it stays so afterwards",
+        "Linux derives some from the size of the memory. A soft limit may sink with it only for locked memory, core "
+        "files, processes and pending signals (to 1024), and open files (to 65536).",
+        _limit_of_node,
+    ),
+    Expected(
         "Processor affinity, priorities and similar settings that the new node cannot give",
         "They are remembered, and given again on a node that can.",
     ),
     Expected(
         "A new mapping of 64 KiB, if the move interrupted a large write",
         "It holds the code that finishes the write.",
+    ),
+    Expected(
+        "Under another kernel: the vDSO, which is the kernel's code for reading clocks",
+        "The old one stays, and calls the new one. A thread inside it makes the move try again; a signal handler that "
+        "has interrupted it is not detected, and the program can crash when that returns.",
     ),
     Expected(
         "On another kind of processor: a size in the dynamic loader, and a new page for each signal frame",

@@ -8,6 +8,7 @@ import zlib
 from omcore.linux import procfs
 from omcore.protocol.frames import pack, unpack
 from omcore.shim import images as podimages
+from omcore.shim import vdso
 from omcore.shim.proof import descriptors
 
 TYPE_CHECKING = False
@@ -77,7 +78,8 @@ def take(
 ) -> Fingerprint:
     """Look at these stopped processes; raises OSError.  `mapped`: their mappings, if those were read already."""
     taken = Fingerprint()
-    taken.mapped = mappings_of(found) if mapped is None else mapped
+    mapped = mappings_of(found) if mapped is None else mapped
+    taken.mapped = {pid: vdso.without_proxy(pid, mappings) for pid, mappings in mapped.items()}
     opened = descriptors.look(taken.mapped, of_copy)
     for pid, mappings in taken.mapped.items():
         process = taken.processes[pid] = Process()

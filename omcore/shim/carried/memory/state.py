@@ -14,6 +14,7 @@ from omcore.shim.carried.memory import (
     stand_ins,
     system_v,
     unreadable,
+    vdso,
 )
 from omcore.shim.carried.memory.criu_calls import filtered
 from omcore.shim.carried.memory.exits import Exits
@@ -32,6 +33,7 @@ class Memory:
 
     def __init__(self, rootless: bool) -> None:
         self.exits = Exits()
+        self.reading_clocks: list[int] = []  # processes that were dumped inside the vDSO
         self._rootless = rootless
         self._lookups: Lookups | None = None
 
@@ -71,7 +73,9 @@ class Memory:
                 own[str(pid)] = saved
         self.exits.find(mappings, images)
         segments = system_v.save(mappings if self._rootless else {})
-        return {"memory": own, "system_v": segments, "unreadable": runs, **self.exits.save()}
+        rows = vdso.look(mappings)
+        self.reading_clocks = [pid for pid, _, inside, *_ in rows if inside]
+        return {"memory": own, "system_v": segments, "vdso": rows, "unreadable": runs, **self.exits.save()}
 
     def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
         """Complete the restored, stopped tree; raises OSError, ValueError, KeyError or TypeError."""

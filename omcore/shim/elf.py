@@ -1,0 +1,36 @@
+"""The dynamic symbols of an ELF file of 64 bits, little endian.  Both functions raise ValueError for a damaged one."""
+
+from __future__ import annotations
+
+import struct
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    Read = Callable[[int, int], bytes]  # offset, size
+
+_HEADER, _SECTION, _SYMBOL = struct.Struct("<40xQ12xH2x"), struct.Struct("<4xI16xQQI20x"), struct.Struct("<I4xQ8x")
+_DYNAMIC_SYMBOLS, _MOST_BYTES = 11, 16 << 20
+
+
+def names(read: Read) -> bytes:
+    """The names of its symbols and libraries, each with a NUL after it."""
+    return _section(read, linked=True)
+
+
+def symbols(read: Read) -> dict[bytes, int]:
+    """The address of each symbol, from the start of the file."""
+    text, table = names(read), _section(read, linked=False)
+    rows = _SYMBOL.iter_unpack(table[: len(table) - len(table) % _SYMBOL.size])
+    return {text[name : text.index(0, name)]: address for name, address in rows}
+
+
+def _section(read: Read, linked: bool) -> bytes:
+    try:
+        table, count = _HEADER.unpack(read(0, _HEADER.size))
+        sections = list(_SECTION.iter_unpack(read(table, count * _SECTION.size)))
+        found = [sections[one[3]] if linked else one for one in sections if one[0] == _DYNAMIC_SYMBOLS]
+        return read(found[0][1], min(found[0][2], _MOST_BYTES)) if found else b""
+    except (struct.error, IndexError, OverflowError) as error:
+        raise ValueError("its table of sections is damaged") from error
