@@ -176,7 +176,7 @@ def doors(pids: list[int]) -> tuple[tuple[int, str], ...]:
     """For each process, the file to write to in order to return it to its present cgroup."""
     mount, found = _mount(), []
     for pid in pids:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, StopIteration):  # no such line until cgroup v2 has been mounted
             lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
             own = next(line.removeprefix("0::") for line in lines if line.startswith("0::"))
             found.append((pid, f"{mount}{own.rstrip('/')}/cgroup.procs"))
