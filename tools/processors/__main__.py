@@ -43,7 +43,7 @@ def main(words: list[str]) -> int:
     if _unmet("avx2"):
         print("skipped: this machine's processor is not of level x86-64-v3")
         return 0
-    if not image.is_built(packages := {*cases.PACKAGES.split(), *programs.PACKAGES.split()}):
+    if not image.is_built(packages := set(f"{nodes.PACKAGES} {cases.PACKAGES} {programs.PACKAGES}".split())):
         nodes.down()
         image.build(packages)
     began = time.monotonic()

@@ -47,6 +47,11 @@ _SIGILL = Without("catching", "ended .*own handler")
 _UNMASKED = Without("masking", "did not move .* uses AVX-512|node and moves")
 _MASKS = "avx512f cpuid_fault"
 _WITH_XSAVEC = "env GLIBC_TUNABLES=glibc.cpu.hwcaps=-AVX512F,-AVX512VL,-AVX512BW,-AVX512DQ,-AVX512CD,-RTM"
+_VARIABLES = (
+    "env OPENBLAS_CORETYPE=Haswell"
+    " NPY_DISABLE_CPU_FEATURES='AVX512F AVX512CD AVX512_SKX AVX512_CLX AVX512_CNL AVX512_ICL AVX512_SPR'"
+)
+"""What `--processor common` falls back on where CPUID cannot fault."""
 _SIGSEGV = r"ended with \(139,"
 
 CASES = (
@@ -78,6 +83,7 @@ CASES = (
     Case("numpy", "hxh", travels, "sh matrices.sh", needs=""),
     Case("numpy-common", "xhx", _COMMON, "sh matrices.sh", _UNMASKED, _MASKS),
     Case("numpy-common", "xex", _COMMON, "sh matrices.sh", needs=_MASKS),
+    Case("numpy-variables", "xh", travels, f"{_VARIABLES} sh matrices.sh"),
     Case("openssl", "xh", _KEEPS_AVX512, "sh stream.sh"),
     Case("openssl", "hxh", travels, "sh stream.sh", needs=""),
     Case("openssl-common", "xhx", _COMMON, "sh stream.sh", _UNMASKED, _MASKS),
@@ -86,7 +92,7 @@ CASES = (
     Case("go-common", "xex", _COMMON, "./sums", needs=_MASKS),
     Case("java-common", "xhx", _COMMON, "java -Xmx64m Sums", _UNMASKED, _MASKS),
     Case("ud2", "xh", travels, "./victim ud2", needs=""),
-    Case("xop", "xh", _RETURNS, "./victim xop", needs="adx -xop"),
+    Case("fma4", "xh", _RETURNS, "./victim fma4", needs="adx -sse4a"),
     Case("keys", "xh", partial(stays, reason="protection key"), "./victim keys", needs="ospke"),
     Case(
         "asan",

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import shutil
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -47,6 +49,24 @@ def form(names: str, user: str = "ana") -> None:
     qemu.until("all nodes are up", nodes.PATIENCE_S, lambda: {(node, "up") for node in names} <= states(user).items())
 
 
+@contextlib.contextmanager
+def of_root(names: str) -> Iterator[None]:
+    """Have a second cluster for a while.  Even an idle engine takes a seventh of a guest."""
+    try:
+        form(names, "root")
+        yield
+    finally:
+        for node in names:
+            nodes.tries(node, "omview serve --stop", "root")
+            _version_note(node, "root").unlink(missing_ok=True)
+
+
+def feign_reboot(node: str, pod: int) -> None:
+    """End the engine and a pod, and start an engine without runtime files.  A true reboot would take minutes."""
+    nodes.run(node, f"omview serve --stop && kill -KILL {pod} && rm -r /run/user/1000/omview && omview serve --daemon")
+    form(node)
+
+
 def states(user: str = "ana") -> dict[str, str]:
     """The state of each member, as x sees it."""
     return {node["name"]: node["state"] for node in json.loads(nodes.run("x", "omview nodes --json", user))}
@@ -59,12 +79,17 @@ def _pack() -> None:
     nodes.run("x", f"cd /srv/source && python3 -m compileall -q -j2 -d {SOURCE} . && tar -cf ../source.tar .", "root")
 
 
+def _version_note(node: str, user: str) -> Path:
+    """It exists while that engine runs."""
+    return nodes.RUNNING / f"{node}.{user}.version"
+
+
 def _serve(node: str, user: str) -> None:
-    version, note = (SHARED / "source/version").read_text(), nodes.RUNNING / f"{node}.{user}.version"
+    version, note = (SHARED / "source/version").read_text(), _version_note(node, user)
     if note.exists() and note.read_text() == version:
         return
     nodes.start(node)
-    unpack = f"mkdir -p {SOURCE}; cmp -s {{/srv/source,{SOURCE}}}/version || tar -xf /srv/source.tar -C {SOURCE}"
+    unpack = f"cmp -s {{/srv/source,{SOURCE}}}/version || tar -xf /srv/source.tar -C {SOURCE}"
     nodes.run(node, unpack, "root")
     nodes.run(node, f"echo 'port = {_PORTS[user]}\n{_SETTINGS}' >.config/omview/config.toml", user)
     nodes.run(node, f"omview serve {'--restart' if note.exists() else '--daemon'}", user)

@@ -15,15 +15,14 @@ from tools.machines.installed import PROJECT
 
 PLACE = PROJECT / "build/processors"
 ROOT, DISK = PLACE / "root", PLACE / "disk"
-SOURCE = "/run/source"
-"""Where a node has omview.  It is not on the disk, so that running nodes can get a new one."""
+SOURCE = "/usr/local/src"
+"""Where a node has omview.  It is a tmpfs, so that running nodes can get a new one."""
 _STAMP = PLACE / "contents"
 _SITE = f"opt/venv/lib/python{installed.PYTHON}/site-packages"
 _PROGRAMS = {
     "usr/sbin/policy-rc.d": "#!/bin/sh\nexit 101\n",  # packages start no servers
     "usr/local/bin/omview": "#!/opt/venv/bin/python\nfrom omview.__main__ import main\nmain()\n",
-    "usr/local/sbin/guest": "#!/bin/sh\nmodprobe -a 9pnet_virtio 9p\n"
-    "mount -t 9p -o trans=virtio,msize=512000,cache=mmap shared /srv\nexec bash /srv/init.sh guest\n",
+    "usr/local/sbin/guest": "#!/bin/sh\nmount -t virtiofs shared /srv\nexec bash /srv/init.sh guest\n",
 }
 
 
@@ -65,7 +64,7 @@ def _dependencies() -> list[str]:
 
 
 def _contents(packages: Iterable[str]) -> str:
-    return repr((sorted(packages), _dependencies(), _PROGRAMS))
+    return repr((sorted(packages), _dependencies(), _PROGRAMS, SOURCE))
 
 
 def _inside(script: str) -> None:

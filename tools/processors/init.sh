@@ -22,6 +22,7 @@ native() { # by pivot_root, because the kernel makes no user namespace in a chro
 
 guest() {
     modprobe -a virtio_net fuse {unix,tcp,udp,netlink,af_packet}_diag nf_tables nft_ct veth tun
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup # adoption needs its freezer
     echo 4194304 >/proc/sys/kernel/pid_max
 }
 
@@ -30,7 +31,7 @@ mkdir -p /dev/shm
 ln -sfn /proc/self/fd /dev/fd
 chmod 666 /dev/fuse
 for folder in /tmp /var/tmp /dev/shm; do mount -t tmpfs tmpfs $folder; done
-mount -t tmpfs -o mode=755 tmpfs /run
+for folder in /run /usr/local/src; do mount -t tmpfs -o mode=755 tmpfs $folder; done
 cp -a /home /root /run
 for home in /run/home/ana /run/root; do
     mkdir -p $home/.local/share/omview $home/.config/omview
@@ -46,7 +47,7 @@ link set lo up
 address add 10.99.0.$NUMBER/24 dev eth0
 link set eth0 up
 END
-ulimit -n 4096 -u 8192 -i 8192 # CRIU cannot give a job more than its new node has
+ulimit -n 4096 # a job cannot move to a node that allows fewer open files
 /usr/sbin/sshd -o MaxSessions=50 -o 'SetEnv LC_ALL=C.UTF-8'
 touch "/srv/$NODE.up"
 while :; do sleep infinity; done # bash reaps the orphans meanwhile

@@ -23,6 +23,9 @@ RUNNING = image.PLACE / "running"
 SHARED = RUNNING / "shared"
 """/srv on all nodes."""
 PATIENCE_S = 240.0
+PACKAGES = "virtiofsd"
+_FILE_SERVER = "/usr/libexec/virtiofsd --shared-dir=/srv --cache=never --allow-mmap"
+"""Unlike 9p it keeps inode numbers, which SQLite needs."""
 _INIT = SHARED / "init.sh"
 
 
@@ -113,21 +116,24 @@ def _start_native() -> None:
 def _start_guest(node: str) -> None:
     base, number = qemu.PLACE / qemu.SUITE, _number(node)
     options = {
-        "machine": "q35",
+        "machine": "q35,memory-backend=memory",
         "cpu": f"{MODELS[node]},{qemu.FASTER},check=off",
-        "m": "3072",
+        "m": "3G",
         "display": "none",
         "kernel": f"{base}/vmlinuz",
         "initrd": f"{base}/initrd",
         "append": f"{qemu.KERNEL} ro fastboot net.ifnames=0 init=/usr/local/sbin/guest NODE={node} NUMBER={number}",
         "drive": f"file={image.DISK},if=virtio,format=raw,readonly=on",
-        "virtfs": f"local,path={SHARED},mount_tag=shared,security_model=passthrough",
+        "object": "memory-backend-memfd,id=memory,size=3G,share=on",
+        "chardev": f"socket,id=files,path={node}.socket",
         "serial": f"file:{RUNNING}/{node}.console",
-        "pidfile": f"{SHARED}/{node}.pid",
         "netdev": f"tap,id=lan,ifname=to-{node},script=no,downscript=no",
         "device": f"virtio-net-pci,netdev=lan,mac=52:54:00:00:01:{number:02},romfile=",
     }
     given = [word for name, value in options.items() for word in (f"-{name}", value)]
+    given += ["-device", "vhost-user-fs-pci,chardev=files,tag=shared"]
+    run("x", f"setsid -f {_FILE_SERVER} --socket-path=/srv/{node}.socket &>/srv/{node}.log", "root")
+    qemu.until("the file server listens", PATIENCE_S, (SHARED / f"{node}.socket").exists)
     command = ["qemu-system-x86_64", "-nodefaults", "-daemonize", "-device", "virtio-rng-pci", *given]
-    subprocess.run([*_enter(), *command], stdin=subprocess.DEVNULL, check=True)
+    subprocess.run([*_enter(), *command], cwd=SHARED, stdin=subprocess.DEVNULL, check=True)
     subprocess.run([*_enter(), "ip", "link", "set", f"to-{node}", "master", "eth0", "up"], check=True)

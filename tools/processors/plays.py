@@ -21,6 +21,7 @@ def travels(route: str, command: str, options: str = "", returns: bool = False) 
         for node in route[1:]:
             job.move(node)
             job.go()
+        job.go()
         job.ends_with(unmoved("x", command))
         job.is_on(route[-1 - returns], len(route) - 1 + returns)
 
@@ -69,11 +70,11 @@ def as_part(route: str, command: str) -> None:
 
 
 def is_restored(route: str, command: str) -> None:
-    """It is lost with its pod, and goes on from a checkpoint on the second node."""
+    """It is lost with its node, and goes on from a checkpoint on the second node."""
     with Job(route[0], command, "--checkpoint 1h --restart ask") as job:
         job.waits()
         nodes.run("x", f"omview checkpoint {job.name}")
-        nodes.run(route[0], f"kill -KILL $(ps -o ppid= {job.facts()['pid']})")
+        cluster.feign_reboot(route[0], pod=int(nodes.run(route[0], f"ps -o ppid= {job.facts()['pid']}")))
         until("it is lost", 60, lambda: job.facts()["state"] == "lost")
         nodes.run("x", f"omview restore --yes --on {route[1]} {job.name}")
         status, _ = nodes.tries("x", f"printf '\\n\\n' | omview attach {job.name}")
@@ -84,8 +85,9 @@ def is_restored(route: str, command: str) -> None:
 
 def is_adopted(route: str, command: str) -> None:
     """It was started without omview.  Only an engine of root adopts, so this case has a cluster of its own."""
-    cluster.form(route, "root")
-    with Process(route[0], f"cd /srv/victims; {command}; exit $?", "root") as process:
+    # Root on x may have fewer capabilities.  And a process is not adopted while its shell has the same input.
+    line = f"cd /srv/victims; setpriv --bounding-set=-all {command} <&0 & exec </dev/null; wait $!"
+    with cluster.of_root(route), Process(route[0], line, "root") as process:
         process.waits()
         nodes.run(route[0], f"omview migrate $(pgrep -nfx '{command}') {route[1]}", "root")
         nodes.run(route[1], f"pgrep -fx '{command}'")

@@ -12,7 +12,7 @@ from tools.processors import nodes
 from tools.processors.job import Job, Process, same
 
 NAMES = (
-    *("sox", "ghostscript", "graphviz", "gnuplot", "scipy", "pari", "tar-zstd", "xz", "git", "openssl"),
+    *("sox", "ghostscript", "graphviz", "gnuplot", "scipy", "pari", "tar-zstd", "gzip", "git", "openssl"),
     *("sqlite3", "redis", "java", "nodejs", "go", "python-pool", "ruby", "php", "lua", "openmp"),
 )
 LEAST_EXACT = 16
@@ -37,7 +37,10 @@ def try_out(name: str) -> tuple[Literal["exact", "refused"], str]:
         _let_begin(program, folder)
         refusal = job.try_move("h")
         remark = "" if refusal else _bring_back(job)
-        same("ended with", _finish(job, program, folder), expected)
+        try:
+            same("ended with", _finish(job, program, folder), expected)
+        except Failed as error:
+            raise Failed(f"{error} {refusal} {job.errors[:2000]}") from error
         job.is_on("x", 0 if refusal else 2)
     if not refusal:
         return "exact", remark

@@ -83,10 +83,10 @@ static void ud2(void) {
     asm volatile("ud2");
 }
 
-/* XOP, which only AMD's processors before Zen have. */
-static void xop(void) {
+/* FMA4, which only some of AMD's older processors have. */
+static void fma4(void) {
     handle(SIGILL, telling, 0, 0), waits();
-    asm volatile("vprotb $1,%xmm0,%xmm0");
+    asm volatile("vfmaddps %xmm0,%xmm0,%xmm0,%xmm0");
 }
 
 /* Sums in AVX2 registers until there is input, but is inside a handler most of the time. */
@@ -144,6 +144,6 @@ static void vdso(void) {
 int main(int argc, char **argv) {
     setvbuf(stdout, 0, _IONBF, 0);
     MODE(lazy) MODE(frame) MODE(nodefer) MODE(switched) MODE(live) MODE(wide) MODE(native) MODE(amd)
-    MODE(ud2) MODE(xop) MODE(storm) MODE(lzcnt) MODE(stack) MODE(keys) MODE(clocks) MODE(vdso)
+    MODE(ud2) MODE(fma4) MODE(storm) MODE(lzcnt) MODE(stack) MODE(keys) MODE(clocks) MODE(vdso)
     return 2;
 }
