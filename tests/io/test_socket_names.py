@@ -7,6 +7,7 @@ import socket
 import pytest
 
 from omcore.errors import OmError
+from omcore.protocol import frames
 from tests.io.podkit import CRIU, PYTHON, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
@@ -75,3 +76,19 @@ async def test_the_file_of_a_closed_socket_is_replaced():
         call(path, socket.SOCK_STREAM)
         assert await job.sink.status() == 0
         assert job.sink.out() == b"up\nhello\n"
+
+
+async def test_the_original_keeps_its_name_where_the_nodes_number_files_differently():
+    async with home() as here:
+        path, images = here.path / "s", here.images()
+        job = await here.start([PYTHON, "-c", LISTENS, str(path)])
+        await job.sink.until(lambda: job.sink.out() == b"up\n")
+        await job.pod.dump(images, 20)
+        saved = frames.unpack((images / "relay.img").read_bytes())
+        saved["socket_names"][str(path)] += 2  # as 9p does
+        (images / "relay.img").write_bytes(frames.pack(saved))
+        with pytest.raises(OmError, match="different inode numbers"):
+            await (await here.pod(job.sink)).restore(images, 20)
+        await job.pod.undo()
+        call(path, socket.SOCK_STREAM)
+        assert (await job.sink.status(), job.sink.out()) == (0, b"up\nhello\n")

@@ -58,6 +58,18 @@ def load(saved: object) -> Names:
     return saved
 
 
+def change_times(names: Names) -> dict[str, int]:
+    """When each of these files last changed.  No copy has that time."""
+    return {path: about.st_ctime_ns for path in names if (about := _socket_file(path))}
+
+
+def check_numbers(names: Names, times: dict[str, int]) -> None:
+    """Raise OSError if this node sees an original's file under another inode number: CRIU would delete it for good."""
+    for path, inode in names.items():
+        if (about := _socket_file(path)) and about.st_ino != inode and about.st_ctime_ns == times.get(path):
+            raise OSError(errno.EXDEV, "the nodes have different inode numbers for its socket", path)
+
+
 def used_by_others(names: Names) -> Names:
     """Those of these names that lead to a living socket here, and not to the original's."""
     files = {path: about.st_ino for path in names if (about := _socket_file(path))}

@@ -179,6 +179,7 @@ class CarriedState:
             "reuse": self._reuse,
             "socket_options": self._options,
             "socket_names": self._socket_names,
+            "socket_times": socket_names.change_times(self._socket_names),
             "readers": named_pipes.look(images, pids),
             "writers": named_pipes.without_reader(pids),
             "unread_pipes": unread_pipes.look(pids),
@@ -214,6 +215,8 @@ class CarriedState:
         self._masks = podimages.rows(saved.get("masks", []), early_signals.SAVED)
         early_signals.block(images, self._masks)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
+        if not last_copy:
+            socket_names.check_numbers(self._socket_names, socket_names.load(saved.get("socket_times", {})))
         files = socket_names.in_the_way(images, self._socket_names)
         in_use = socket_names.used_by_others(self._socket_names) | files
         self._socket_names, self._forbidden_names = self._socket_names | in_use, [] if last_copy else list(in_use)
