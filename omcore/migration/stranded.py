@@ -61,7 +61,7 @@ class StrandedJobs:
         try:
             for node in self._able(history, wait)[:_TRIED]:
                 try:
-                    await self._moving.migrate(home.id, node, by=BY_PROCESSOR, lazy=False)
+                    result = await self._moving.migrate(home.id, node, by=BY_PROCESSOR, lazy=False)
                 except OmError as error:
                     if home.owner != source or home.end is not None:
                         return
@@ -70,6 +70,8 @@ class StrandedJobs:
                 else:
                     del self._waits[home.id]
                     self._say(home, f"it needed {lacks}, and went to {name(node)}")
+                    for loss in result.losses:
+                        self._notify(home, f"it had to go to {name(node)} for {lacks}. {loss}.")
                     return
         finally:
             wait.moving, wait.heard = False, self._context.now()
@@ -79,14 +81,16 @@ class StrandedJobs:
         told, wait.note = wait.note, f"it waits for {lacks}. {obstacles[0] if obstacles else nobody}"
         self._say(home, wait.note)
         if not told:
-            self._jobs.ancestry(home)[-1].terminal.tell(requests.Notice(f"{home.meta.name}: {wait.note}"))
+            self._notify(home, wait.note)
+
+    def _notify(self, home: HomeJob, text: str) -> None:
+        self._jobs.ancestry(home)[-1].terminal.tell(requests.Notice(f"{home.meta.name}: {text}"))
 
     def _able(self, history: History, wait: Wait) -> list[NodeId]:
         """Home first, then the least busy; those that have refused come last."""
         views = [view for view in node_views(self._context) if view.state is not NodeState.LOST]
-        views.sort(
-            key=lambda view: (view.id in wait.failed and wait.failed.index(view.id) + 1, not view.me, view.sample.load)
-        )
+        turns = {node: turn for turn, node in enumerate(wait.failed)}
+        views.sort(key=lambda view: (turns.get(view.id, -1), not view.me, view.sample.load))
         return [view.id for view in views if (kind := kind_of(view.info.processor)) and history.rescued_by(kind)]
 
     def _say(self, home: HomeJob, note: str) -> None:
