@@ -24,7 +24,7 @@ from omcore.text import clean
 from omcore.types import Check
 
 _RECENT_S, _BEGINNING_S = 0.5, 1.0
-_ANY = "The balancer sends a job there only if it was started with --processor any or common."
+_ANY = "The balancer needs: omview run --processor any"
 
 
 class ProcessorUse(msgspec.Struct, frozen=True):

@@ -65,11 +65,11 @@ def difference(source: Kind, dest: Kind, name: str) -> str:
     """One sentence on how the processor of the node `name` differs, and what follows for jobs that come to it."""
     less, more = source.features & ~dest.features, dest.features & ~source.features
     if less & V3:
-        return f"{name} lacks {in_words(less & V3)}: jobs cannot move there, and those that leave it cannot return"
+        return f"{name} lacks {in_words(less & V3)}: its jobs can leave, but there is no way back"
     if is_one_way(source, dest):
-        return f"{name} adds {in_words(more)}: jobs can move there, but there is no way back"
+        return f"{name} adds {in_words(more)}: it takes jobs, but there is no way back"
     if less:
-        return f"{name} lacks {in_words(less)}: jobs can move there unless they use that, and return if they need it"
+        return f"{name} lacks {in_words(less)}: it takes jobs that do not use that"
     if more:
-        return f"{name} adds {in_words(more)}: jobs can move there, and back unless they begin to use that"
-    return f"{name} stores its registers in another way: jobs can move there and back" if source != dest else ""
+        return f"{name} adds {in_words(more)}: a job that begins to use that cannot return"
+    return f"{name} stores its registers in another way: jobs can come and go" if source != dest else ""

@@ -196,13 +196,12 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         elif self.target is not None:
             y = self._timeline(sheet, y, self.target) + (1 if roomy or sheet.height >= 24 else 0)
         bottom = sheet.height - 3
-        for check in self._checks(self.plan, bottom - y - (1 if roomy else 0)):
+        for check in self._checks(self.plan, bottom - y - (1 if roomy else 0), sheet.width - 8):
             if y >= bottom:
                 break
             sign, spec = ("✓", "accent") if check.ok else ("×", "bad") if check.fatal else ("!", "busy b")
             sheet.put(3, y, sign, spec)
-            text = f"{check.text} {check.hint}" if check.hint and not check.ok else check.text
-            for line in fmt.wrap(text, sheet.width - 8, max(1, min(2, bottom - y))):
+            for line in fmt.wrap(_words(check), sheet.width - 8, max(1, min(3, bottom - y))):
                 sheet.put(5, y, line, "text")
                 y += 1
         if self.target is not None and not self.asking:
@@ -363,7 +362,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         sheet.put(x, y + 3, f"runs on {name}", "muted")
         return y + 4
 
-    def _checks(self, plan: MovePlan, room: int) -> list[Check]:
+    def _checks(self, plan: MovePlan, room: int, width: int) -> list[Check]:
         """Return what was checked; in small windows the successful checks share one line."""
         checks = [check for check in plan.checks if not check.ok]
         if self.target is not None:
@@ -371,14 +370,17 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             if why := self.target.ahead_why_not:
                 checks.append(Check(False, False, "ahead", f"Copy ahead is not expected to help: {why}"))
         fine = [check for check in plan.checks if check.ok]
-        checks.sort(key=lambda check: not check.fatal)
+        checks.sort(key=lambda check: (not check.fatal, check.code != "cpu_one_way"))
         if len(checks) + len(fine) > max(1, min(room, 5)) and len(fine) > 1:
             fine = [Check(True, False, "fine", f"{len(fine)} of {len(fine) + len(checks)} checks are fine.")]
         if self.target is not None:
             fine = [*(check for check in self.target.checks if check.ok), *fine]
-        return (
-            [*fine, *checks][: max(0, room)] if not any(c.fatal for c in checks) else [*checks, *fine][: max(0, room)]
-        )
+        fits = sum(len(fmt.wrap(_words(check), width, 3)) for check in (*fine, *checks)) <= room
+        return ([*fine, *checks] if fits and not any(c.fatal for c in checks) else [*checks, *fine])[: max(0, room)]
+
+
+def _words(check: Check) -> str:
+    return check.text if check.ok else fmt.with_hint(check.text, check.hint)
 
 
 def _close(sheet: Sheet, y: int, text: str) -> None:

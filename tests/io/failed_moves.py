@@ -145,7 +145,7 @@ async def at_rest(job: Job) -> Portrait:
 def _rests(thread: int) -> bool:
     """A thread in futex() only waits for Python's lock."""
     call = Path(f"/proc/{thread}/syscall").read_text().split()[0]
-    return call not in ("running", _FUTEX) and procfs.state(thread) in "ST"
+    return call not in ("running", _FUTEX) and procfs.state(thread) in ("STt" if os.environ.get("TRACED") else "ST")
 
 
 async def refused_late(job: Job) -> None:

@@ -161,14 +161,14 @@ async def test_criu_restores_nothing_until_a_slow_shim_traces_it(monkeypatch):
         assert await job.sink.status() == 7
 
 
-def _kill_letting_go(root: int) -> None:
+def _kill_letting_go(root: int, shim: int) -> None:
     """Kill CRIU when it has stopped the root for good and let go of it; the others come after it.
 
     The shim may hold the root the very next moment, so what counts is that CRIU is no longer its tracer.
     """
     end = time.monotonic() + 20
     while time.monotonic() < end:
-        if criu := _tracer(root):
+        if (criu := _tracer(root)) not in (0, shim):
             while _tracer(root) == criu and time.monotonic() < end:
                 pass
             with suppress(ProcessLookupError):
@@ -190,7 +190,7 @@ async def test_criu_killed_while_it_leaves_a_dumped_job_stopped_stops_nothing_fo
         (root,) = _children(job.pod.shim_pid)
         for _ in range(50):
             dumping = asyncio.create_task(job.pod.dump(here.images(), 20))
-            await asyncio.to_thread(_kill_letting_go, root)
+            await asyncio.to_thread(_kill_letting_go, root, job.pod.shim_pid)
             try:
                 await dumping
             except CheckpointFailed:

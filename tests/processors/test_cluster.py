@@ -140,7 +140,7 @@ async def test_everybody_warns_of_a_move_without_a_way_back(cluster):
     matrix = matrix_lines(await ash.client.matrix(), colour=False)
     assert [line.split() for line in matrix[1:3]] == [["ash", "-", "yes", "w"], ["birch", "no", "c", "-"]]
     for text in (note.text, matrix[-1], other_processor(await ash.client.snapshot(), 2)[0]):
-        assert "adds LZCNT: jobs can move there, but there is no way back" in text
+        assert "adds LZCNT: it takes jobs, but there is no way back" in text
     await ash.client.migrate(job, "birch")
     with pytest.raises(OmError, match="lacks LZCNT"):
         await ash.client.migrate(job, "home")
