@@ -20,6 +20,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -87,18 +88,24 @@ def _run(chosen: list[Case], names: list[str], options: list[str]) -> Iterator[s
     chosen = [case for case in chosen if not _unmet(case.needs)]
     cluster.copy_working_tree()
     if "--without" not in options:
-        _form(chosen)
+        _prepare([])
+        with ThreadPoolExecutor() as pool:  # the programs need only h, so the other guests start meanwhile
+            others = pool.submit(_prepare, chosen)
+            yield from (_row(f"program:{name}", partial(programs.try_out, name)) for name in names)
+            others.result()
         yield from (_row(case.name, partial(_passes, case)) for case in chosen)
-        yield from (_row(f"program:{name}", partial(programs.try_out, name)) for name in names)
     if "--with" not in options and (removals := {case: case.without for case in chosen if case.without}):
         cluster.make_measures_removable()
-        _form(list(removals))
+        _prepare(list(removals))
         yield from (_row(case.name, partial(_fails, case, without)) for case, without in removals.items())
 
 
-def _form(chosen: list[Case]) -> None:
+def _prepare(chosen: list[Case]) -> None:
     """h is always a member, because how a job starts depends on the poorest node that it can reach."""
-    cluster.form("".join({"h"}.union(*(case.route for case in chosen))))
+    with ThreadPoolExecutor() as pool:
+        built = pool.submit(cluster.build_victims)
+        cluster.form("".join({"h"}.union(*(case.route for case in chosen))))
+        built.result()
 
 
 def _passes(case: Case) -> tuple[str, str]:

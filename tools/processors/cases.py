@@ -90,7 +90,8 @@ CASES = (
     Case("go", "xhx", travels, "./sums", needs="-sha_ni"),
     Case("go-common", "xhx", _COMMON, "./sums", needs=_MASKS),
     Case("go-common", "xex", _COMMON, "./sums", needs=_MASKS),
-    Case("java-common", "xhx", _COMMON, "java -Xmx64m Sums", _UNMASKED, _MASKS),
+    # By itself Java avoids AVX-512 on early Skylakes.  With the option it uses as much as CPUID shows.
+    Case("java-common", "xhx", _COMMON, "java -Xmx64m -XX:UseAVX=3 -XX:-PrintWarnings Sums", _UNMASKED, _MASKS),
     Case("ud2", "xh", travels, "./victim ud2", needs=""),
     Case("fma4", "xh", _RETURNS, "./victim fma4", needs="adx -sse4a"),
     Case("keys", "xh", partial(stays, reason="protection key"), "./victim keys", needs="ospke"),

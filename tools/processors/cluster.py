@@ -22,14 +22,18 @@ _SETTINGS = "discover = false\ngpus = false\n[gossip]\ninterval_s = 3.0\nstale_s
 
 
 def copy_working_tree() -> None:
-    """Start x, take the source as it is now, and build the test programs."""
+    """Start x, and take the source as it is now."""
     nodes.start("x")
     for package in ("omcore", "omview"):
         shutil.rmtree(SHARED / "source" / package, ignore_errors=True)
         shutil.copytree(PROJECT / package, SHARED / "source" / package, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copytree(Path(__file__).with_name("victims"), SHARED / "victims", dirs_exist_ok=True)
-    nodes.run("x", "make -s -j2 -C /srv/victims && chmod -R a+rX /srv/victims /srv/source", "root")
     _pack()
+
+
+def build_victims() -> None:
+    """Compile the programs of the cases."""
+    shutil.copytree(Path(__file__).with_name("victims"), SHARED / "victims", dirs_exist_ok=True)
+    nodes.run("x", "make -s -j2 -C /srv/victims && chmod -R a+rX /srv/victims", "root")
 
 
 def make_measures_removable() -> None:
@@ -76,7 +80,8 @@ def _pack() -> None:
     """Compile on x, where that is not emulated."""
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(SHARED.glob("source/**/*.py"))))
     (SHARED / "source/version").write_text(digest.hexdigest())
-    nodes.run("x", f"cd /srv/source && python3 -m compileall -q -j2 -d {SOURCE} . && tar -cf ../source.tar .", "root")
+    nodes.run("x", f"python3 -m compileall -q -j2 -d {SOURCE} /srv/source", "root")
+    nodes.run("x", "tar -c --mode=a+rX -f /srv/source.tar -C /srv/source .", "root")
 
 
 def _version_note(node: str, user: str) -> Path:
@@ -89,7 +94,7 @@ def _serve(node: str, user: str) -> None:
     if note.exists() and note.read_text() == version:
         return
     nodes.start(node)
-    unpack = f"cmp -s {{/srv/source,{SOURCE}}}/version || tar -xf /srv/source.tar -C {SOURCE}"
+    unpack = f"cmp -s {{/srv/source,{SOURCE}}}/version || tar -b 2048 -xf /srv/source.tar -C {SOURCE}"
     nodes.run(node, unpack, "root")
     nodes.run(node, f"echo 'port = {_PORTS[user]}\n{_SETTINGS}' >.config/omview/config.toml", user)
     nodes.run(node, f"omview serve {'--restart' if note.exists() else '--daemon'}", user)

@@ -1,4 +1,4 @@
-/** Computes the same before and after each of two moves, long enough to be compiled to vector instructions. */
+/** Computes before and after each of two moves; at first long enough to be compiled to vector instructions. */
 public class Sums {
     static int round(int[] numbers) {
         int sum = 0;
@@ -15,7 +15,7 @@ public class Sums {
             }
             int[] numbers = new int[1001];
             long sum = 0;
-            for (int n = 0; n < 20000; n++) sum += round(numbers);
+            for (int n = 0; n < (hop == 0 ? 20000 : 500); n++) sum += round(numbers);
             System.out.println(sum);
         }
     }
