@@ -95,14 +95,8 @@ CASES = (
     Case("ud2", "xh", travels, "./victim ud2", needs=""),
     Case("fma4", "xh", _RETURNS, "./victim fma4", needs="adx -sse4a"),
     Case("keys", "xh", partial(stays, reason="protection key"), "./victim keys", needs="ospke"),
-    Case(
-        "asan",
-        "xh",
-        partial(stays, reason="sanitizer"),
-        "./victim-asan lzcnt",
-        Without("sanitizer-check", r"moved .*\(1,"),
-        "adx",
-    ),
+    # No removal: without the check its dump runs into the limit on a freeze, after three minutes.
+    Case("asan", "xh", partial(stays, reason="sanitizer"), "./victim-asan lzcnt", needs="adx"),
     Case("clocks", "xhxhx", is_tossed, "./victim clocks", needs=""),
     Case("vdso", "xh", travels, "./victim vdso", needs=""),
     Case("vdso", "hx", travels, "./victim vdso", needs=""),

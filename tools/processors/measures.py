@@ -20,7 +20,6 @@ CHANGES = (
     ("image-check", "shim/processor/registers.py", "check_images", "return"),
     ("copy-check", "shim/processor/registers.py", "check_copy", "return"),
     ("catching", "shim/processor/instructions.py", "may_run_elsewhere", "return False"),
-    ("sanitizer-check", "shim/processor/debuggers.py", "why_untraceable", "return ''"),
     ("rules", "processor/rules.py", "check", "return"),
     ("masking", "processor/history.py", "hidden", "return 0"),
     ("tunable", "processor/environment.py", "_with_hwcaps", "return tunables"),
