@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from omcore.processor.features import BITS, V3
+from omcore.processor.features import BITS, OF_GLIBC, V3
 from omcore.processor.history import History
 from omcore.processor.kind import Kind
 
 _TUNABLES, _HWCAPS = "GLIBC_TUNABLES", "glibc.cpu.hwcaps="
-_OF_GLIBC = ("AVX512F", "AVX512VL", "AVX512BW", "AVX512DQ", "AVX512CD", "RTM", "XSAVEC")
-"""glibc would use these in every program: in memcpy(), and to bind symbols."""
 _WITHOUT_AVX512 = {
     "OPENBLAS_CORETYPE": "Haswell",
     "NPY_DISABLE_CPU_FEATURES": "AVX512F AVX512CD AVX512_SKX AVX512_CLX AVX512_CNL AVX512_ICL AVX512_SPR X86_V4",
@@ -26,7 +24,7 @@ def prepare(
         if not here.features & ~kind.features & V3:  # the others it can never reach
             shared, anywhere = shared & kind.features, anywhere | kind.features
     history = History(here, mode, shared if mode == "common" else 0)
-    unused = [f"-{name}" for name in _OF_GLIBC if BITS[name] & anywhere & ~shared]
+    unused = [f"-{name}" for name in OF_GLIBC if BITS[name] & anywhere & ~shared]
     if mode == "own" or not unused:
         return env, history
     variables = dict(item.partition("=")[::2] for item in env)

@@ -39,6 +39,8 @@ ALL = sum(BITS.values())
 AVX512 = sum(bit for name, bit in BITS.items() if name.startswith("AVX512"))
 V3 = named("SSE3 SSSE3 SSE4.1 SSE4.2 POPCNT CX16 LAHF AVX AVX2 BMI1 BMI2 F16C FMA LZCNT MOVBE XSAVE")
 """x86-64-v3.  Older processors run some of its instructions as other ones, without a fault: LZCNT as BSR."""
+OF_GLIBC = ("AVX512F", "AVX512VL", "AVX512BW", "AVX512DQ", "AVX512CD", "RTM", "XSAVEC")
+"""Beyond v3, glibc would use these in every program: in memcpy(), and to bind symbols."""
 _BEST_KNOWN = ("AVX-512", "AVX2", "AVX", "AMX", "SHA", "SSE4a", "ADX")
 _SHOWN = 2
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 
-from omcore.linux import ptrace
+from omcore.linux import procfs, ptrace
 from omcore.processor import cpuid
-from omcore.processor.features import WORDS
+from omcore.processor.features import BITS, OF_GLIBC, WORDS
+from omcore.shim.processor import loader
 
 SIGILL, SIGSEGV = 4, 11
 CPUID = b"\x0f\xa2"
@@ -50,6 +51,15 @@ class Answers:
     def __init__(self, hidden: int) -> None:
         self._hidden = hidden
         self._known: dict[tuple[int, int, int], dict[str, int]] = {}
+
+    def spare_loader(self, pid: int) -> bool:
+        """Whether the dynamic loader of a new program may ask the processor itself; raises OSError.
+
+        It asks some sixty times, which would take ten times as long as the start of a small program.
+        """
+        hwcaps = procfs.environment(pid).get("GLIBC_TUNABLES", "").rpartition("glibc.cpu.hwcaps=")[2]
+        told = hwcaps.partition(":")[0].split(",")
+        return loader.is_dynamic(pid) and all(f"-{name}" in told for name in OF_GLIBC if BITS[name] & self._hidden)
 
     def give(self, thread: int, registers: bytes, address: int) -> None:
         """Put the answer into a thread that stands at CPUID, and put the thread behind it."""

@@ -13,7 +13,7 @@ import os
 import struct
 
 from omcore.errors import IN_A_MOMENT
-from omcore.linux import procfs
+from omcore.linux import procfs, ptrace
 from omcore.processor.kind import Kind
 from omcore.processor.rules import Unfit
 from omcore.shim.processes import peek, poke
@@ -27,6 +27,7 @@ _SAVES = bytes.fromhex("0fae642440"), bytes.fromhex("0fc7642440")  # xsave, xsav
 _LONGEST, _CHUNK = 256, 4 << 20
 _IN_FRONT = 128  # general registers, which lie below the area
 _AT_BASE, _AT_ENTRY = 7, 9
+_FIRST_CALLS, _AT_CALL_ENTRY = (9, 12, 59, 158, 322), 2**64 - 38  # mmap, brk, execve, arch_prctl, execveat; -ENOSYS
 _OTHERS = ("ntdll.so", "libdynamorio", "pinbin", "libpinvm", "frida-", "libfrida", "vgpreload_", "libdyninstAPI_RT")
 """Wine and instrumenters also measure the size once, and keep it where we cannot find it."""
 
@@ -62,6 +63,22 @@ def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
         poke(pid, variable, struct.pack("<Q", size))
 
 
+def is_dynamic(pid: int) -> bool:
+    """Whether a process begins in a dynamic loader; raises OSError."""
+    return bool(_vector(pid).get(_AT_BASE))
+
+
+def has_asked_processor(thread: int) -> bool:
+    """Whether a starting loader, which has stopped at a system call, is past CPUID and behind that call."""
+    machine = ptrace.MACHINES["x86_64"]
+    now = ptrace.registers(thread, machine)
+    return machine.get(now, "asked") not in _FIRST_CALLS and machine.get(now, "result") != _AT_CALL_ENTRY
+
+
+def _vector(pid: int) -> dict[int, int]:
+    return dict(struct.iter_unpack("<QQ", procfs.read(pid, "auxv")))
+
+
 def _is_loader(mapping: procfs.Mapping) -> bool:
     name = os.path.basename(mapping.path)
     return "ld-linux-x86-64.so" in name or name.startswith("ld-2.")
@@ -69,7 +86,7 @@ def _is_loader(mapping: procfs.Mapping) -> bool:
 
 def _saves(pid: int, mappings: list[procfs.Mapping]) -> Iterator[tuple[int, bytes]]:
     """The address of each xsave in the loader or the static program, and the code in front of it."""
-    vector = dict(struct.iter_unpack("<QQ", procfs.read(pid, "auxv")))
+    vector = _vector(pid)
     first = vector.get(_AT_BASE) or vector.get(_AT_ENTRY, 0)
     files = {(one.device, one.inode) for one in mappings if _is_loader(one) or one.start <= first < one.end}
     for one in (one for one in mappings if "x" in one.permissions and (one.device, one.inode) in files):

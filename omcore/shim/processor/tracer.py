@@ -1,4 +1,4 @@
-"""The pod's PID 1 as the tracer of a running job.  It traces no system calls, and does two things.
+"""The pod's PID 1 as the tracer of a running job.  It does two things.
 
 On a processor that lacks instructions which the job has met elsewhere, it keeps a thread in front of an instruction
 that faults, until the engine has moved the job.  Under `--processor common` it answers CPUID.
@@ -21,7 +21,7 @@ from omcore.processor.history import History
 from omcore.shim import processes
 from omcore.shim.carried import stops
 from omcore.shim.carried.agent import Agent
-from omcore.shim.processor import debuggers, instructions
+from omcore.shim.processor import debuggers, instructions, loader
 from omcore.shim.processor.actions import Actions
 from omcore.shim.processor.woken_calls import WokenCalls
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 _X86 = ptrace.MACHINES["x86_64"]
-_OPTIONS = 0x3E  # PTRACE_O_TRACEFORK, VFORK, CLONE, EXEC and VFORKDONE
+_OPTIONS = 0x3F  # PTRACE_O_TRACESYSGOOD, FORK, VFORK, CLONE, EXEC and VFORKDONE
 _VFORK, _EXEC, _VFORK_DONE, _STOP = 2, 4, 5, 128
-_SIGTRAP = 5
+_SIGTRAP, _SYSTEM_CALL = 5, 0x85
 _PAUSE_S, _RETRY_S = 0.0001, 0.25
 _BORN, _EXECUTED, _ARRIVED = "born", "executed", "arrived"
 
@@ -219,8 +219,12 @@ class Tracer:
                 self._paused(thread, status)
             elif event:
                 self._event(thread, event)
-            else:
+            elif number != _SYSTEM_CALL:
                 self._signal(thread, number)
+            elif self._holding or loader.has_asked_processor(thread):
+                self._go_on(thread)
+            else:
+                ptrace.to_next_call(thread)
         except (SeizeError, OSError) as error:  # as a rule it was killed
             if procfs.state(thread) == "t":
                 _log(error)
@@ -247,6 +251,9 @@ class Tracer:
                 return
             self.traced.add(thread)
             self._new[thread] = _EXECUTED
+            if self._answers and self._answers.spare_loader(thread):
+                ptrace.to_next_call(thread)
+                return
         self._go_on(thread)
 
     def _paused(self, thread: int, status: int) -> None:
