@@ -71,7 +71,7 @@ bench: venv criu ## Measure the numbers the project promises, each against its r
 	@$(BIN)/python -m tools.bench
 
 bench-migrate: venv apt criu ## What moves cost, beside the same moves with bare CRIU: freeze, lazy, ten at once, a shim
-	@bash tools/apt.sh g++
+	@bash tools/apt.sh g++ python3-numpy libopenblas0-pthread
 	@$(BIN)/python -m tools.bench_migrate
 
 bench-balance: venv ## Simulate the balancer at full size, beside reference figures

@@ -10,22 +10,26 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from omcore.linux import procfs
-from omcore.pod.pod import Ended, Pod, PodEvent, PodSpec
+from omcore.pod.pod import Ended, Output, Pod, PodEvent, PodSpec
 from omcore.processor import cpuid
-from omcore.processor.features import BITS
+from omcore.processor.features import AVX512, BITS
 from omcore.processor.history import History
 from omcore.processor.kind import Kind
 from omcore.types import JobId, RunSpec
 from tools.benchlab import PYTHON, Number
 
-TRACED_ROUNDS = 15
+TRACED_ROUNDS = 25
 COMPUTING_LOSS, MAKE_LOSS = 2.0, 10.0  # percent
 SOURCE = Path(__file__).parents[1] / "tests/processors/program.c"
 FILES = 12
+NUMPY = {
+    "numpy's matrix product": "a = numpy.ones((1500, 1500))\nfor _ in range(20): a @ a",
+    "numpy's exp": "a = numpy.linspace(0, 9, 10**5)\nfor _ in range(10000): numpy.exp(a)",
+}
 
 
 def traced(rounds: int) -> Iterator[Number]:
-    """A loop in Python, and `make -j4` of small C files; each under both kinds of tracing."""
+    """A loop in Python, and `make -j4` of small C files, under both kinds of tracing; then numpy without AVX-512."""
     if (here := cpuid.this_kind()) is None:
         return
     abroad = History(Kind(here.features | BITS["3DNow"], here.layout))
@@ -37,17 +41,27 @@ def traced(rounds: int) -> Iterator[Number]:
         objects = " ".join(f"{number}.o" for number in range(FILES))
         Path(place, "Makefile").write_text(f"all: {objects}\n%.o:\n\tgcc -w -O2 -c {SOURCE} -o $@\n")
         for name, command, limit in (
-            ("computing", (PYTHON, "-c", "sum(n * n for n in range(20_000_000))"), COMPUTING_LOSS),
-            ("make -j", ("make", "-sB", "-j4"), MAKE_LOSS),
+            ("computing", (PYTHON, "-c", "sum(n * n for n in range(8_000_000))"), COMPUTING_LOSS),
+            ("make -j", ("make", "-rsB", "-j4"), MAKE_LOSS),
         ):
-            times: dict[str, list[float]] = {how: [] for how in histories}
-            for turn in range(rounds):
-                for how in sorted(histories, reverse=bool(turn % 2)):
-                    times[how].append(asyncio.run(_seconds(place, command, histories[how], is_traced=bool(how))))
-            plain = times.pop("")
-            for how, seconds in times.items():
-                loss = statistics.median(100 * (1 - one / other) for one, other in zip(plain, seconds, strict=True))
-                yield Number(f"{name}, {how}", loss, limit, "% of speed", f"untraced {statistics.median(plain):.2f} s")
+            yield from _losses(name, place, command, histories, rounds, limit)
+        if "common" in histories and here.features & AVX512:
+            narrow = {"": History(here), "common": History(here, "common", here.features & ~AVX512)}
+            for name, code in NUMPY.items():
+                yield from _losses(name, place, ("python3", "-c", f"import numpy\n{code}"), narrow, 3, 100.0)
+
+
+def _losses(
+    name: str, place: str, command: Sequence[str], histories: dict[str, History], rounds: int, limit: float
+) -> Iterator[Number]:
+    times: dict[str, list[float]] = {how: [] for how in histories}
+    for turn in range(rounds):
+        for how in sorted(histories, reverse=bool(turn % 2)):
+            times[how].append(asyncio.run(_seconds(place, command, histories[how], is_traced=bool(how))))
+    plain = times.pop("")
+    for how, seconds in times.items():
+        loss = statistics.median(100 * (1 - one / other) for one, other in zip(plain, seconds, strict=True))
+        yield Number(f"{name}, {how}", loss, limit, "% of speed", f"untraced {statistics.median(plain):.2f} s")
 
 
 async def _seconds(place: str, command: Sequence[str], history: History, is_traced: bool) -> float:
@@ -58,9 +72,10 @@ async def _seconds(place: str, command: Sequence[str], history: History, is_trac
         began = time.monotonic()
         pid = await pod.start(RunSpec(tuple(command), place, ("PATH=/usr/bin:/bin",)), history=str(history))
         assert (procfs.status(pid)["TracerPid"] != "0") == is_traced
+        said = b""
         while not isinstance(event := await events.get(), Ended):
-            pass
-        assert event.status == 0
+            said += event.data if isinstance(event, Output) else b""
+        assert event.status == 0, said
         return time.monotonic() - began
     finally:
         await pod.retire()
