@@ -276,9 +276,9 @@ def spoil_rehearsals(patch: pytest.MonkeyPatch, spoil=change_umask) -> None:
     """Have the images give another umask than the original has, or spoil them otherwise."""
     rehearse = Pod.rehearse
 
-    async def spoiled(self: Pod, images: Path, timeout: float) -> None:
+    async def spoiled(self: Pod, images: Path, timeout: float, destination: str) -> None:
         spoil(images)
-        await rehearse(self, images, timeout)
+        await rehearse(self, images, timeout, destination)
 
     patch.setattr(Pod, "rehearse", spoiled)
 
