@@ -9,6 +9,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
@@ -136,6 +137,7 @@ static void clocks(void) {
     ready(), over = 1, pthread_join(thread, 0), raise(SIGTRAP);
 }
 
+static void hides(void) { prctl(PR_SET_DUMPABLE, 0), ready(), sees(); }
 static void quits(void) { exit(has_rdrand()); }
 static void *asks(void *unused) { return (void *)(long)has_rdrand(); }
 
@@ -168,6 +170,6 @@ static void churn(void) { /* asks CPUID all the time: in an old thread, in new o
 int main(int argc, char **argv) {
     words = argv, setvbuf(stdout, 0, _IONBF, 0);
     MODE(missing) MODE(trap) MODE(raised) MODE(wild) MODE(sees) MODE(deaf) MODE(frame) MODE(live) MODE(small)
-    MODE(keys) MODE(binds) MODE(pestered) MODE(quits) MODE(churn) MODE(clocks)
+    MODE(keys) MODE(binds) MODE(pestered) MODE(quits) MODE(churn) MODE(clocks) MODE(hides)
     return 2;
 }

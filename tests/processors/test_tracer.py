@@ -114,6 +114,17 @@ async def test_so_does_one_that_blocks_sigsegv_and_asks_cpuid(program):
         assert await result(await waiting(place, program, "deaf", "11")) == "rdrand 0\nblocked 1\nhandled 11\n"
 
 
+@FAULTING
+async def test_a_program_that_forbids_debugging_is_traced_again_after_a_failed_dump(program):
+    async with home() as place:
+        place.history = traced_history()
+        job = await waiting(place, program, "hides")
+        (broken := place.images() / "inventory.img").mkdir()
+        with pytest.raises(CheckpointFailed):
+            await job.pod.dump(broken.parent, 20)
+        assert await result(job) == "rdrand 0\n"
+
+
 async def test_ignored_signals_end_no_call(program):
     async with home() as place:
         assert await result(await abroad(place, program, "pestered")) == "0 1\n0 1\n1048576\n"

@@ -17,7 +17,7 @@ _known: dict[tuple[int, ...], str] = {}
 def why_untraceable(pid: int) -> str:
     """The reason, to follow the name of the process; "" if there is none."""
     try:
-        if any(name in procfs.environment(pid).get("LD_PRELOAD", "") for name in _SANITIZERS):
+        if _preloads_sanitizer(pid):
             return _SANITIZED
         file = os.stat(f"/proc/{pid}/exe")
         key = file.st_dev, file.st_ino, file.st_ctime_ns, file.st_size
@@ -35,6 +35,14 @@ def why_untraceable(pid: int) -> str:
 def is_32_bit(pid: int) -> bool:
     """Whether a process runs a program of 32 bits."""
     return why_untraceable(pid) == _32_BITS
+
+
+def _preloads_sanitizer(pid: int) -> bool:
+    try:
+        preloaded = procfs.environment(pid).get("LD_PRELOAD", "")
+    except PermissionError:  # it forbids debugging, but the shim can trace it, and its CPUID may depend on that
+        return False
+    return any(name in preloaded for name in _SANITIZERS)
 
 
 def _read(pid: int) -> str:
