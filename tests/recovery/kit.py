@@ -21,6 +21,7 @@ from tests.io.enginekit import Engine, attached, spec, until
 
 STEPPER = """
 import os, sys
+sys.stdout.reconfigure(write_through=False)  # a line is one write, also under PYTHONUNBUFFERED
 {setup}
 print("ready", flush=True)
 for line in sys.stdin:
