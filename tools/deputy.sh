@@ -9,4 +9,9 @@ for machine in x86_64 aarch64; do
   "${tools}gcc" $flags -o "deputy-$machine" deputy.c
   "${tools}strip" -s -R .comment -R .note.gnu.property "deputy-$machine"
 done
-ls -l deputy-*
+# The wrappers are one flat piece of code that runs at any address.
+x86_64-linux-gnu-gcc -std=gnu11 -Wall -Wextra -Werror -Os -nostdlib -ffreestanding -fpie -fno-stack-protector -static \
+  -fno-asynchronous-unwind-tables -mgeneral-regs-only -fcf-protection=none -o wrappers-x86_64 wrappers.c \
+  -Wl,--build-id=none,--oformat=binary,-T,<(echo 'SECTIONS { .text 0 : { *(.entries) *(.text*) *(.rodata*) } /DISCARD/ : { *(*) } }')
+chmod 644 wrappers-x86_64
+ls -l deputy-* wrappers-*

@@ -13,6 +13,7 @@ from omcore.checkpoint.preflight import DEPUTY
 from omcore.checkpoint.surroundings import Standing
 from omcore.checkpoint.table import UNKNOWN
 from omcore.linux.ptrace import MACHINES
+from omcore.shim.forwarding.holdings import is_forwarded
 from omcore.text import clean
 from omcore.types import Check
 
@@ -50,10 +51,10 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
     for sock in [one for one in findings.sockets if one.sort == "unix/dgram" and one.local][:1]:
         text = f"{clean(sock.owner, 40)} receives messages at {clean(sock.local, 120)}, which its job could not reach"
         yield _no("socket_named", text, "Move all of the job.")
-    if standing.jobserver and _may_hold_tokens(findings):
+    if standing.jobserver and not standing.worker and _may_hold_tokens(findings):
         text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
         yield _no("jobserver", text, "Move the programs that it runs instead; balancing does.")
-    for file in standing.scratch_shared[:1]:
+    for file in [one for one in standing.scratch_shared if not (standing.worker and is_forwarded(one.path))][:1]:
         text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
         yield _no("scratch_shared", text, _OWN_FILE)
     for file in standing.network_shared[:1]:
@@ -66,6 +67,17 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         yield _no(UNKNOWN, text, _OWN_LOG)
     yield from _terminal(standing, who)
     yield from _descriptors(standing, who)
+
+
+def needs_forwarding(standing: Standing, has_semaphores: bool) -> bool:
+    """Test if a process can leave only as a worker.  Other parts need no /dev/fuse, and have a /tmp of their own."""
+    return has_semaphores or bool(_outside_pipes(standing))
+
+
+def _outside_pipes(standing: Standing) -> list[int]:
+    """Return the pipes to the job that are no standard streams."""
+    carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
+    return [inode for inode in standing.outside if inode not in carried and inode != standing.jobserver]
 
 
 def shares_input(standing: Standing) -> bool:
@@ -109,16 +121,16 @@ def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
     if standing.named_pipe and not standing.fifos:
         text = f"{who} has the named pipe {clean(standing.named_pipe, 120)} open, by which its job could not reach it"
         yield _no("fifo", text, "Move all of the job.")
+    if standing.worker:
+        return
     for inode in standing.both:
         yield _no("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)
-    carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
-    for inode, holders in standing.outside.items():
-        if inode not in carried and inode != standing.jobserver:
-            far = next((held for held in holders if held.reads), holders[0])  # whoever reads is the one in the way
-            other = clean(f"{far.name} {far.pid}", 60)
-            place = clean(standing.places.get(inode, who), 80)
-            yield _no("pipe_outside", f"{place} is a pipe to {other}", _TOGETHER)
-            break
+    for inode in _outside_pipes(standing)[:1]:
+        holders = standing.outside[inode]
+        far = next((held for held in holders if held.reads), holders[0])  # whoever reads is the one in the way
+        other = clean(f"{far.name} {far.pid}", 60)
+        place = clean(standing.places.get(inode, who), 80)
+        yield _no("pipe_outside", f"{place} is a pipe to {other}", _TOGETHER)
 
 
 def _no(code: str, text: str, hint: str) -> Check:

@@ -13,8 +13,9 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption import image, shared_ports
-from omcore.adoption.part_rules import may_leave
+from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
+from omcore.checkpoint import workers
 from omcore.checkpoint.criu import Criu, explain, last_errors
 from omcore.checkpoint.descriptors import READS_KEYS
 from omcore.checkpoint.findings import examine
@@ -56,10 +57,14 @@ def stand(question: Look) -> Stood:
     standing = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or standing.kernel or not standing.alive:
         return Stood(standing)
-    findings = examine(question.pid)
+    standing.worker = question.workers and needs_forwarding(standing, workers.has_semaphores(standing.pids))
+    findings = examine(question.pid, worker=standing.worker)
+    if standing.worker:  # its pipes are no streams of the deputy then
+        first, second, third = (End("null") if end.kind == "pipe" else end for end in standing.ends)
+        standing.ends = first, second, third
     outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
-    if question.part and has_ended(question.pid):  # its copy has one that has ended, too
+    if question.part and not standing.worker and has_ended(question.pid):  # its copy has one that has ended, too
         standing.outside.pop(standing.ends[0].inode, None)
         standing.ends = (End("null"), *standing.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
@@ -70,6 +75,11 @@ def stand(question: Look) -> Stood:
                 findings.hold("tty_keys", held.owner)
     rules = may_leave(standing, findings, os.uname().machine) if question.part else replaceable(standing, findings)
     checks = tuple(rules) if findings.alive else ()
+    if standing.worker and findings.alive:
+        checks += (
+            *workers.obstacles(findings, away=False),
+            *workers.in_its_job(findings, neighbours(question.pid, True)),
+        )
     waits = () if question.part else interrupted_calls.before_freeze(standing.pids)
     return Stood(standing, checks, judged(findings, question), waits)
 

@@ -20,6 +20,7 @@ from omcore.linux.proc import PAGE_BYTES, Stat, cpu_ns, parse_stat, read_bytes, 
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.procfs import DELETED
 from omcore.linux.sockets import Sock, SocketReader
+from omcore.shim.forwarding.holdings import SERVER, is_worker
 from omcore.shim.processes import MOUNTS_NOTE
 from omcore.types import replace
 
@@ -33,17 +34,17 @@ _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 _GLANCE_BYTES = 256 << 20
 
 
-def examine(root_pid: int, glance: bool = False) -> Findings:
+def examine(root_pid: int, glance: bool = False, worker: bool = False) -> Findings:
     """List what the tree of `root_pid` holds: blocking, about 4 ms for a small program and 2 ms per further process.
 
     To show the flags of mappings the kernel walks all page tables, some ms for each GiB.  A `glance` leaves those of
     large processes out, and must not decide a move.  Never raises for a process that ends meanwhile: then `alive` is
-    False, or it is just not in the list.
+    False, or it is just not in the list.  `worker`: it is to leave its job as one.
     """
-    found = _Examination(root_pid, glance).run()
+    found = _Examination(root_pid, glance, worker).run()
     # A program that changes its descriptors between two readings can seem to have an obstacle.
     refused = any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds)
-    return _Examination(root_pid, glance).run() if refused else found
+    return _Examination(root_pid, glance, worker).run() if refused else found
 
 
 def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:
@@ -56,8 +57,8 @@ def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:
 class _Examination:
     """State of one look at a tree."""
 
-    def __init__(self, root_pid: int, glance: bool = False) -> None:
-        self.found = Findings(root_pid, arch=os.uname().machine)
+    def __init__(self, root_pid: int, glance: bool = False, worker: bool = False) -> None:
+        self.found = Findings(root_pid, arch=os.uname().machine, worker=worker)
         self._glance = glance
         self._pids: set[int] = set()
         self._numbers: set[int] = set()  # the same, as they know themselves
@@ -187,6 +188,7 @@ class _Examination:
                 self._space |= _namespaces(stat.ppid, ("mnt", "pid", "user", "uts", "cgroup"))
                 self._root_dir = os.readlink(f"/proc/{stat.ppid}/root")
         mounts = procfs.read(root, "mountinfo")
+        found.worker |= is_worker(mounts)
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
         self._cgroup = read_bytes(f"/proc/{root}/cgroup", 1 << 16)
         if found.in_pod:
@@ -197,7 +199,7 @@ class _Examination:
             ours: set[int] = set()  # what sends a part of the job off just now, and the CRIU below it
             for pid in tree(stat.ppid, skip=self._pids)[1:]:
                 stray = proc.stat(pid)
-                if stray is not None and (stray.comm == "omview-part" or stray.ppid in ours):
+                if stray is not None and (stray.comm in ("omview-part", SERVER) or stray.ppid in ours):
                     ours.add(pid)
                 elif stray is not None and stray.state not in "ZX":
                     found.hold("stray", f"{stray.comm} {pid}")
@@ -322,8 +324,10 @@ def _status(pid: int) -> dict[str, str]:
 
 
 def _is_shim(pid: int) -> bool:
-    """Whether this is the PID 1 of a pod, which hands the job over to CRIU."""
+    """Whether this is the PID 1 of a pod, which hands the job over to CRIU, or the server of a worker."""
     status = _status(pid)
+    if status.get("Name") == SERVER:
+        return _is_shim(int(status["PPid"]))
     return status.get("Name") == "omview-pod" and status.get("NSpid", "").split()[1:][-1:] == ["1"]
 
 

@@ -88,6 +88,7 @@ class Findings(msgspec.Struct):
     highest_pid: int = 0  # of its processes, as they know it
     asked: list[Asked] = []  # of its machine
     private: list[Held] = []  # files in the pod's own /run, which stays behind
+    worker: bool = False  # its calls on what it shares are forwarded, or would be: see `shim/forwarding`
 
     def hold(self, key: str, owner: str, thing: str = "") -> None:
         """Note that a process holds what the table knows by `key`, or does not know."""

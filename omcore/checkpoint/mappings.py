@@ -13,6 +13,8 @@ from omcore.checkpoint.job_facts import Findings, Held, MappedFile
 from omcore.checkpoint.shared_memory import Key, Shared, memory_key
 from omcore.linux import io_uring, procfs
 from omcore.linux.procfs import DELETED, Mapping
+from omcore.shim.forwarding.holdings import is_forwarded, is_semaphore
+from omcore.shim.scratch.files import SEMAPHORES
 
 _NO_DEVICES = re.compile(r"/dev/(null|zero|full|random|urandom|tty|console|ptmx|pts/.*|shm/.*)$", re.DOTALL)
 _IN_MEMORY = ("/dev/shm/", "/memfd:", "/SYSV", "/dev/zero")
@@ -75,6 +77,8 @@ class Mappings:
 
     def _file(self, pid: int, who: str, one: Mapping) -> str:
         found, path, deleted, key = self._found, one.path, one.deleted, f"{one.device} {one.inode}"
+        if found.worker and (is_semaphore(one) or path == SEMAPHORES or is_forwarded(path)):
+            return "file"  # it stays in the job; `workers.py` judges it
         self.lockable.setdefault(f"{one.device}:{one.inode}", Held(who, path.removesuffix(DELETED)))
         changes = "w" in one.permissions or path.startswith(_IN_MEMORY)
         if one.shared and (deleted or changes):

@@ -20,6 +20,7 @@ from omcore.checkpoint import priorities
 from omcore.checkpoint.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.elf import build_id
+from omcore.checkpoint.inventory import DEPUTY
 from omcore.checkpoint.job_facts import Findings, OpenFile
 from omcore.checkpoint.obstacles import ON_REQUEST
 from omcore.checkpoint.priorities import Asked
@@ -31,13 +32,18 @@ from omcore.linux.proc import read_bytes
 from omcore.linux.process_numbers import limit
 from omcore.linux.user_name import user_name
 from omcore.processor.history import history_of
+from omcore.processor.kind import kind_of
+from omcore.processor.rules import TRACED_WORKER
 from omcore.shim.caches.network_mounts import refresh
+from omcore.shim.forwarding import fuse
+from omcore.shim.forwarding.holdings import is_in_view
 from omcore.shim.scratch.files import RUN, place_of
 from omcore.text import clean
 from omcore.types import Check, Machine, replace
 
 ENCODED_LIMIT_BYTES = 200_000
 """A `Needs` never encodes to more than this."""
+NO_FUSE = "As root there: modprobe fuse; chmod 666 /dev/fuse"
 
 _FILE_OVERHEAD_BYTES = 112  # build-id, size, mode, number and framing in any reasonable encoding
 _MOST_FILES = 4096
@@ -85,6 +91,8 @@ class Needs(msgspec.Struct, frozen=True):
     rings: tuple[int, ...] = ()  # the layout of its io_uring, if it has one
     databases: tuple[str, ...] = ()  # of SQLite: one for each place like /tmp, and one for all other places
     processor: ProcessorUse = ProcessorUse()
+    worker: bool = False  # its calls on what it shares with its job are forwarded
+    has_workers: bool = False
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -102,9 +110,11 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
             wanted[mapped.path] = NeededFile(
                 mapped.path, mapped.size, mapped.mode, mapped.build_id, mtime_ns=mapped.mtime_ns
             )
+    local = [path for path in findings.directories if not (findings.worker and is_in_view(path))]
+    wanted = {path: file for path, file in wanted.items() if not (findings.worker and is_in_view(path))}
     # Programs and libraries first: they are what differs between machines, and they fit.
     order = sorted(wanted.values(), key=lambda file: (not file.build_id, file.path))
-    directories = tuple(sorted(set(findings.directories)))[:64]
+    directories = tuple(sorted(set(local)))[:64]
     room = ENCODED_LIMIT_BYTES - _MACHINE_BYTES - sum(len(os.fsencode(path)) + 8 for path in directories)
     files: list[NeededFile] = []
     for need in order[:_MOST_FILES]:
@@ -131,6 +141,8 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         run_files=len(findings.private),
         rings=io_uring.layout() if "fd io_uring" in findings.holds else (),
         databases=tuple({place_of(path): clean(path, 200) for path in findings.databases}.values()),
+        worker=findings.worker,
+        has_workers=any(task.name == DEPUTY and task.threads > 1 for task in findings.tasks),
     )
 
 
@@ -199,10 +211,22 @@ def check_needs(
         *(check_files(needs, root) if files else ()),
         *_numbers(needs),
         *_rings(needs),
+        *(_as_worker(needs, machine, lazy) if needs.worker else ()),
         *_ports(needs),
         *_places_of_datagrams(needs),
         *priorities.missing(needs.asked),
     )
+
+
+def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Check]:
+    if not fuse.may_mount():
+        text = f"{needs.name} shares pipes or semaphores with its job, which takes /dev/fuse here"
+        yield Check(False, True, "fuse_missing", text, NO_FUSE)
+    history, kind = history_of(needs.processor.history), kind_of(machine.processor) if machine else None
+    if history and kind and (history.lacking(kind) or history.hidden(kind)):
+        yield Check(False, True, "traced_job", *TRACED_WORKER)
+    if lazy:
+        yield Check(False, True, "lazy", "A worker cannot move lazily", "Move it with --plain.")
 
 
 def _rings(needs: Needs) -> Iterator[Check]:

@@ -14,9 +14,10 @@ from typing import NamedTuple
 from omcore.checkpoint import process_state
 from omcore.linux import procfs
 from omcore.shim.caches import network_mounts
+from omcore.shim.forwarding.holdings import is_semaphore
 from omcore.shim.scratch.files import place_of
 
-_NO_FILES = ("/dev/zero", "/SYSV", "/anon_hugepage")  # `shared_memory.py` finds who shares these
+_NO_FILES = ("/dev/zero", "/SYSV", "/anon_hugepage")  # `shared_memory.py` finds who shares these, and semaphores
 
 
 class Use(NamedTuple):
@@ -70,7 +71,7 @@ def _uses(pid: int) -> set[Use]:
                 writes = int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE != os.O_RDONLY
                 found.add(Use(path, about.st_dev, about.st_ino, writes, not about.st_nlink))
     for one in procfs.maps(pid):
-        if one.path.startswith("/") and not one.path.startswith(_NO_FILES):
+        if one.path.startswith("/") and not one.path.startswith(_NO_FILES) and not is_semaphore(one):
             device = os.makedev(*(int(number, 16) for number in one.device.split(":")))
             found.add(Use(one.path, device, one.inode, one.shared and "w" in one.permissions, one.deleted))
     return found

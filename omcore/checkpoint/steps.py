@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from omcore.checkpoint import workers
 from omcore.checkpoint.criu import Criu
 from omcore.checkpoint.findings import examine
 from omcore.checkpoint.job_facts import Findings
@@ -30,6 +31,7 @@ class Look(msgspec.Struct, frozen=True):
     glance: bool = False  # no move depends on the answer
     history: str = ""  # of its processors
     mixed: bool = False  # the cluster has several kinds of processors
+    workers: bool = False  # the job's home and its pod know them
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -65,6 +67,8 @@ def look(question: Look) -> Seen:
 def judged(findings: Findings, question: Look) -> Seen:
     """Judge the findings about a tree, and check that this node has room for its image."""
     movable, checks = judge(findings, question.tcp)
+    if findings.worker and not question.part and (held := tuple(workers.obstacles(findings, away=True))):
+        movable, checks = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable, (*held, *checks)
     use = use_of(question.history, findings.tasks if question.mixed and not question.glance else [])
     needs = replace(needs_of(findings, question.criu, question.machine), processor=use)
     room = tuple(image_room(findings.rss_bytes, question.images))

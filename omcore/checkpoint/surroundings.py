@@ -97,6 +97,8 @@ class Standing(msgspec.Struct):
     sockets: bool = False  # the tree has one open
     stays: bool = False  # OMVIEW_STAY is set in its environment
     named_pipe: str = ""  # one that the tree has open, and that others could still open
+    worker: bool = False  # its calls on pipes, semaphores and files in /tmp are to be forwarded
+    io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
 
     @property
     def tty_fds(self) -> tuple[int, ...]:
@@ -235,7 +237,8 @@ def _habits(found: Standing) -> None:
             elif not fifo and os.path.samefile(path := f"/proc/{pid}/fd/{first}", f"/proc/{pid}/fd/{second}"):
                 found.jobserver = inode if (inode := os.stat(path).st_ino) in found.outside else 0
     words = (read_bytes(f"/proc/{pid}/io", 256) or b"").split()
-    if len(words) > 3:
+    if len(words) > 7:
+        found.io = int(words[5]) + int(words[7]), int(words[1]) + int(words[3])
         carried = {*found.pipe_fds, *found.tty_fds}
         fed = found.ends[0].kind == "pipe" and not any(one.reads for one in found.outside.get(found.ends[0].inode, ()))
         found.traffic_bytes = (int(words[1]) if fed else 0) + (int(words[3]) if 1 in carried else 0)

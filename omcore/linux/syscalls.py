@@ -89,6 +89,11 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = 
     _check(_libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
 
 
+def unmount(place: str) -> None:
+    """Take a mount away; it ends when nobody uses it any more."""
+    _check(_libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+
+
 def loose_tmpfs(below: str, options: str) -> int:
     """Make a tmpfs that has no path and ends with its last descriptor; returns one of its root.
 
@@ -103,7 +108,7 @@ def loose_tmpfs(below: str, options: str) -> int:
         try:
             return os.open(place, flags)
         finally:
-            _check(_libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+            unmount(place)
     finally:
         os.close(point)
         os.rmdir(place)

@@ -31,7 +31,7 @@ from omcore.migration.options import check_options
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
-from omcore.migration.retry import with_looks, with_retries
+from omcore.migration.retry import MOST_TRIES, with_looks, with_retries
 from omcore.pod.pod import Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
@@ -262,6 +262,7 @@ class Migrator:
         park: bool = False,
         max_freeze_s: float = 0.0,
         allow_unknown: bool = False,
+        tries: int = MOST_TRIES,
     ) -> MoveResult:
         """Move a job; returns when it ended well, raises `MigrationError` or `UsageError` when it did not.
 
@@ -280,6 +281,7 @@ class Migrator:
             lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s, allow_unknown),
             files or home.meta.files,
             terms.pace,
+            tries,
         )
 
     async def _move(

@@ -291,7 +291,7 @@ class Preflight:
         )
         checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
         ahead = has_room(self._jobs, needs.rss_bytes, copies=1)
-        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True, ahead=ahead)
+        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True, ahead=ahead, workers=True)
 
     def _check_needs(
         self, needs: Needs, machine: Machine, address: str, files: bool, lazy: bool, account: Account | None

@@ -13,7 +13,9 @@ MOST_TRIES = 4
 PAUSE_S = 0.15
 
 
-async def with_retries(move: Callable[[Pace], Awaitable[MoveResult]], files: Files, pace: Pace) -> MoveResult:
+async def with_retries(
+    move: Callable[[Pace], Awaitable[MoveResult]], files: Files, pace: Pace, tries: int = MOST_TRIES
+) -> MoveResult:
     """Move, and try again where that may help; raises OmError."""
     failures: list[MigrationError] = []
     while True:
@@ -21,7 +23,7 @@ async def with_retries(move: Callable[[Pace], Awaitable[MoveResult]], files: Fil
             return await move(pace)
         except MigrationError as error:
             failures.append(error)
-            if len(failures) == MOST_TRIES or (again := _next_pace(error, files, pace)) is None:
+            if len(failures) == tries or (again := _next_pace(error, files, pace)) is None:
                 raise
             pace = again
         except PeerUnreachable:

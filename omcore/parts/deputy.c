@@ -6,7 +6,8 @@ omcore/adoption/deputy_frames.py, as deputy.py does for adopted programs.  It mo
 
 Without a C library it is some KiB, of which a waiting one touches a few pages.  `make deputy` builds it.
 Words: its name, the part, the streams that are a terminal and those that are pipes or files, as in "12", and whether
-the input is its "own" or "shared".  Of a shared input it reads only what the part waits for.  */
+the input is its "own" or "shared".  Of a shared input it reads only what the part waits for.  The deputy of a worker has a
+sixth word, the descriptors on which it makes calls for it: see calls.c.  */
 
 typedef long L;
 typedef unsigned long U;
@@ -356,6 +357,13 @@ static void hear(void) {
     else if (head[4] == ENDED) finish(size);
 }
 
+#if defined(__x86_64__)
+#include "calls.c"
+#else
+static void keep(const char *list) { (void)list; }
+static void begin_calls(void) {}
+#endif
+
 /* ---- its life */
 
 static int own(int fd, int flags) {  /* through a description of our own, which never makes us wait */
@@ -378,11 +386,13 @@ __attribute__((noreturn, used)) void begin(L *stack) {
     call(SIGMASK, 2, (L)&all, 0, 8, 0);
     call(SIGACTION, SIGCHLD_, (L)ignore, 0, 8, 0);
     while (call(WAIT, -1, 0, 1, 0, 0) > 0) {}  /* the rest of the tree */
-    call(CLOSE_RANGE, 3, 0xffffffff, 0, 0, 0);
+    if (stack[0] > 5) keep(words[5]);
+    else call(CLOSE_RANGE, 3, 0xffffffff, 0, 0, 0);
     call(CHDIR, (L) "/", 0, 0, 0, 0);
-    signals = call(SIGNALFD, -1, (L)&all, 8, 02004000, 0);
     if (stack[0] < 5) end(255);
     job = words[1];
+    if (stack[0] > 5) begin_calls();
+    signals = call(SIGNALFD, -1, (L)&all, 8, 02004000, 0);
     for (const char *c = words[3]; *c; c++) {
         if (*c == '0') input = own(0, 0);
         else begin_stream(*c - '1', *c - '0');

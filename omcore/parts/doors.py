@@ -14,10 +14,11 @@ import socket
 
 from omcore.jobs.registry import Jobs
 from omcore.linux import syscalls
+from omcore.parts.call_lines import CallLines
 from omcore.parts.tunnel import Tunnels
 from omcore.pod.pod import Pod
 from omcore.protocol.messages import MOST_PARTS
-from omcore.shim.scratch.files import DOOR
+from omcore.shim.scratch.files import CALLS, DOOR
 from omcore.types import Account, JobId
 
 log = logging.getLogger(__name__)
@@ -32,6 +33,7 @@ class Doors:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._doors: dict[JobId, tuple[Pod, socket.socket]] = {}
+        self.calls = CallLines(jobs)
         self.tunnels = Tunnels(jobs.context, to_home=True)
 
     def open(self, job: JobId, pod: Pod) -> None:
@@ -40,12 +42,15 @@ class Doors:
             return
         self.shut(job)
         account = self._jobs.records.owner(job)
-        door = _listen(pod.root_pid, account)
+        if pod.knows_workers:
+            self.calls.listen(job, _listen(pod.root_pid, account, CALLS))
+        door = _listen(pod.root_pid, account, DOOR)
         self._doors[job] = pod, door
         self._await_caller(job, door, account.uid if account else None)
 
     def shut(self, job: JobId) -> None:
         """Close a job's door and hang up on its deputies.  They dial until it is open again, here or elsewhere."""
+        self.calls.shut(job)
         if job in self._doors:
             _, door = self._doors.pop(job)
             asyncio.get_running_loop().remove_reader(door)
@@ -94,22 +99,24 @@ class Doors:
         for job in {*self._doors, *wanted}:
             self.follow(job)
         self.tunnels.tick(now)
+        self.calls.tick()
 
     def close(self) -> None:
         """Shut all doors: the engine ends."""
         for job in tuple(self._doors):
             self.shut(job)
+        self.calls.close()
 
 
-def _listen(pid: int, account: Account | None) -> socket.socket:
+def _listen(pid: int, account: Account | None, name: str) -> socket.socket:
     """Make the door in the pod of this process, as the job's owner: root is nobody there.  Raises OSError."""
     with contextlib.ExitStack() as stack:
-        place = os.open(f"/proc/{pid}/root{os.path.dirname(DOOR)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+        place = os.open(f"/proc/{pid}/root{os.path.dirname(name)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
         stack.callback(os.close, place)
         if account is not None:
             syscalls.files_as(account.uid, account.gid)
             stack.callback(syscalls.files_as, os.geteuid(), os.getegid())
-        path = f"/proc/self/fd/{place}/{os.path.basename(DOOR)}"
+        path = f"/proc/self/fd/{place}/{os.path.basename(name)}"
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
         door = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))

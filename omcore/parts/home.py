@@ -19,11 +19,12 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id, valid_job_id
 from omcore.migration.migrate import Migrator
+from omcore.migration.retry import MOST_TRIES, with_retries
 from omcore.parts.deputy_watch import DeputyWatch
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
 from omcore.text import clean
-from omcore.types import Check, Files, JobId, MovePlan, MoveResult, replace
+from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, replace
 
 ASK_S = 20.0
 
@@ -90,7 +91,7 @@ class Parts:
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Return what would happen if a process left its job; touches nothing."""
         whole = self._whole(job, pid)
-        told = await self._context.ask(whole.owner, ExaminePart(job, pid), PartExamined, ASK_S)
+        told = await self._context.ask(whole.owner, ExaminePart(job, pid, workers=True), PartExamined, ASK_S)
         targets = await self._migrator.forecast_process(told.examined, whole)
         checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
         number, name, files = self._context.cluster.number(whole.owner), clean(told.name, 64), whole.meta.files
@@ -110,9 +111,18 @@ class Parts:
     ) -> MoveResult:
         """Move a process of a job, with all below it; raises OmError, and then it runs on on its node.
 
-        `pid`: its number in the job, or on its node.  `name`: the id that it gets as a job; None: any.
+        `pid`: its number in the job, or on its node.  `name`: the id that it gets as a job; None: any.  A failure uses
+        an id up, so only then is it tried again.
         """
-        whole, name = self._whole(job, pid), name or new_job_id()
+        tries = 1 if name else MOST_TRIES
+        return await with_retries(
+            lambda _: self._try(job, pid, to, files, by, name or new_job_id(), allow_unknown), "check", Pace(), tries
+        )
+
+    async def _try(
+        self, job: JobId, pid: int, to: str, files: Files | None, by: str, name: JobId, allow_unknown: bool
+    ) -> MoveResult:
+        whole = self._whole(job, pid)
         if (self._context.me if to == "home" else self._context.cluster.find(to)) == whole.owner:
             raise Refused(f"Process {pid} already runs on {self._context.cluster.name(whole.owner)}.")
         if (obstacle := self._obstacle(whole)) is not None:
@@ -123,7 +133,8 @@ class Parts:
             raise UsageError("That part cannot be begun twice.")
         part, token = self._write_down(whole, name, files)
         # Who asked may hang up at any moment; half a part would be in nobody's hands.
-        work = asyncio.create_task(self._part(whole, part, BeginPart(job, pid, name, token, allow_unknown), to, by))
+        order = BeginPart(job, pid, name, token, allow_unknown, workers=True)
+        work = asyncio.create_task(self._part(whole, part, order, to, by))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)
 
@@ -160,7 +171,7 @@ class Parts:
     async def _part(self, whole: HomeJob, part: HomeJob, order: BeginPart, to: str, by: str) -> MoveResult:
         try:
             await self._begin(whole, part, order)
-            result = await self._migrator.migrate(part.id, to, by=by, allow_unknown=order.allow_unknown)
+            result = await self._migrator.migrate(part.id, to, by=by, allow_unknown=order.allow_unknown, tries=1)
         except OmError:
             self.watch.leaving.discard(part.id)
             await self.watch.ask(whole.id)  # so that it can be tried again at once

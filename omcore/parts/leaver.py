@@ -23,6 +23,7 @@ from omcore.adoption.part_rules import STOPPED, shares_input
 from omcore.adoption.steps import Stood, stand
 from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.steps import Look, Seen
+from omcore.checkpoint.surroundings import Standing
 from omcore.errors import CheckpointFailed, NotMovable, PodError
 from omcore.handoff.records import FIRST, CopyState, Record
 from omcore.handoff.source_restart import part_record
@@ -61,6 +62,7 @@ class Leaver:
         self.whole = order.job
         self.pid = stood.standing.pid
         self.began = jobs.context.now()
+        self.worker = stood.standing.worker
         self.gone = False
         self.over = False
 
@@ -98,7 +100,7 @@ class Leaver:
         if check := first_obstacle((check for check in stood.checks if check.code != STOPPED), self._allow_unknown):
             raise CheckpointFailed(check.text, check.hint)
         before, now = self._stood.standing, stood.standing
-        if (now.start, now.ends, shares_input(now)) != (before.start, before.ends, shares_input(before)):
+        if _ties(now) != _ties(before):
             raise CheckpointFailed("it has just changed what it is connected to", "Try again.")
 
     async def replace(self) -> None:
@@ -128,6 +130,10 @@ class Leaver:
         async with self._one:
             await self._line.close()
             self.over = True
+
+
+def _ties(standing: Standing) -> tuple[object, ...]:
+    return standing.start, standing.ends, standing.worker, shares_input(standing)
 
 
 def recovered(records: RecordStore, record: Record) -> Record:

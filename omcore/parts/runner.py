@@ -8,6 +8,7 @@ import os
 from weakref import WeakValueDictionary
 
 from omcore.adoption.steps import Stood, stand
+from omcore.checkpoint.needs import NO_FUSE
 from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.steps import Look
 from omcore.errors import NotMovable, PodError, Refused, UsageError
@@ -23,7 +24,7 @@ from omcore.parts.leaver import Leaver
 from omcore.pod.part import Departure, inner_pid
 from omcore.pod.pod import Pod
 from omcore.processor.history import history_of
-from omcore.processor.rules import TRACED_JOB
+from omcore.processor.rules import TRACED_JOB, TRACED_WORKER
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import (
     AskDeputies,
@@ -31,10 +32,13 @@ from omcore.protocol.messages import (
     DeputyStates,
     Examined,
     ExaminePart,
+    JoinCalls,
     PartBegun,
     PartExamined,
 )
 from omcore.runtime.handlers import Handlers
+from omcore.shim.forwarding import fuse
+from omcore.shim.forwarding.holdings import MACHINE
 from omcore.text import clean
 from omcore.types import Check, JobId, NodeId, replace
 
@@ -54,14 +58,24 @@ class PartRunner:
         self.doors = Doors(jobs)
 
     def handlers(self) -> Handlers:
-        return Handlers(nodes={ExaminePart: self._examine, BeginPart: self._begin, AskDeputies: self._deputies})
+        return Handlers(
+            nodes={
+                ExaminePart: self._examine,
+                BeginPart: self._begin,
+                AskDeputies: self._deputies,
+                JoinCalls: self.doors.calls.answer,
+            }
+        )
 
     # -- looking
 
-    async def look(self, job: JobId, pid: int) -> Stood:
-        """Return how a process of a job here stands, with all checks; raises UsageError if it has ended."""
+    async def look(self, job: JobId, pid: int, workers: bool = True) -> Stood:
+        """Return how a process of a job here stands, with all checks; raises UsageError if it has ended.
+
+        `workers`: the job's home knows them.
+        """
         account = self._jobs.records.owner(job)
-        question = await self._question(job, pid)
+        question = await self._question(job, pid, workers)
         stood = await self._jobs.permissions.as_user(account).do(stand, question)
         if stood.seen is None:
             raise UsageError(f"Process {pid} has ended.")
@@ -73,11 +87,21 @@ class PartRunner:
             checks.append(Check(False, True, "home_files", text, "Bring the job home first: omview migrate JOB home"))
         if (history := history_of(question.history)) and history.lacking(history.last):
             checks.append(Check(False, True, "traced_job", *TRACED_JOB))
+        if stood.seen.needs.worker and not stood.standing.worker:
+            text = "it belongs to a worker that has left its own job"
+            checks.append(Check(False, True, "worker_holds", text, "Move all of that worker."))
+        if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
+            text = f"it shares pipes or semaphores with its job, which takes /dev/fuse on {self._context.info.name}"
+            checks.append(Check(False, True, "fuse_missing", text, NO_FUSE))
+        if stood.standing.worker and history and history.hidden(history.last):
+            checks.append(Check(False, True, "traced_job", *TRACED_WORKER))
         return replace(stood, checks=tuple(checks))
 
-    async def _question(self, job: JobId, pid: int) -> Look:
+    async def _question(self, job: JobId, pid: int, workers: bool) -> Look:
         pod = self._jobs.running_pod(job)
-        return replace(await self._preflight.question(pid), part=True, history=pod.history if pod else "")
+        workers = workers and pod is not None and pod.knows_workers and os.uname().machine == MACHINE
+        history = pod.history if pod else ""
+        return replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
 
     def _pod(self, job: JobId, asker: NodeId) -> Pod:
         """Return the pod in which a job of that home runs; raises Refused."""
@@ -88,7 +112,7 @@ class PartRunner:
 
     async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
         pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
-        stood = await self.look(question.job, pid)
+        stood = await self.look(question.job, pid, question.workers)
         seen = stood.seen
         assert seen is not None
         load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
@@ -100,8 +124,8 @@ class PartRunner:
 
     async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
-        stood = await self.look(order.job, pid)
-        standing, question = stood.standing, await self._question(order.job, pid)
+        stood = await self.look(order.job, pid, order.workers)
+        standing, question = stood.standing, await self._question(order.job, pid, order.workers)
         if (check := first_obstacle(stood.checks, order.allow_unknown)) is not None:
             raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
         about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))
@@ -112,7 +136,7 @@ class PartRunner:
             for other in self._leavers.values():
                 if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
                     raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
-            line = await Departure.begin(pod, pid, self._jobs.context.patience())
+            line = await Departure.begin(pod, pid, self._jobs.context.patience(), standing.worker)
             try:
                 self.doors.open(order.job, pod)  # or nobody would hear its deputy
                 self._hold(sender, order, Leaver(self._jobs, order, question, stood, line))

@@ -114,6 +114,7 @@ class PodConnection:
         self.fetching = False  # it was restored lazily, and its memory is not all here
         self.copies_ahead = False  # the shim of an older omview does not
         self.has_deputies = False  # a process has left its job
+        self.knows_workers = False  # the shim of an older omview does not
         self.history = ""  # of the job's processors; the shim of an older omview keeps none
         self.stranded = False  # see `MissesInstruction`
         self.criu = criu
@@ -353,6 +354,7 @@ class PodConnection:
         self.stopped = state["stopped"]
         self.copies_ahead = state.get("ahead", False)
         self.has_deputies = state.get("deputies", False)
+        self.knows_workers = state.get("workers", False)
         self._learn_history(state.get("processor", ""))
         self.tty = tuple(state["tty"])
         for name, (made, acked, _) in state["streams"].items():

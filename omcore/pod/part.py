@@ -10,13 +10,14 @@ from typing import Any
 import msgspec
 
 from omcore.checkpoint.criu import Criu, dump_argv, explain, last_errors
-from omcore.errors import CheckpointFailed, PodError
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, PodError
 from omcore.linux import procfs
 from omcore.pod.pod import Pod, Scratch
 from omcore.pod.spawn import PAGES, short_name
 from omcore.protocol import frames
 
 _REPLACE_S = 30.0
+_WRAPPERS = Path(__file__).parents[1] / "parts" / "wrappers-x86_64"
 
 
 class Streams(msgspec.Struct, frozen=True):
@@ -42,7 +43,7 @@ class Departure:
         self._patience = patience  # so many times as long may each step take on this machine
 
     @classmethod
-    async def begin(cls, pod: Pod, pid: int, patience: float = 1.0) -> Departure:
+    async def begin(cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False) -> Departure:
         """Have the pod's shim make that process, for the part whose root has this PID here.  Raises PodError."""
         if pod.fetching:
             raise PodError("its job's memory is still arriving here", "Try again in a moment.")
@@ -52,7 +53,7 @@ class Departure:
             try:
                 sock.connect(f"{place}/{PAGES}")
                 sock.setblocking(False)
-                await pod.part(inner)
+                await pod.part(inner, worker)
             except (OSError, PodError) as error:
                 sock.close()
                 raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error
@@ -69,6 +70,7 @@ class Departure:
         argv = dump_argv(criu, self.inner, streams.key, self._userns)
         call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
         files = msgspec.structs.asdict(scratch or Scratch())
+        call["wrappers"] = _WRAPPERS.read_bytes()
         call |= {"patience": self._patience, **msgspec.structs.asdict(streams)}
         return await self._ask(timeout + _REPLACE_S * self._patience, op="save", scratch=files, **call)
 
@@ -92,7 +94,7 @@ class Departure:
         if answer["ok"]:
             return answer
         log = answer["log"]
-        sentence, hint = explain(log) if log else (answer["text"], "")
+        sentence, hint = explain(log) if log else (answer["text"], IN_A_MOMENT if answer.get("momentary") else "")
         raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]))
 
     async def close(self) -> None:

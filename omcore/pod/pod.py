@@ -236,9 +236,15 @@ class Pod(PodConnection):
             raise _checkpoint_error(answer)
         return DumpReport(answer["bytes"], answer["tasks"], answer["criu_s"] / 1e6, answer["cut_s"] / 1e6)
 
-    async def part(self, inner: int) -> None:
+    async def calls(self) -> socket.socket:
+        """Return the socket on which a worker's calls come from now on.  Raises OmError or OSError."""
+        if not (handed := await self._handed_over("calls", 1)):
+            raise PodError("its pod has handed no socket over")
+        return socket.socket(fileno=handed[0])
+
+    async def part(self, inner: int, worker: bool = False) -> None:
         """Have one process of the running job sent off alone, on a line that has come already; see `pod/part.py`."""
-        answer = await self._call("part", root=inner)
+        answer = await self._call("part", root=inner, worker=worker)
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
 

@@ -8,6 +8,10 @@ from omcore.processor.kind import Kind
 
 SAME_KIND = "Choose a node with the same kind of processor."
 COMMON = "Start it with: omview run --processor common"
+TRACED_WORKER = (
+    "it shares pipes or semaphores with its job, and such a worker cannot be traced for another kind of processor",
+    "Choose a node whose processor has all that this one has, and do not use --processor common.",
+)
 TRACED_JOB = "its job is traced, because it has run on a processor with more instructions", "Move all of the job."
 """Why no part can leave, and the hint."""
 

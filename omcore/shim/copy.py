@@ -17,9 +17,9 @@ import os
 import termios
 import time
 
-from omcore.linux import procfs, ptrace
+from omcore.linux import procfs, ptrace, syscalls
 from omcore.processor.history import History, history_of
-from omcore.processor.rules import TRACED_JOB, Unfit
+from omcore.processor.rules import TRACED_JOB, TRACED_WORKER, Unfit
 from omcore.shim import exec, network, part, processes, tap
 from omcore.shim.ahead import memory
 from omcore.shim.caches import image as network_paths
@@ -29,7 +29,8 @@ from omcore.shim.carried import listings, socket_names, stops
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory import criu_calls
 from omcore.shim.dump import Dumping
-from omcore.shim.job import KDAT, CriuRun, Refused
+from omcore.shim.forwarding.semaphore_files import SemaphoreFiles
+from omcore.shim.job import KDAT, KILL, CriuRun, Refused
 from omcore.shim.proof import rehearsal
 from omcore.shim.restore import Restoring
 from omcore.shim.scratch import places as scratch
@@ -39,6 +40,8 @@ from omcore.shim.stdio import Relay
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from omcore.shim.carried.memory.nameless import Key
 
 _AT_A_TIME = 256  # wait statuses; a traced job can make them without end
 _NEEDED = {
@@ -53,6 +56,7 @@ _NEEDED = {
     "dump": "running",
     "part": "running",
     "deputies": "running",
+    "calls": "running",
     "merge": "running",
     "undo": "frozen",
     "restore": "empty",
@@ -66,6 +70,7 @@ class Copy(Dumping, Restoring):
 
     senders: frozenset[int] = frozenset()  # the forks that send parts off
     unreaped = False  # `reap` has made way for other work
+    semaphore_files = SemaphoreFiles()
 
     def call(self, call: dict[str, Any]) -> None:
         """Do what an engine asks, or say why not; a dump and a restore are answered when criu has ended."""
@@ -132,7 +137,9 @@ class Copy(Dumping, Restoring):
 
     def _memory(self, call: dict[str, Any]) -> None:
         found = processes.tasks()
-        sizes = {} if self.pages.fetching or criu_calls.filtered(found) else memory.candidates(found)
+        # Nobody can hold a running worker: its forwarded calls would end with EINTR.
+        hindered = self.pages.fetching or self.forwarder.pid or criu_calls.filtered(found)
+        sizes = {} if hindered else memory.candidates(found)
         touched = sum(memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
         self._answer(call, ok=True, bytes=sum(sizes.values()), touched=touched)
 
@@ -152,16 +159,40 @@ class Copy(Dumping, Restoring):
             raise Refused("it works on its home's files", "Move all of the job.")
         if self.tracer.catches:
             raise Refused(*TRACED_JOB)
+        if self.forwarder.pid:
+            raise Refused("it belongs to a worker that has left its own job", "Move all of that worker.")
+        if call.get("worker") and self.tracer.wanted:
+            raise Refused(*TRACED_WORKER)
         self._fetch_kdat()
         self._watch_directories()
         line = self.pages.stream()
         try:
+            semaphores = self._semaphores_of(call["root"]) if call.get("worker") else None
             self._pause_tracer()
         except Refused:
             os.close(line)
             raise
         watch, history = self.watch.copy(), self.history()
-        self.senders |= {part.send_off(call["root"], line, self.host, self.hardening, self.usual, watch, history)}
+        sender = part.send_off(call["root"], line, self.host, self.hardening, self.usual, watch, history, semaphores)
+        self.senders |= {sender}
+        self._answer(call, ok=True)
+
+    def _semaphores_of(self, root: int) -> dict[Key, int]:
+        tree = [root]
+        for pid in tree:  # grows
+            tree += procfs.children(pid)
+        try:
+            self.semaphore_files.find(tree, self._clock())
+        except (OSError, ValueError, ptrace.SeizeError) as error:
+            raise Refused(f"its semaphores cannot be shared: {error}", "Try again in a moment.") from error
+        return self.semaphore_files.open
+
+    def _calls(self, call: dict[str, Any]) -> None:
+        """Give the engine the socket on which this worker's calls come from now on."""
+        if not self.forwarder.pid:
+            raise Refused("it is no worker")
+        with open(self.pages.stream(), "wb") as stream, open(self.forwarder.new_line(), "wb") as line:
+            syscalls.send_fds(stream.fileno(), [line.fileno()])
         self._answer(call, ok=True)
 
     def _pause_tracer(self) -> None:
@@ -194,7 +225,7 @@ class Copy(Dumping, Restoring):
             os.close(images)
 
     def state(self) -> dict[str, Any]:
-        return {**super().state(), "deputies": os.path.exists(DEPUTY), "ahead": True}
+        return {**super().state(), "deputies": os.path.exists(DEPUTY), "ahead": True, "workers": True}
 
     def pages_ready(self) -> None:
         """The criu that sends pages has written the images; or the one that fetches them can be asked for some."""
@@ -250,6 +281,9 @@ class Copy(Dumping, Restoring):
                     self._pages_done(status)
             elif pid == self.root:
                 self._root_changed(status)
+            elif pid == self.forwarder.pid:
+                if not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status)):
+                    self._server_ended()
             elif pid in self.senders and not os.WIFSTOPPED(status) and not os.WIFCONTINUED(status):
                 self.senders -= {pid}
                 if self.tracer.wanted and self.phase == "running" and not self.senders:
@@ -261,6 +295,12 @@ class Copy(Dumping, Restoring):
         if self.phase == "ended" and self.relay and self.relay.pty:
             self.relay.pty.close_slave()
 
+    def _server_ended(self) -> None:
+        """A worker cannot live without it."""
+        if self.phase in ("frozen", "restored"):
+            os._exit(3)
+        self._kill_all()
+
     def _root_changed(self, status: int) -> None:
         if os.WIFSTOPPED(status):
             if self.phase == "running":
@@ -269,7 +309,8 @@ class Copy(Dumping, Restoring):
             if self.phase == "running":
                 self.stopped = 0
         elif self.phase in ("running", "dumping"):
-            self.status = os.waitstatus_to_exitcode(status)
+            served = not self.forwarder.pid or self.forwarder.lives()  # else it may have ended over an error of ours
+            self.status = os.waitstatus_to_exitcode(status) if served else -KILL
             self._end()
         elif self.phase in ("frozen", "restored"):
             os._exit(3)  # a stopped copy was killed: that is no end of the job, only of this pod

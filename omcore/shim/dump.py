@@ -75,6 +75,8 @@ class Dumping(JobCopy):
         if _is_move(call):
             self._watch_directories()
             self.watch.work(FINISH_S)
+        if call["lazy"] and self.forwarder.pid:
+            raise Refused("a worker cannot move lazily", "Move it with --plain.")
         if call["lazy"] and self.tracer.wanted:
             raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
         found = self.tracer.as_untraced(part.tasks_without_senders())
@@ -108,8 +110,9 @@ class Dumping(JobCopy):
         self.carried.prepare_images(images, found)
         more = self.pages.ends() if call["lazy"] else None
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
-        leased = bool(leased_by(pids))
-        unopened = ["--file-validation=filesize"] if leased else []
+        # Nor can it read a file of a worker's server.
+        leased, worker = bool(leased_by(pids)), bool(self.forwarder.pid)
+        unopened = ["--file-validation=filesize"] if leased or worker else []
 
         def start(first: Callable[[], None] | None) -> int:
             argv = [*self._argv(call), *criu_words(found, self.root, call["tcp"]), *unopened]
@@ -118,7 +121,7 @@ class Dumping(JobCopy):
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
         connected = call["tcp"] == "keep"
-        delicate = terminals or ringed or connected or leased or self.tracer.wanted or self.reads_clocks
+        delicate = terminals or ringed or connected or leased or worker or self.tracer.wanted or self.reads_clocks
         self.stood = not call["lazy"] and (delicate or waits.endangered(pids) or stops.parent_listens(found))
         try:
             if self.stood:
@@ -129,6 +132,8 @@ class Dumping(JobCopy):
         if terminals:
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
+            if worker:
+                self._settle_worker()
             if leased:
                 _check_leases([task.pid for task in self._tasks()])
             if ringed or connected:  # the dump changes these; the job stands, or a cgroup holds it
@@ -163,6 +168,15 @@ class Dumping(JobCopy):
         if self.reads_clocks:
             vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])
 
+    def _settle_worker(self) -> None:
+        """A stop ends each forwarded call as made or as not made, but only the deputy can say which."""
+        found = [task for task in processes.tasks() if not task.ended]
+        why = self.forwarder.settle([task.pid for task in found])
+        if not why and any(procfs.state(thread) != "T" for task in found for thread in procfs.threads(task.pid)):
+            why = "it waits for an answer from its job"
+        if why:
+            raise Refused(why, "Try again in a moment.")
+
     def _take_out_rings(self) -> None:
         try:
             self.rings.take_out([task.pid for task in processes.tasks()])
@@ -189,7 +203,7 @@ class Dumping(JobCopy):
         self.phase = "frozen"
         try:
             bytes_total = self._cut(work)
-        except (OSError, ValueError, termios.error) as error:
+        except (OSError, ValueError, KeyError, termios.error) as error:
             self.has_failed = True
             self.pages.stop()
             self._mend()
@@ -257,6 +271,8 @@ class Dumping(JobCopy):
             "peers": round_trips.peers(kept) if self.hardening.tap >= 0 else [],
         }
         size = self.carried.save(work.images, found, self._clock(), own)
+        if self.forwarder.pid:
+            self.forwarder.save(work.images, living)
         faults.point("source.drain.after")
         return size
 

@@ -1,4 +1,4 @@
-"""The dynamic symbols of an ELF file of 64 bits, little endian.  Both functions raise ValueError for a damaged one."""
+"""The dynamic symbols of an ELF file of 64 bits, little endian.  All functions raise ValueError for a damaged one."""
 
 from __future__ import annotations
 
@@ -26,11 +26,31 @@ def symbols(read: Read) -> dict[bytes, int]:
     return {text[name : text.index(0, name)]: address for name, address in rows}
 
 
+def places(read: Read) -> dict[bytes, list[tuple[int, int]]]:
+    """For each version of each symbol: where its address is kept, and that address; both from the start of the file.
+
+    This holds for a library whose table of symbols is in its first segment.
+    """
+    text, (start, size) = names(read), _span(read, linked=False)
+    found: dict[bytes, list[tuple[int, int]]] = {}
+    for index, (name, address) in enumerate(_SYMBOL.iter_unpack(read(start, size - size % _SYMBOL.size))):
+        found.setdefault(text[name : text.index(0, name)], []).append((start + index * _SYMBOL.size + 8, address))
+    return found
+
+
 def _section(read: Read, linked: bool) -> bytes:
+    start, size = _span(read, linked)
+    try:
+        return read(start, size)
+    except OverflowError as error:
+        raise ValueError("its table of sections is damaged") from error
+
+
+def _span(read: Read, linked: bool) -> tuple[int, int]:
     try:
         table, count = _HEADER.unpack(read(0, _HEADER.size))
         sections = list(_SECTION.iter_unpack(read(table, count * _SECTION.size)))
         found = [sections[one[3]] if linked else one for one in sections if one[0] == _DYNAMIC_SYMBOLS]
-        return read(found[0][1], min(found[0][2], _MOST_BYTES)) if found else b""
+        return (found[0][1], min(found[0][2], _MOST_BYTES)) if found else (0, 0)
     except (struct.error, IndexError, OverflowError) as error:
         raise ValueError("its table of sections is damaged") from error

@@ -31,6 +31,7 @@ from omcore.shim.carried import (
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState
+from omcore.shim.forwarding.forwarder import Forwarder
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -107,6 +108,7 @@ class JobCopy:
         self.borrowed = loopback.Borrowed()
         self.deaf = both_ends.Deaf()
         self.scratch = Scratch(hardening.apart)
+        self.forwarder = Forwarder()
         self.watch = Watch()
         self.named: list[str] = []  # paths on network file systems that it is known to have used here
         self.made_at = time.time()
@@ -228,6 +230,7 @@ class JobCopy:
         """Refill the job's terminals and let its connections speak again; call before any of its processes goes on."""
         unread, self.unread = self.unread, []
         inner_terminals.refill(unread)
+        self.forwarder.go()
         self.borrowed.give_back()
         if self.silenced is not None:
             tasks = processes.tasks()

@@ -148,7 +148,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")
         syscalls.raise_ambient()
     else:
-        _note_mounts()
+        note_mounts()
     syscalls.set_undumpable()
     syscalls.set_name(b"omview-pod")
     hardening = Hardening(userns, core, home, config["apart"])
@@ -192,7 +192,7 @@ def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
     _terminals()
 
 
-def _note_mounts() -> None:
+def note_mounts() -> None:
     """Root's job may mount more, which no move carries; this list lets `can-move` tell those from the pod's own."""
     place = os.path.dirname(MOUNTS_NOTE)
     os.makedirs(place, exist_ok=True)

@@ -36,6 +36,8 @@ from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.carried.stops import ChildNews
+from omcore.shim.forwarding.departure import IDLE, InCall, Shared
+from omcore.shim.forwarding.semaphores import waits_for_one
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.scratch.files import DEPUTY, Wanted
 from omcore.shim.scratch.places import Scratch
@@ -43,6 +45,8 @@ from omcore.shim.scratch.places import Scratch
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from omcore.shim.carried.memory.nameless import Key
 
 _CHLD, _CONT, _KILL = 17, 18, 9
 _SAID, _TOLD = 27, 28  # descriptors in criu: by the one its script says that all is read, by the other it may go on
@@ -52,7 +56,7 @@ echo >/proc/$PPID/fd/{_SAID}
 read go </proc/$PPID/fd/{_TOLD}
 """
 """Ends with an error, and CRIU then lets the part go on, where nobody is left who could tell it to."""
-_PARENT_S, _STOPS_S = 2.0, 5.0
+_PARENT_S, _STOPS_S, _IDLE_S = 2.0, 5.0, 2.0
 _PAUSE_S = 0.0002
 _NAME = "omview-part"
 
@@ -60,16 +64,27 @@ _NAME = "omview-part"
 class Refused(Exception):
     """The part cannot leave its job.  Carries the reason and the end of CRIU's log."""
 
-    def __init__(self, text: str, log: str = "") -> None:
+    def __init__(self, text: str, log: str = "", momentary: bool = False) -> None:
         super().__init__(text)
         self.text = text
+        self.momentary = momentary
         self.log = log
 
 
 def send_off(
-    root: int, line: int, host: Host, hardening: Hardening, usual: settings.Settings, watch: Watch, history: str
+    root: int,
+    line: int,
+    host: Host,
+    hardening: Hardening,
+    usual: settings.Settings,
+    watch: Watch,
+    history: str,
+    semaphore_files: dict[Key, int] | None,
 ) -> int:
-    """Let a fork of this process do what an engine asks on `line` for the process `root`; returns its PID."""
+    """Let a fork of this process do what an engine asks on `line` for the process `root`; returns its PID.
+
+    `semaphore_files`: those of a worker; None for another part.
+    """
     child = -1
     try:
         child = os.fork()
@@ -80,9 +95,10 @@ def send_off(
     if child:
         return child
     try:
-        _keep_only(line, host.root, watch.fd)
+        processes.keep_only(line, host.root, watch.fd, *(semaphore_files or {}).values())
         syscalls.set_name(_NAME.encode())
-        Departure(root, line, host, hardening, usual, watch, history).serve()
+        shared = None if semaphore_files is None else Shared(semaphore_files)
+        Departure(root, line, host, hardening, usual, watch, history, shared).serve()
     finally:
         os._exit(0)
 
@@ -106,23 +122,26 @@ def deputy_state(found: list[processes.Task]) -> str:
     return deputies[0].state if deputies else "X"
 
 
-def _keep_only(*wanted: int) -> None:
-    """Close all else of PID 1: its ends of the job's pipes, and the lock that says whether the pod lives."""
-    for name in os.listdir("/proc/self/fd"):
-        if int(name) > 2 and int(name) not in wanted:
-            try:
-                os.close(int(name))
-            except OSError:
-                continue  # the one that was listed with
-
-
 def _lay_down(path: bytes, program: bytes) -> None:
-    """Write a program into the pod's private /run, whole or not at all."""
+    """Write a program into the pod's private /run, whole or not at all, unless it is there."""
+    if os.path.exists(path):
+        with open(path, "rb") as old:
+            if old.read() == program:
+                return
     new = path + b".%d" % os.getpid()
     with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o755), "wb") as file:
         file.write(program)
         os.fchmod(file.fileno(), 0o755)
     os.replace(new, path)
+
+
+def _await_work(pids: list[int]) -> None:
+    """Wait a little for a worker that is between two tasks; raises Refused if it is idle."""
+    until = time.monotonic() + _IDLE_S
+    while any(map(waits_for_one, pids)):
+        if time.monotonic() > until:
+            raise Refused(IDLE, momentary=True)
+        time.sleep(10 * _PAUSE_S)
 
 
 def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
@@ -146,7 +165,9 @@ class Departure:
         usual: settings.Settings,
         watch: Watch,
         history: str,
+        shared: Shared | None,
     ) -> None:
+        self.shared = shared  # of a worker
         self.history = history  # of the job's processors
         self.root = root
         self.watch = watch
@@ -173,7 +194,7 @@ class Departure:
                     said = getattr(self, "_" + call["op"])(call)
                     answer = {"ok": True, **said, "took": int((time.monotonic() - began) * 1e6)}
                 except Refused as refusal:
-                    answer = {"ok": False, "text": refusal.text, "log": refusal.log}
+                    answer = {"ok": False, "text": refusal.text, "log": refusal.log, "momentary": refusal.momentary}
                 except (OSError, ValueError, SeizeError) as error:
                     answer = {"ok": False, "text": str(error) or type(error).__name__, "log": ""}
                 os.write(self._line, frames.frame(frames.K_REPLY, frames.pack(answer)))
@@ -203,10 +224,15 @@ class Departure:
         if inner_terminals.masters(task.pid for task in found):  # only a whole job carries their unread bytes exactly
             raise Refused("it has made a terminal of its own")
         parent = found[0].ppid
+        if self.shared:
+            _await_work([task.pid for task in found if not task.ended])
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
             held_s = self._dump(call, images, parent)
             return {"tasks": len(self.pids), "parent": int(held_s * 1e6), "bytes": self._finish(call, images)}
+        except InCall as error:
+            self._let_go()
+            raise Refused(str(error), momentary=True) from error
         except BaseException:
             self._let_go()
             raise
@@ -299,12 +325,14 @@ class Departure:
         if self.hardening.apart:  # these places hold the job's files only, and home's clock says nothing of them
             wanted = Wanted(wanted.elsewhere, 0, call["scratch"]["others"])
         wanted.look(self.pids, locks=lambda: self.host.read("/proc/locks"))
-        Scratch([]).save(images, wanted)
+        Scratch([]).save(images, Wanted() if self.shared else wanted)
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
         relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
-        return self.carried.save(
-            images, found, self.clock, {"last": call["first"], "relay": relay, "processor": self.history}
-        )
+        own = {"last": call["first"], "relay": relay, "processor": self.history}
+        size = self.carried.save(images, found, self.clock, own)
+        if self.shared:
+            self.shared.save(images, [task.pid for task in found if not task.ended], call["names"], call["wrappers"])
+        return size
 
     # -- the end of it here
 
@@ -315,13 +343,17 @@ class Departure:
             raise Refused(f"this kind of processor is not known: {os.uname().machine}")
         if not self.held.threads:
             raise Refused("it has not been saved")
-        if not os.path.exists(DEPUTY):
+        if self.shared or not os.path.exists(DEPUTY):  # the deputy of an older omview makes no calls
             _lay_down(DEPUTY.encode(), call["program"])
         seizure = Seizure(self.root, self.pids, os.getuid(), self.held)
         words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
         self.carried.memory.exits.disarm_original(frozen=False)
+        if self.shared:
+            words.append(self.shared.give(self.root).encode())
         seizure.replace(DEPUTY.encode(), words, [], machine)
         self.gone = True
+        if self.shared:
+            self.shared.close()
         seizure.drop_signals(self.signals)
         seizure.kill_others()
         seizure.leave()
@@ -329,6 +361,8 @@ class Departure:
 
     def _let_go(self) -> None:
         """It goes on as if nothing had been."""
+        if self.shared:
+            self.shared.take_back(self.root)
         self.carried.roll_back()
         self.carried.memory.exits.arm()
         ignored_traps.ignore_again(self.carried.trapless, self.held.threads)

@@ -23,16 +23,18 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 Task = procfs.Stat
+OURS = {1}
+"""The processes of this pod that are not the job's: PID 1, and the server of a worker."""
 
 
 def tasks() -> list[Task]:
-    """Every process of the pod but PID 1, zombies included."""
+    """Every process of the pod but `OURS`, zombies included."""
     return procfs.stats(pids())
 
 
 def pids() -> list[int]:
     """Their PIDs."""
-    return [pid for pid in procfs.pids() if pid != 1]
+    return [pid for pid in procfs.pids() if pid not in OURS]
 
 
 def leaves_first(found: list[Task]) -> list[Task]:
@@ -249,6 +251,16 @@ def system_v(root: int) -> tuple[int, int, int]:
         with open(f"/proc/sysvipc/{kind}", encoding="utf-8") as file:
             counts.append(len(file.readlines()) - 1)  # the first line names the columns
     return counts[0], counts[1], counts[2]
+
+
+def keep_only(*wanted: int) -> None:
+    """In a fork of PID 1, close all else: its ends of the job's pipes, and the lock that says whether the pod lives."""
+    for name in os.listdir("/proc/self/fd"):
+        if int(name) > 2 and int(name) not in wanted:
+            try:
+                os.close(int(name))
+            except OSError:
+                continue  # the one that was listed with
 
 
 def borrow(pid: int, fd: int) -> int:

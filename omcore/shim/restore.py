@@ -9,7 +9,7 @@ import time
 from omcore import faults
 from omcore.linux import ptrace
 from omcore.processor.kind import kind_of
-from omcore.processor.rules import Unfit
+from omcore.processor.rules import TRACED_WORKER, Unfit
 from omcore.protocol.frames import GATE_FD
 from omcore.shim import exec, network, processes
 from omcore.shim import images as podimages
@@ -21,7 +21,7 @@ from omcore.shim.carried.descriptors import deleted_files, named_pipes, proc_fil
 from omcore.shim.carried.memory import vdso
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.job import KILL, CriuRun, JobCopy, Refused, micro
-from omcore.shim.namespaces import HELD, mark
+from omcore.shim.namespaces import HELD, mark, note_mounts
 from omcore.shim.processor.arrival import Arrival
 from omcore.shim.proof import fingerprint, rehearsal
 from omcore.shim.proof.check import Comparison
@@ -59,6 +59,8 @@ class Restoring(JobCopy):
             self.stand_ins.begin(images, saved["pids"])
             processes.keep_clear_of(saved["pids"])
             self.told = self.scratch.load(images)
+            if "worker" in saved:
+                self._serve_worker(saved)
             self.hardening.old_libraries.lay_out(images)
             named_pipes.prepare(images, podimages.rows(saved.get("readers", []), named_pipes.SAVED))
             self.deleted_parents = deleted_files.prepare(images)
@@ -96,9 +98,15 @@ class Restoring(JobCopy):
         except (OSError, ValueError):
             return  # `_restored` meets it again, and can then empty the pod
 
+    def _serve_worker(self, saved: dict[str, Any]) -> None:
+        self.forwarder.end()  # of a restore that did not begin
+        self.forwarder.begin(saved["worker"], saved["root"])
+        if not self.hardening.userns:
+            note_mounts()
+
     def _arrival(self, call: dict[str, Any], saved: dict[str, Any]) -> Arrival | None:
         kind = kind_of(call.get("destination", "")) or self.kind
-        if kind is None and saved["version"] >= 5:
+        if kind is None and saved["version"] == 5:
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
         return Arrival(saved, kind) if kind else None
 
@@ -216,6 +224,9 @@ class Restoring(JobCopy):
         vdso.give(podimages.rows(saved.get("vdso", []), vdso.SAVED), work.call.get("last_copy", False))
         if arrival := self._arrival(work.call, saved):
             self.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
+        if self.forwarder.pid and self.tracer.wanted:
+            raise Unfit(*TRACED_WORKER)
+        self.forwarder.wrap(saved.get("worker", {}), [task.pid for task in found])
         if rehearsed:
             self._clear()
             self._answer(work.call, ok=True, criu_s=micro(took), told=[])
@@ -277,6 +288,7 @@ class Restoring(JobCopy):
     def _clear(self) -> None:
         """Empty the pod after a failed restore."""
         self._kill_all()
+        self.forwarder.end()
         self.carried.drop_copy()
         self.pages.over()
         self.store.close()

@@ -30,6 +30,7 @@ class Part(Protocol):
     """A job that is still a process in the pod of another one, until its first move: see `parts/leaver.py`."""
 
     pid: int
+    worker: bool
     gone: bool  # a deputy has its place, and the images are the job
 
     def seen(self) -> Seen:

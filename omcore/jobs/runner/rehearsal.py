@@ -21,10 +21,13 @@ async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[s
     """Raise `CheckpointFailed` if the images of this move would not give the original back.
 
     `apart`: the places whose files travel in the images.  A rehearsal that cannot be set up, or that lacks the node's
-    addresses, proves nothing and stops nothing: the destination still compares.
+    addresses, proves nothing and stops nothing: the destination still compares.  But a worker must pass one, because
+    its images were edited, and only a restore shows that any node can use them.
     """
-    records, context = jobs.records, jobs.context
+    records, context, needed = jobs.records, jobs.context, held.part is not None and held.part.worker
     if jobs.measuring.rss_bytes(held.id) > jobs.room():
+        if needed:
+            raise CheckpointFailed("there is too little memory here to try its images", "End something here.")
         log.info("no rehearsal job=%s reason=memory", held.id[:8])
         return
     pod = None
@@ -43,6 +46,8 @@ async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[s
         if isinstance(error, CheckpointFailed) and error.log_tail and not failed_at_network(error.log_tail):
             jobs.criu_logs.note(held.id, held.home(), error)
             raise  # once the original has ended, no node could restore these images either
+        if needed:
+            raise
         log.info("no rehearsal job=%s reason=%s", held.id[:8], error)
     finally:
         if pod is not None:

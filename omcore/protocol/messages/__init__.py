@@ -158,6 +158,8 @@ TABLE = (
     Row(222, parts.AskDeputies, WORK, JOB),
     Row(223, parts.DeputyStates, WORK, TALK),
     Row(224, parts.DeputyBytes, WORK, JOB),
+    Row(144, parts.JoinCalls, WORK, JOB),
+    Row(145, parts.CallsJoined, WORK, JOB),
     # checkpoints: what changes anything takes the job's token
     Row(225, checkpoints.AskStandings, WORK, TALK),
     Row(226, checkpoints.Standings, WORK, TALK),

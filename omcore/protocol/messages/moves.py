@@ -86,6 +86,7 @@ class NeedsChecked(msgspec.Struct, frozen=True):
     apart: tuple[str, ...] | None = None  # the places that are not home's; None: an engine that takes none along
     home_net: bool = False  # this engine knows such networks
     ahead: bool | None = None  # it has room for memory that is copied ahead; None: an engine that takes none
+    workers: bool = False  # this engine knows them
 
 
 class SumFiles(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from omcore.protocol.messages.moves import Examined
-from omcore.types import JobId
+from omcore.types import JobId, NodeId
 
 MOST_PARTS = 500
 """Parts of one job at a time.  A question about all of them must fit a message."""
@@ -18,6 +18,7 @@ class ExaminePart(msgspec.Struct, frozen=True):
 
     job: JobId
     pid: int
+    workers: bool = False  # the home knows them
 
 
 class PartExamined(msgspec.Struct, frozen=True):
@@ -36,6 +37,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     part: JobId
     token: bytes
     allow_unknown: bool = False  # it may hold what preflight does not know
+    workers: bool = False  # the home knows them
 
 
 class PartBegun(msgspec.Struct, frozen=True):
@@ -67,3 +69,23 @@ class DeputyBytes(msgspec.Struct, frozen=True):
     number: int
     data: bytes = b""
     last: bool = False
+
+
+class JoinCalls(msgspec.Struct, frozen=True):
+    """Connect the worker `part` with its deputy in `job`.  The job's runner asks the home, which asks the worker's.
+
+    `secret`: a token and a key.  `address`: where the job's runner listens; "": the worker's runner shall.
+    """
+
+    job: JobId
+    part: JobId
+    secret: Annotated[bytes, msgspec.Meta(min_length=48, max_length=48)]
+    address: str = ""
+    caller: NodeId | None = None  # the job's runner; set by the home
+
+
+class CallsJoined(msgspec.Struct, frozen=True):
+    """Answer to `JoinCalls`: the worker's runner, and where it listens."""
+
+    node: NodeId
+    address: str

@@ -189,6 +189,15 @@ class Agent:
         """Move a mapping over another one."""
         self.call("mremap", start, size, size, _MOVE_THERE, place)
 
+    def replace_mapping(self, start: int, size: int, place: int) -> None:
+        """Move a mapping made here over another one for good."""
+        try:
+            self.move(start, size, place)
+            self.keep(start, size)
+        except SeizeError:
+            if not self._dead:  # else the caller must still finish the other processes
+                raise
+
     def replace(self, new: int, number: int, flags: int) -> None:
         """Have a descriptor take the place of an old one."""
         try:

@@ -15,6 +15,7 @@ import struct
 from omcore.linux import procfs, ptrace
 from omcore.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.shim.processes import peek, poke
+from omcore.shim.scratch.files import SERVED
 
 _READ, _WRITE, _WRITEV, _SENDTO, _RECVFROM, _SENDMSG, _GETRANDOM = 0, 1, 20, 44, 45, 46, 318
 WRITES = _WRITE, _WRITEV, _SENDTO, _SENDMSG
@@ -99,7 +100,8 @@ def _waits_for_all(thread: int, number: int, arguments: list[int]) -> bool:
     if number == _RECVFROM:
         return bool(flags[number] & _WAITALL) and _is_stream(thread, fd)
     terminal = device and os.major(file.st_rdev) in _TERMINALS
-    return terminal or stat.S_ISFIFO(file.st_mode) or stat.S_ISSOCK(file.st_mode)
+    forwarded = os.readlink(f"/proc/{thread}/fd/{fd}").startswith(SERVED)  # the pipe of a worker
+    return terminal or forwarded or stat.S_ISFIFO(file.st_mode) or stat.S_ISSOCK(file.st_mode)
 
 
 def _is_stream(thread: int, fd: int) -> bool:

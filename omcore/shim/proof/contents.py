@@ -15,6 +15,7 @@ from omcore.linux import procfs, ptrace
 from omcore.linux.thread_hold import ThreadHold
 from omcore.shim import images as podimages
 from omcore.shim.proof import descriptors
+from omcore.shim.scratch.files import SEMAPHORES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -86,10 +87,10 @@ def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int,
             raise ValueError("the fingerprint sums no piece of memory")
         spans.setdefault(pid, []).append(row)
     for pid, rows in spans.items():
+        forwarded = {one.start for one in copy.mapped[pid] if one.path == SEMAPHORES}
         with Memory(pid, everything) as its:
-            yield from (
-                (pid, f"the memory at {start:#x}") for start, end, total in rows if its.sum(start, end) != total
-            )
+            differing = (start for start, end, total in rows if start not in forwarded and its.sum(start, end) != total)
+            yield from ((pid, f"the memory at {start:#x}") for start in differing)
             if everything:  # such as a page that was copied ahead and then freed
                 private = [one for one in copy.mapped[pid] if not one.inode and _is_memory(one)]
                 used = [span for one in private for span in its.worth_reading(one)]

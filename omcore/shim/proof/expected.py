@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from omcore.linux import procfs, syscalls
+from omcore.shim.scratch.files import SEMAPHORES, SERVED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -73,6 +74,14 @@ def _stream(one: Difference, around: Surroundings) -> bool:
     kept = one.fact in ("existence", "close-on-exec flag")
     kept |= one.fact == "flags" and bool((int(one.before, 8) ^ int(one.after, 8)) & os.O_NONBLOCK)
     return one.kind == DESCRIPTOR and one.new.get("identity") in around.streams and not kept
+
+
+def _forwarded(one: Difference, _: Surroundings) -> bool:
+    if not one.new.get("file", "").startswith(f"{SERVED}/"):
+        return False
+    if one.kind == MAPPING:
+        return one.new["file"] == SEMAPHORES or one.fact in ("file", "identity", "flag sh", "flag mw")
+    return one.fact in ("file", "type", "identity")
 
 
 def _same_file(one: Difference, _: Surroundings) -> bool:
@@ -209,6 +218,11 @@ TABLE = (
         "The pipes and the terminal that `omview run` or a deputy gave it",
         "They are made again on the new node, with the bytes that were in them.",
         _stream,
+    ),
+    Expected(
+        "The pipes, semaphores and files in `/tmp` that a [worker](spread.md#workers) has",
+        "They stay in its job, and files of its pod stand for them.",
+        _forwarded,
     ),
     Expected(
         "The path of a file, where a symbolic link on the way differs between the nodes",

@@ -21,7 +21,12 @@ RUN = "/run"
 """Each pod has its own, at home too."""
 DEPUTY, DOOR = "/run/omview-deputy", "/run/omview-deputies"
 """The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
-_NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR)
+CALLS = "/run/omview-calls"
+"""The socket by which the deputies of workers get their calls."""
+SERVED = "/run/omview/shared"
+"""The mount of a worker's server.  Each file there but one is named after a descriptor of the deputy."""
+SEMAPHORES = f"{SERVED}/semaphores"
+_NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
 """How names begin of what no program must take to another machine unless it uses it: keys, and doors of this one."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]

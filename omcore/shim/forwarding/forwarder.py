@@ -1,0 +1,118 @@
+"""The shim's end of a worker's server: its mounts, its process, and the orders to it."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sys
+
+from omcore.linux import procfs, syscalls
+from omcore.linux.ptrace import SeizeError
+from omcore.protocol import frames
+from omcore.shim import images as podimages
+from omcore.shim import processes
+from omcore.shim.forwarding import fuse, holdings, images, semaphores, server
+from omcore.shim.forwarding.nodes import top_name
+from omcore.shim.scratch.files import PLACES, SERVED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+class Forwarder:
+    """Does nothing in the pod of a job that is no worker.  The methods raise OSError or ValueError."""
+
+    def __init__(self) -> None:
+        self.pid = 0
+        self._orders = -1
+        self._mounted: list[str] = []
+        self._open: dict[str, Any] = {}
+
+    def begin(self, saved: dict[str, Any], root: int) -> None:
+        """Start the server and mount its files, before CRIU restores the worker."""
+        os.makedirs(SERVED, 0o755, exist_ok=True)
+        device = fuse.mount(holdings.SERVER, SERVED)
+        self._mounted = [SERVED]
+        self._orders, theirs = syscalls.socketpair()
+        self.pid = os.fork()
+        if self.pid == 0:
+            try:
+                processes.keep_only(device, theirs)
+                syscalls.set_name(holdings.SERVER.encode())
+                server.Server(device, theirs, saved, root).serve()
+            except BaseException:
+                sys.excepthook(*sys.exc_info())
+            finally:
+                os._exit(1)
+        os.close(device)
+        os.close(theirs)
+        processes.OURS.add(self.pid)
+        for place in filter(os.path.isdir, PLACES):
+            syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
+            self._mounted.append(place)
+
+    def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
+        """Give the restored, stopped worker its wrappers, if it has just left its job."""
+        for pid, far in dict(saved.get("semaphores", {})).items():
+            if int(pid) not in pids:
+                raise ValueError("it names a process that is not the job's")
+            try:
+                semaphores.wrap(int(pid), bytes(saved["code"]), podimages.rows(far, 2))
+            except SeizeError as error:
+                raise ValueError(f"its semaphores cannot be forwarded: {error}") from error
+
+    def end(self) -> None:
+        """Take all of it away, after a restore that has failed."""
+        while self._mounted:
+            syscalls.unmount(self._mounted.pop())
+        if self.pid:
+            os.close(self._orders)
+        self.pid = 0
+
+    def lives(self) -> bool:
+        """Whether the server has not begun to end."""
+        return any(not one.ended and not one.flags & server.EXITING for one in procfs.stats([self.pid]))
+
+    def go(self) -> None:
+        """Call before the worker runs."""
+        if self.pid and self.lives():
+            os.write(self._orders, server.GO)
+
+    def new_line(self) -> int:
+        """Return a socket on which the server speaks to the deputy from now on."""
+        ours, theirs = syscalls.socketpair()
+        try:
+            os.write(self._orders, server.CONNECT)
+            syscalls.send_fds(self._orders, [theirs])
+        except OSError:
+            os.close(ours)
+            raise
+        finally:
+            os.close(theirs)
+        return ours
+
+    def settle(self, pids: list[int]) -> str:
+        """Have the server become still for the dump of these stopped processes; returns why not, or ""."""
+        os.write(self._orders, server.STILL)
+        splitter, said = frames.Splitter(), list[tuple[int, bytes]]()
+        while not said:
+            if not (data := os.read(self._orders, frames.MAX_DATA)):
+                return "its server has ended"
+            said += splitter.feed(data)
+        self._open = frames.unpack(said[0][1])
+        obstacles = (f"it {text}" for _, text in holdings.obstacles(pids, away=True))
+        return self._open.get("refused") or next(obstacles, "")
+
+    def save(self, directory: int, pids: list[int]) -> None:
+        """Correct the finished images of the dumped worker, and add what the next server begins with."""
+        inodes = dict(self._open["inodes"])
+        directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
+        images.add_state(directory, {"files": self._open["files"], "directories": directories})
+
+
+def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:
+    if not holdings.is_forwarded(link):
+        return None
+    with open(processes.borrow(pid, fd), "rb", buffering=0) as file:
+        return fcntl.ioctl(file, server.WHICH_HANDLE)

@@ -1,0 +1,84 @@
+"""What of a process tree can be forwarded to its job, and what cannot.  Preflight and the shim both ask here."""
+
+from __future__ import annotations
+
+import os
+import stat
+
+from omcore.linux import procfs
+from omcore.shim.scratch.files import PLACES, SEMAPHORES, SERVED, place_of
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+FIRST_KEPT, MOST_KEPT = 16, 256
+"""The numbers that a deputy gives to the descriptors that it begins with; as in `parts/calls.c`."""
+SERVER, MACHINE = "omview-server", "x86_64"
+_PAGE = 4096
+
+
+def is_semaphore(mapping: procfs.Mapping) -> bool:
+    """Whether a mapping is one that sem_open() has made, also after a move."""
+    name = mapping.path.removeprefix("/memfd:").rpartition("/")[2]
+    place = mapping.path.startswith(("/dev/shm/", "/memfd:"))
+    return place and name.startswith("sem.") and mapping.permissions == "rw-s" and mapping.size == _PAGE
+
+
+def is_in_view(path: str) -> bool:
+    """Whether a worker reaches this path through its server."""
+    return place_of(path) in PLACES or path.startswith(SERVED + "/")
+
+
+def is_forwarded(path: str) -> bool:
+    """Whether the deputy keeps a file open that a worker has open or mapped under this link."""
+    return is_in_view(path) and path != SEMAPHORES and not path.endswith(procfs.DELETED)
+
+
+def is_worker(mountinfo: bytes) -> bool:
+    """Whether these are the mounts of a worker's pod."""
+    return f" {SERVED} ".encode() in mountinfo
+
+
+def obstacles(pids: Iterable[int], away: bool) -> Iterator[tuple[int, str]]:
+    """A process, and the end of a sentence about what no server can stand for; raises OSError.
+
+    `away`: the tree is a worker already.  Before, a deleted file is its own and is copied; then it is the deputy's.
+    """
+    for pid in pids:
+        try:
+            yield from ((pid, text) for text in (*_of_mappings(pid, away), *_of_descriptors(pid, away)))
+            if is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")) and cwd.endswith(procfs.DELETED):
+                yield pid, f"works in {cwd}"
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # it has ended
+
+
+def _of_mappings(pid: int, away: bool) -> Iterator[str]:
+    mappings = procfs.maps(pid)
+    if not away and any(map(is_semaphore, mappings)) and not any("/libc.so.6" in one.path for one in mappings):
+        yield "uses semaphores without glibc's shared library"
+    for one in mappings:
+        if not is_in_view(one.path) or one.path == SEMAPHORES or (not away and (one.deleted or is_semaphore(one))):
+            continue
+        if one.deleted:
+            yield f"has mapped {one.path}"
+        elif not one.shared or "x" in one.permissions:
+            yield f"has loaded {one.path}"
+        elif "w" in one.permissions:
+            yield f"has mapped {one.path} for writing"
+
+
+def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
+    for _, fd, link in procfs.descriptors([pid]):
+        if not (link.startswith("pipe:[") or is_in_view(link)):
+            continue
+        try:
+            flags = int(procfs.fdinfo(pid, fd)["flags"], 8)
+            mode = os.stat(f"/proc/{pid}/fd/{fd}").st_mode
+        except FileNotFoundError:
+            continue  # closed meanwhile
+        if flags & (os.O_PATH | os.O_ASYNC):
+            yield f"has opened {link} with O_PATH or O_ASYNC"
+        elif is_in_view(link) and (not stat.S_ISREG(mode) or (away and link.endswith(procfs.DELETED))):
+            yield f"has {link} open"

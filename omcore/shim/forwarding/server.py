@@ -1,0 +1,277 @@
+"""The process in a worker's pod that turns the requests of FUSE into calls for the deputy.
+
+It is *still* while the worker is restored or dumped: then no call is open, and it answers from what it knows.  It
+always does that for the shim and the engine, so neither ever waits for another node.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import stat
+import struct
+import sys
+import time
+
+from omcore.linux import procfs, syscalls
+from omcore.protocol import frames
+from omcore.shim.forwarding import fuse, restarts, semaphores
+from omcore.shim.forwarding.files import Files, open_reply
+from omcore.shim.forwarding.line import Call, Line
+from omcore.shim.forwarding.names import Names, attributes_reply
+from omcore.shim.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
+from omcore.shim.forwarding.pipes import Pipes
+from omcore.shim.scratch.files import SEMAPHORES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.shim.forwarding.nodes import Steps
+
+GO, STILL, CONNECT = b"g", b"s", b"c"
+"""The shim's orders.  `STILL` is answered; a descriptor follows `CONNECT`."""
+WHICH_HANDLE = 0x6F6D
+"""An ioctl() that returns the deputy's descriptor for an open file."""
+_AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
+_SETTLE_S = 3.0
+EXITING, _KILLED = 4, 1 << 8  # PF_EXITING; SIGKILL among the pending signals
+_ALL = 0x40000000  # of waitpid(): threads too
+_READY = select.POLLIN | select.POLLOUT
+_OF_THE_KERNEL = (fuse.WRITE, fuse.FLUSH)  # these may come without a thread
+
+
+class Work:
+    """A request whose reply depends on calls."""
+
+    __slots__ = ("call", "interrupted", "replied", "request", "steps")
+    call: Call
+
+    def __init__(self, request: fuse.Request, steps: Steps) -> None:
+        self.request, self.steps = request, steps
+        self.interrupted = self.replied = False
+
+
+class Server:
+    """`saved`: what `departure.py` or the last server has written down; `root`: the worker's first process."""
+
+    def __init__(self, device: int, orders: int, saved: dict[str, Any], root: int) -> None:
+        self._device, self._orders, self._root = fuse.Device(device), orders, root
+        self._line, self._tree, self._restarts = Line(), Tree(), restarts.Restarts()
+        self._files = Files(self._tree)
+        self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
+        self._handlers = Names(self._tree).handlers() | self._files.handlers()
+        self._of_pipes = self._pipes.handlers()
+        self._works: dict[int, Work] = {}
+        self._closing: set[Handle] = set()  # a poll() of the deputy may still keep these open
+        self._line.paused, self._settle_by, self._cancel_at = True, 0.0, 0.0
+        name = os.path.basename(SEMAPHORES).encode()
+        self._semaphores = self._tree.add(self._tree.root, name, stat.S_IFREG | 0o600, fixed=True)
+        for fd, flags, about in saved["files"]:
+            node = self._tree.add(self._tree.root, b"%d" % fd, stat.S_IFREG | 0o600, fixed=True)
+            node.about = about
+            self._tree.open(fd, node, flags)
+        for path in saved["directories"]:
+            self._tree.expect(path)
+
+    def serve(self) -> None:
+        """Serve until the shim hangs up."""
+        line, children = self._line, syscalls.watch_children()
+        poll, watched = select.poll(), (-1, 0)
+        for fd in (self._device.fd, self._orders, children):
+            poll.register(fd, select.POLLIN)
+        while True:
+            if watched != (wanted := (line.fd, _READY if line.outgoing else select.POLLIN)):
+                if watched[0] >= 0:
+                    poll.unregister(watched[0])
+                if (watched := wanted)[0] >= 0:
+                    poll.register(*wanted)
+            for fd, _ in poll.poll(_AGAIN_MS if self._cancel_at else None):
+                if fd == self._device.fd:
+                    if request := self._device.take():
+                        self._take(request)
+                elif fd == children:
+                    self._hear_threads(children)
+                elif fd == line.fd:
+                    line.receive()
+                elif fd == self._orders and not self._obey():
+                    return
+            if self._cancel_at and time.monotonic() >= self._cancel_at:
+                self._cancel()
+            if self._settle_by:
+                self._settle()
+            line.flush()
+
+    def _hear_threads(self, children: int) -> None:
+        syscalls.heard(children)
+        try:
+            while (seen := os.waitpid(-1, os.WNOHANG | _ALL))[0]:
+                self._restarts.finish(*seen)
+        except ChildProcessError:
+            return
+
+    # -- the shim
+
+    def _obey(self) -> bool:
+        order = os.read(self._orders, 1)
+        if order == CONNECT:
+            for fd in syscalls.receive_fds(self._orders, 1):
+                if self._line.paused:
+                    os.close(fd)
+                else:
+                    self._line.connect(fd)
+        elif order == STILL:
+            self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
+            self._cancel()
+        elif order == GO:
+            self._go()
+        return bool(order)
+
+    def _go(self) -> None:
+        self._line.paused, self._pipes.watching = False, True
+        self._line.start()
+        for handle in list(self._tree.handles.values()):
+            self._pipes.wake(handle)
+            if not handle.opened:
+                self._close(handle)
+
+    def _settle(self) -> None:
+        """The worker stands.  Become still once its last calls are answered, and tell the shim what it has open."""
+        line, said = self._line, dict[str, object]()
+        if self._files.lockers:
+            said["refused"] = "it has locked a file in its job's /tmp"
+        elif line.idle and not self._restarts.coming:
+            line.paused = True
+            line.hang_up()
+            handles = self._tree.handles.values()
+            said["files"] = [[one.fd, one.flags, one.node.about] for one in handles]
+            said["inodes"] = [[one.node.inode, one.fd] for one in handles]
+        elif time.monotonic() > self._settle_by:
+            said["refused"] = "it waits for an answer from its job"
+        if said:
+            self._settle_by = 0.0
+            os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(said)))
+
+    # -- requests
+
+    def _take(self, request: fuse.Request) -> None:
+        operation, node = request.operation, self._tree.nodes.get(request.node, self._tree.root)
+        try:
+            if operation in (fuse.INIT, fuse.INTERRUPT, fuse.FORGET, fuse.BATCH_FORGET):
+                self._hear(request)
+            elif operation in (fuse.RELEASE, fuse.RELEASEDIR):
+                self._release(request)
+            elif (steps := self._steps(request, node)) is None:
+                self._device.reply(request.unique, self._at_once(request, node))
+            else:
+                work = self._works[request.unique] = Work(request, steps)
+                self._step(work, None, b"")
+        except OSError as error:
+            self._device.reply(request.unique, error=error.errno or errno.EIO)
+
+    def _hear(self, request: fuse.Request) -> None:
+        """Take a request that is about the mount or about another request."""
+        if request.operation == fuse.INIT:
+            self._device.greet(request)
+        elif request.operation == fuse.FORGET:
+            self._tree.forget(request.node, *struct.unpack("<Q", request.body))
+        elif request.operation == fuse.BATCH_FORGET:
+            for number, count in struct.iter_unpack("<QQ", request.body[8:]):
+                self._tree.forget(number, count)
+        elif work := self._works.get(struct.unpack("<Q", request.body)[0]):
+            work.interrupted = True
+            self._cancel()
+
+    def _steps(self, request: fuse.Request, node: Node) -> Steps | None:
+        """How a request is forwarded; None for one that is not."""
+        operation = request.operation
+        outsider = request.thread < 2 and operation not in _OF_THE_KERNEL
+        if outsider or self._line.paused or node is self._tree.root:
+            return None
+        if node is self._semaphores:
+            return semaphores.forward(request) if operation == fuse.GETXATTR else None
+        handler = (self._of_pipes.get(operation) if node.pipe else None) or self._handlers.get(operation)
+        return handler(request, node) if handler else None
+
+    def _at_once(self, request: fuse.Request, node: Node) -> bytes:
+        """The reply to a request that is not forwarded; raises OSError."""
+        operation = request.operation
+        if operation == fuse.LOOKUP and (child := node.children.get(request.names()[0])):
+            return child.entry()
+        if operation == fuse.GETATTR:
+            return attributes_reply(node)
+        if operation == fuse.OPEN and node.fixed and node.handles and self._line.paused:
+            return open_reply(node.handles[0])
+        if operation in (fuse.OPEN, fuse.OPENDIR):
+            return struct.pack("<QI4x", NO_HANDLE, fuse.KEEP_CACHE * (operation == fuse.OPEN))
+        if operation == fuse.POLL:
+            return struct.pack("<I4x", 0 if node.pipe and self._pipes.note_poller(request) else _READY)
+        if operation == fuse.IOCTL and struct.unpack_from("<12xI", request.body)[0] == WHICH_HANDLE:
+            return struct.pack("<i12x", self._tree.handle(struct.unpack_from("<Q", request.body)[0]).fd)
+        empty = {fuse.READDIR: 0, fuse.FLUSH: 0, fuse.ACCESS: 0, fuse.STATFS: 80}
+        if operation in empty:
+            return bytes(empty[operation])
+        errors = {fuse.LOOKUP: errno.ENOENT, fuse.IOCTL: errno.ENOTTY, fuse.GETXATTR: errno.ENODATA}
+        # After ENOSYS the kernel never asks again.
+        raise OSError(errors.get(operation, errno.EIO if operation in self._handlers else errno.ENOSYS), "")
+
+    def _step(self, work: Work, result: int | None, data: bytes) -> None:
+        """Go on with a request, after the answer to its last call if it has made one."""
+        request, body, number = work.request, b"", 0
+        try:
+            if result is None:
+                work.call = next(work.steps)
+            elif result < 0:
+                work.call = work.steps.throw(OSError(-result, ""))
+            else:
+                work.call = work.steps.send((result, data))
+            self._line.ask(work.call, lambda result, data: self._step(work, result, data))
+            return
+        except StopIteration as done:
+            body = done.value
+        except OSError as error:
+            number = error.errno or errno.EIO
+        except (LookupError, ValueError, struct.error) as error:
+            print(f"request {request.operation}: {error!r}", file=sys.stderr, flush=True)
+            number = errno.EIO
+        del self._works[request.unique]
+        if number == errno.EINTR and not work.replied:
+            self._restarts.begin(
+                request.thread, restarts.UNLESS_HANDLED if semaphores.is_timed(work.call) else restarts.RESTART
+            )
+        if not work.replied:
+            self._device.reply(request.unique, body, number)
+
+    def _cancel(self) -> None:
+        """Ask the deputy to end the calls that should wait no longer, and plan to ask again."""
+        interrupted = [work for work in self._works.values() if work.interrupted]
+        self._closing = {handle for handle in self._closing if handle.watched}
+        handles = [*self._closing, *(() if self._pipes.watching else self._tree.handles.values())]
+        calls = [call for handle in handles for call in handle.watched.values()]
+        for work in interrupted:
+            if not work.replied and int(procfs.status_or_empty(work.request.thread).get("SigPnd", "100"), 16) & _KILLED:
+                work.replied = True  # it must be able to die while the line is down
+                self._device.reply(work.request.unique, error=errno.EINTR)
+        for call in (*calls, *(work.call for work in interrupted if work.call.blocks)):
+            self._line.cancel(call)
+        self._cancel_at = time.monotonic() + _AGAIN_MS / 1000 if interrupted or calls or self._settle_by else 0.0
+
+    def _release(self, request: fuse.Request) -> None:
+        self._device.reply(request.unique)
+        if handle := self._tree.handles.get(struct.unpack_from("<Q", request.body)[0]):
+            handle.opened -= 1
+            # What the worker holds when it ends, its deputy closes by ending too, as its parent expects.
+            if not handle.opened and not self._line.paused and not self._root_ends():
+                self._close(handle)
+
+    def _root_ends(self) -> bool:
+        found = procfs.stats([self._root])
+        return not found or bool(found[0].flags & EXITING and found[0].threads == 1)
+
+    def _close(self, handle: Handle) -> None:
+        self._tree.close(handle)
+        handle.pollers.clear()
+        self._closing.add(handle)
+        self._line.ask(Call("close", handle.fd), lambda *_: None)
+        self._cancel()

@@ -1,0 +1,106 @@
+"""A job whose program checks its own results, and says which of its processes did the work."""
+
+import asyncio
+import os
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from omcore.errors import IN_A_MOMENT, OmError
+from omcore.protocol import requests
+from omcore.shim.forwarding import fuse
+from omcore.types import replace
+from tests.io.enginekit import attached, spec, until
+
+PROGRAMS = Path(__file__).with_name("programs")
+MARKS = [
+    pytest.mark.criu,
+    pytest.mark.slow,
+    pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64"),
+]
+
+
+class Job:
+    """Its program prints "worker PID" once for each, and "away PID" or "here PID" for each checked result."""
+
+    def __init__(self, engine, place, command):
+        self.engine, self.place = engine, place
+        self._stream = engine.client.run(replace(spec(*command), cwd=str(place)))
+        self.said, self.status = "", None
+
+    async def begin(self):
+        self.id = await attached(self._stream)
+        self.listening = asyncio.create_task(self._listen())
+
+    async def _listen(self):
+        async for item in self._stream:
+            if isinstance(item, requests.Output):
+                self.said += item.data.decode()
+                self._stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
+            if isinstance(item, requests.JobEnded):
+                self.status = item.status
+                return
+
+    def _numbers(self, word):
+        return [int(line.split()[1]) for line in self.said.split("\n")[:-1] if line.startswith(f"{word} ")]
+
+    async def _until(self, true):
+        await until(lambda: true() or self.listening.done())
+        assert true(), self.rest
+
+    @property
+    def rest(self):
+        """All other lines."""
+        return [line for line in self.said.splitlines() if not line.startswith(("worker ", "away ", "here "))]
+
+    async def workers(self, count=1):
+        await self._until(lambda: len(self._numbers("worker")) >= count)
+        return self._numbers("worker")[:count]
+
+    async def works_away(self, pid):
+        """Wait for new results of this worker from another node."""
+        before = self._numbers("away").count(pid)
+        await self._until(lambda: self._numbers("away").count(pid) >= before + 3)
+
+    async def send(self, pid, to):
+        """Move a worker, which is between two tasks now and then; returns the part."""
+        moved = await again_in_a_moment(lambda: self.engine.client.move_part(self.id, pid, to))
+        return moved.job
+
+    async def end(self):
+        (self.place / "stop").touch()
+        async with asyncio.timeout(60):
+            await self.listening
+        return self.status, self.rest
+
+
+async def again_in_a_moment(move):
+    """Do what the hint says."""
+    async with asyncio.timeout(60):
+        while True:
+            try:
+                return await move()
+            except OmError as error:
+                if not error.hint.endswith(IN_A_MOMENT):
+                    raise
+
+
+@asynccontextmanager
+async def job(engine, place, program, *words):
+    """Run a file of `programs`, or another command."""
+    command = (sys.executable, "-u", str(PROGRAMS / program)) if program.endswith(".py") else (program,)
+    (place := place / "work").mkdir(exist_ok=True)
+    made = Job(engine, place, (*command, *words))
+    await made.begin()
+    try:
+        yield made
+    finally:
+        made.listening.cancel()
+        print(
+            made.status,
+            *made.rest,
+            *(log.read_text() for log in engine.places.state.parents[1].rglob("shim.log")),
+            sep="\n",
+        )
