@@ -6,8 +6,10 @@ import sys
 import pytest
 
 from omcore.errors import CheckpointFailed, WrongProcessor
+from omcore.linux import procfs
 from omcore.processor.features import BITS
 from omcore.processor.kind import Kind
+from omcore.shim import processes
 from tests.io import carried
 from tests.io.enginekit import until
 from tests.io.podkit import HERE, RICHER, home, traced_history
@@ -123,6 +125,19 @@ async def test_a_program_that_forbids_debugging_is_traced_again_after_a_failed_d
         with pytest.raises(CheckpointFailed):
             await job.pod.dump(broken.parent, 20)
         assert await result(job) == "rdrand 0\n"
+
+
+@FAULTING
+async def test_a_program_that_can_no_longer_be_traced_gets_the_true_cpuid(program):
+    async with home() as place:
+        place.history = traced_history()
+        job = await waiting(place, "env", "XD_PRELOAD=libasan.so", program, "deaf", "11")
+        pid = job.pod.root_pid
+        processes.poke(pid, procfs.stat(pid).field(50) + procfs.read(pid, "environ").index(b"XD_PRELOAD"), b"L")
+        (broken := place.images() / "inventory.img").mkdir()
+        with pytest.raises(CheckpointFailed):
+            await job.pod.dump(broken.parent, 20)
+        assert (await result(job)).startswith("rdrand 1\n")
 
 
 async def test_ignored_signals_end_no_call(program):

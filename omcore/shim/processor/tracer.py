@@ -78,6 +78,11 @@ class Tracer:
     def take_over(self, pid: int, threads: list[int]) -> None:
         """Trace a process whose threads we hold, and let it go on; as `release_process`, the main thread first."""
         if debuggers.why_untraceable(pid):
+            for thread in threads if self._answers else ():  # we may have traced it until a dump that has failed
+                try:
+                    _allow_cpuid(thread, True)
+                except (SeizeError, OSError) as error:
+                    _log(error)
             release_process(pid, threads)
             return
         for thread in threads:
