@@ -27,5 +27,7 @@ K_NOTICE = 53  # UTF-8
 K_JOB_ENDED = 54  # packed {"status": number or None, "text"}
 K_SIGNAL_TAKEN = 55  # to the deputy of a part, no payload
 K_WANTED = 56  # frames.WANTED, to the deputy of a part: read so much of a shared input, once
+K_CLOSED = 57  # CLOSED, to the deputy of a part
 
+CLOSED = struct.Struct("<3q")  # where the part has closed its input, output and errors; -1: it has not
 INPUT = struct.Struct("<QqB")  # taken for good, expected next (-1: not known yet), 1: send from there again

@@ -27,6 +27,7 @@ KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
 _TTY_ALIAS = os.makedev(5, 0)  # /dev/tty
 _ELF_32 = 1
+_CHILD_FAULTS = 11  # the field of /proc/PID/stat that every child adds to when it is waited for
 _LIMITS = (("RLIMIT_AS", resource.RLIMIT_AS), ("RLIMIT_DATA", resource.RLIMIT_DATA))
 
 
@@ -97,8 +98,11 @@ class Standing(msgspec.Struct):
     sockets: bool = False  # the tree has one open
     stays: bool = False  # OMVIEW_STAY is set in its environment
     named_pipe: str = ""  # one that the tree has open, and that others could still open
+    has_children: bool = False  # or has had some
     worker: bool = False  # its calls on pipes, semaphores and files in /tmp are to be forwarded
     io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
+    like_parent: bool = False  # it runs the same program
+    unrest: float = 0.0  # of a worker's semaphores: see `workers.py`
 
     @property
     def tty_fds(self) -> tuple[int, ...]:
@@ -160,6 +164,7 @@ def _who(found: Standing, now: Stat) -> None:
     words = (read_bytes(f"/proc/{pid}/cmdline", 65536) or b"").split(b"\0")
     found.command = tuple(word.decode("utf-8", "replace") for word in words[:-1]) or (now.comm,)
     found.pids = tuple(tree(pid))
+    found.has_children = len(found.pids) > 1 or any(one.field(_CHILD_FAULTS) for one in procfs.stats([pid]))
     if parent and now.session == pid:
         found.split_session = any(one.sid == parent.session for one in procfs.stats(found.pids))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
@@ -175,6 +180,8 @@ def _where(found: Standing, machine: Mapping[str, str]) -> None:
     found.seccomp = status.get("Seccomp", "0").strip() != "0"
     found.cwd = _link(f"/proc/{pid}/cwd")
     found.exe = _link(f"/proc/{pid}/exe")
+    with contextlib.suppress(OSError):
+        found.like_parent = found.exe == _link(f"/proc/{found.ppid}/exe")
     with open(f"/proc/{pid}/exe", "rb") as file:
         found.bits32 = file.read(5)[4:] == bytes((_ELF_32,))
     found.low_code = first_code.any_in(list(found.pids))

@@ -230,7 +230,7 @@ class _PartLine(_Line):
                 await self._inbox.put(_request(kind, payload))
                 continue
             number, signum = frames.SIGNAL.unpack(payload)
-            if number != self.part.deputy_signals and self.part.end is None and 1 <= signum <= 64:
+            if number != self.part.deputy_signals and self.part.end is None and 1 <= signum & ~frames.ALONE <= 64:
                 self.part.deputy_signals = number
                 self.part.signal(signum)
             self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
@@ -244,6 +244,8 @@ class _PartLine(_Line):
         super().write(message)
         if isinstance(message, requests.InputState) and message.typed >= 0:
             self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))
+        if isinstance(message, requests.InputState) and max(message.closed) >= 0:
+            self._writer.write(frames.frame(wire.K_CLOSED, wire.CLOSED.pack(*message.closed)))
 
 
 def _request(kind: int, payload: bytes) -> object:

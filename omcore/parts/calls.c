@@ -4,7 +4,7 @@ One thread reads the calls that omcore/shim/forwarding/line.py sends.  Each has 
 the slot's own thread.  A slot keeps its last answer, so a call that comes again after a broken line is not made again.
 All of this is ordinary memory, and moves with the job.  */
 
-enum { FSTAT = 5, MMAP = 9, SLEEP = 35, FCNTL = 72, UMASK = 95, FUTEX = 202, SIGNAL_THREAD = 234, DUP3 = 292 };
+enum { MMAP = 9, SLEEP = 35, FCNTL = 72, UMASK = 95, FUTEX = 202, SIGNAL_THREAD = 234 };
 enum { SEM_TRY = 1000, SEM_POST, SEM_VALUE, SEM_WAIT };  /* numbers of calls that are not the kernel's */
 enum { AT_ONCE, MAY_BLOCK, CANCEL };
 enum { SLOTS = 256, FIRST_KEPT = 16, MOST_KEPT = 256, BUFFER = 136 << 10, STACK = 64 << 10, GIGA = 1000000000 };

@@ -6,8 +6,8 @@ omcore/adoption/deputy_frames.py, as deputy.py does for adopted programs.  It mo
 
 Without a C library it is some KiB, of which a waiting one touches a few pages.  `make deputy` builds it.
 Words: its name, the part, the streams that are a terminal and those that are pipes or files, as in "12", and whether
-the input is its "own" or "shared".  Of a shared input it reads only what the part waits for.  The deputy of a worker has a
-sixth word, the descriptors on which it makes calls for it: see calls.c.  */
+the input is its "own" or "shared"; "+witness" behind that asks for witness.c.  Of a shared input it reads only what the
+part waits for.  The deputy of a worker has a sixth word, the descriptors on which it makes calls for it: see calls.c.  */
 
 typedef long L;
 typedef unsigned long U;
@@ -16,7 +16,7 @@ typedef unsigned char B;
 #if defined(__x86_64__)
 enum { READ = 0, WRITE = 1, CLOSE = 3, LSEEK = 8, SIGACTION = 13, SIGMASK = 14, GETPID = 39, SOCKET = 41, CONNECT = 42,
        WAIT = 61, KILL = 62, CHDIR = 80, CLOCK = 228, EXIT = 231, OPEN = 257, POLL = 271, SIGNALFD = 289, PRLIMIT = 302,
-       IOCTL = 16 };
+       IOCTL = 16, FSTAT = 5, CLONE = 56, SET_GROUP = 109, GET_GROUP = 121, PRCTL = 157, GETPPID = 110, DUP3 = 292 };
 static L call(L n, L a, L b, L c, L d, L e) {
     register L r10 __asm__("r10") = d;
     register L r8 __asm__("r8") = e;
@@ -28,7 +28,8 @@ __asm__(".globl _start\n_start: mov %rsp,%rdi\n and $-16,%rsp\n call begin\n");
 #elif defined(__aarch64__)
 enum { READ = 63, WRITE = 64, CLOSE = 57, LSEEK = 62, SIGACTION = 134, SIGMASK = 135, GETPID = 172, SOCKET = 198,
        CONNECT = 203, WAIT = 260, KILL = 129, CHDIR = 49, CLOCK = 113, EXIT = 94, OPEN = 56, POLL = 73, SIGNALFD = 74,
-       PRLIMIT = 261, IOCTL = 29 };
+       PRLIMIT = 261, IOCTL = 29, FSTAT = 80, CLONE = 220, SET_GROUP = 154, GET_GROUP = 155, PRCTL = 167, GETPPID = 173,
+       DUP3 = 24 };
 static L call(L n, L a, L b, L c, L d, L e) {
     register L x8 __asm__("x8") = n;
     register L x0 __asm__("x0") = a;
@@ -43,7 +44,8 @@ __asm__(".globl _start\n_start: mov x0,sp\n and sp,x0,#-16\n bl begin\n");
 #endif
 enum { CLOSE_RANGE = 436 };
 enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, WINDOW = 37, BROKEN = 38 };
-enum { ATTACHED = 48, PRINTED = 49, REWOUND = 50, INPUT = 51, STOPPED = 52, ENDED = 54, SIGNAL_TAKEN = 55, WANTED = 56 };
+enum { ATTACHED = 48, PRINTED = 49, REWOUND = 50, INPUT = 51, STOPPED = 52, ENDED = 54, SIGNAL_TAKEN = 55, WANTED = 56,
+       CLOSED = 57 };
 enum { SIGKILL_ = 9, SIGPIPE_ = 13, SIGCHLD_ = 17, SIGCONT_ = 18, SIGSTOP_ = 19, SIGTSTP_ = 20, SIGWINCH_ = 28 };
 enum { EAGAIN_ = 11, EINTR_ = 4, EIO_ = 5, ENOSPC_ = 28, EDQUOT_ = 122 };
 enum { IN = 1, OUT = 4, GONE = 8 | 16, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 500 };
@@ -51,7 +53,7 @@ enum { PIPE_BUF_ = 4096, TIOCGWINSZ_ = 0x5413, END_KEY = 4 };
 enum { ROOM = 5 * FRAME };  /* all that home sends ahead: a full pipe must not hold up what else it has to say */
 
 struct poll { int fd; short wanted, came; };
-struct stream { int fd; B used, file, broken; U received, later; L size; B data[ROOM + FRAME]; };
+struct stream { int fd; B used, file, broken, closes; U received, later, last; L size; B data[ROOM + FRAME]; };
 
 static struct stream out[3];              /* out, err, terminal: as numbered in frames */
 static B frame[FRAME + 64], kept[FRAME];  /* kept: read at 0, and not yet taken by the part for good */
@@ -249,7 +251,41 @@ static void taken(void) {
     if (state.again && state.typed >= (L)kept_at) { sent = state.typed - (L)kept_at; push(); }
 }
 
+/* ---- streams that the part has closed */
+
+static void close_pipe(int own) {  /* with those of 0, 1, 2 that are the same pipe; their numbers stay taken */
+    L pipe[18], other[18], null = call(OPEN, -100, (L) "/dev/null", 2, 0, 0);
+    if (null < 0 || call(FSTAT, own, (L)pipe, 0, 0, 0) < 0) return;
+    for (int fd = 0; fd < 3; fd++)
+        if (!call(FSTAT, fd, (L)other, 0, 0, 0) && other[0] == pipe[0] && other[1] == pipe[1]) call(DUP3, null, fd, 0, 0, 0);
+    call(DUP3, null, own, 0, 0, 0);
+    call(CLOSE, null, 0, 0, 0, 0);
+}
+
+static void closed(void) {
+    L ends[3];
+    memcpy(ends, frame, sizeof ends);
+    if (ends[0] >= 0 && input >= 0 && !typed_in) {
+        close_pipe((int)input);
+        input = -1;
+        at_end = 1;
+    }
+    for (int i = 0; i < 2; i++)
+        if (ends[i + 1] >= 0 && out[i].used && !out[i].file && !out[i].closes) {
+            out[i].closes = 1;
+            out[i].last = (U)ends[i + 1];
+        }
+}
+
+static void close_when_written(struct stream *s) {
+    if (s->closes != 1 || s->size || s->received < s->last) return;
+    close_pipe(s->fd);
+    s->closes = 2;
+}
+
 /* ---- signals, and the end */
+
+#include "witness.c"
 
 static void usual(int signal, int blocked) {  /* with its usual effect from now on */
     L action[4] = {0};
@@ -271,12 +307,12 @@ static void stop(int signal) {
 static void signalled(void) {
     B what[128];
     if (call(READ, signals, (L)what, 128, 0, 0) != 128) return;
-    B n = what[0];
+    B n = what[0], alone = is_alone(n);
     if (n == SIGWINCH_ && out[2].used && !call(IOCTL, out[2].fd, TIOCGWINSZ_, (L)what, 0, 0)) say(WINDOW, what, 4, 0, 0);
     if (n == SIGPIPE_ || n == SIGCHLD_ || n == SIGWINCH_ || n == 21 || n == 22) return;
     told_to_stop = n == SIGTSTP_ || (told_to_stop && n != SIGCONT_);
     passing.number++;
-    passing.signal = n;
+    passing.signal = alone && n != SIGTSTP_ && n != SIGCONT_ ? n | ALONE : n;  /* SIGSTOP stops all of a part, too */
     say(SIGNALLED, &passing, 9, 0, 0);
 }
 
@@ -296,6 +332,7 @@ static L value(L size, const char *word, int *none) {  /* what `pack` wrote behi
 }
 
 static __attribute__((noreturn)) void end(L status) {
+    dismiss_witness();
     if (status < 0) {
         U none[2] = {0, 0};
         L me = call(GETPID, 0, 0, 0, 0, 0);
@@ -352,7 +389,8 @@ static void hear(void) {
         memcpy(&wanted_at, frame, 8);
         memcpy(&size, frame + 8, 4);
         wanted = size;
-    } else if (head[4] == SIGNAL_TAKEN) passing.signal = goes_on = 0;
+    } else if (head[4] == CLOSED && size == 24) closed();
+    else if (head[4] == SIGNAL_TAKEN) passing.signal = goes_on = 0;
     else if (head[4] == STOPPED && size == 1) stop(frame[0]);
     else if (head[4] == ENDED) finish(size);
 }
@@ -391,6 +429,7 @@ __attribute__((noreturn, used)) void begin(L *stack) {
     call(CHDIR, (L) "/", 0, 0, 0, 0);
     if (stack[0] < 5) end(255);
     job = words[1];
+    for (const char *c = words[4]; *c; c++) if (*c == '+') call_witness(words);
     if (stack[0] > 5) begin_calls();
     signals = call(SIGNALFD, -1, (L)&all, 8, 02004000, 0);
     for (const char *c = words[3]; *c; c++) {
@@ -416,6 +455,7 @@ __attribute__((noreturn, used)) void begin(L *stack) {
         else if (read_at > t) wait = (L)(read_at - t);
         if (passing.signal) p[0].fd = -1;  /* the kernel keeps the next ones */
         for (int i = 0; i < 3; i++) {
+            close_when_written(&out[i]);
             if (out[i].size > ROOM) room = 0;
             if (!out[i].size) continue;
             if (out[i].later > t) { if (wait < 0 || (L)(out[i].later - t) < wait) wait = (L)(out[i].later - t); }

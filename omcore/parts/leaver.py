@@ -55,6 +55,7 @@ class Leaver:
         self._jobs = jobs
         self._job = order.part
         self._allow_unknown = order.allow_unknown
+        self._new_home = order.workers  # an older one drops a signal that is for one process
         self._question = question
         self._stood = stood
         self._line = line
@@ -108,7 +109,8 @@ class Leaver:
         await self._look_again()
         standing = self._stood.standing
         digits = "".join(map(str, standing.tty_fds)), "".join(map(str, standing.pipe_fds))
-        words = [self._job, *digits, "shared" if shares_input(standing) else "own"]
+        witness = "+witness" if self._new_home and standing.has_children else ""
+        words = [self._job, *digits, ("shared" if shares_input(standing) else "own") + witness]
         program = Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes()
         async with self._one:
             self.seen()

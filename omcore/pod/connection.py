@@ -312,6 +312,8 @@ class PodConnection:
         if kind == frames.K_OUT_EOF:
             number, offset = frames.OUT.unpack(payload)
             self._on_event(OutputEof(frames.STREAMS[number], offset))
+        elif kind == frames.K_IN_CLOSED:
+            self._on_event(OutputEof("in", 0))
         elif kind == frames.K_PIECE:
             self._on_event(Piece(payload))
         elif kind == frames.K_TAKEN:
@@ -408,8 +410,9 @@ class PodConnection:
         self.counters.acked[stream] = max(self.counters.acked.get(stream, 0), offset)
         self._write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
 
-    def signal(self, seq: int, signum: int) -> None:
-        """Send a signal to the root's process group, SIGKILL to all of the job; only the next number counts."""
+    def signal(self, seq: int, signum: int, alone: bool = False) -> None:
+        """Send a signal to the root `alone` or to its group, SIGKILL to all of the job; only the next number counts."""
+        signum |= frames.ALONE if alone and self.knows_workers else 0
         self._write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
 
     def close_output(self, stream: str) -> None:

@@ -14,7 +14,7 @@ class Output(msgspec.Struct, frozen=True):
 
 
 class OutputEof(msgspec.Struct, frozen=True):
-    """The stream ended at `offset`."""
+    """The stream ended at `offset`; or it is "in", and the job has closed its input."""
 
     stream: str
     offset: int

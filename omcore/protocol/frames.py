@@ -22,6 +22,8 @@ WINDOW = 256 * 1024
 """Bytes of one stream that may be unacknowledged."""
 STREAMS = ("out", "err", "tty")
 """Output streams; their index is their number in frames."""
+ALONE = 0x80
+"""Added to a signal that is for the job's first process, and not for its group."""
 
 HEAD = struct.Struct("<IB")
 OUT = struct.Struct("<BQ")  # stream, offset
@@ -51,6 +53,7 @@ K_ENDED = 23  # packed {"status", "totals", "lost"}
 K_WHOLE = 24  # no payload: all pages of a lazy restore are here
 K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
 K_HISTORY = 26  # the text of `omcore.processor.history`, when a wait for an instruction begins or ends
+K_IN_CLOSED = 27  # no payload: nobody reads the input any more
 
 IMAGES_FD = 20
 """Descriptor of the images directory in criu."""

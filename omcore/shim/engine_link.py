@@ -26,7 +26,7 @@ class Link:
         self._told_signals = -1
         self._told_stop = 0
         self._told_wanted = (0, 0)
-        self._told_end = False
+        self._told_end = self._told_refused = False
         self._told_waits_at = 0
 
     def read(self) -> bytes:
@@ -110,6 +110,9 @@ class Link:
         if relay and relay.input.wanted != self._told_wanted:
             self._told_wanted = relay.input.wanted
             self._waiting += frames.frame(frames.K_WANTED, frames.WANTED.pack(*self._told_wanted))
+        if relay and relay.input.refused and not self._told_refused:
+            self._told_refused = True
+            self._waiting += frames.frame(frames.K_IN_CLOSED)
         if stopped != self._told_stop:
             self._told_stop = stopped
             self._waiting += frames.frame(frames.K_STOPPED, bytes((stopped,)))

@@ -8,6 +8,7 @@ import time
 
 from omcore.linux.ptrace import SeizeError
 from omcore.processor.kind import Kind
+from omcore.protocol.frames import ALONE
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.ahead.fill import Store
@@ -161,6 +162,8 @@ class JobCopy:
             if number == KILL:
                 self.killed = True
                 self._kill_all()
+            elif number & ALONE:
+                os.kill(self.root, number & ~ALONE)
             else:
                 os.killpg(os.getpgid(self.root), number)
         except (ProcessLookupError, PermissionError):

@@ -85,6 +85,7 @@ class Input:
         self.eof_at = -1
         self.shared = False  # with the job of which this one is a part: see `input_demand.py`
         self.wanted = (0, 0)
+        self.refused = False  # the job has closed its end
         self.unread = b""  # pulled back: to be re-sent before anything else
         # a name for the pipe that keeps neither end open: what is unread can be pulled back after the end, too
         self.handle = os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)
@@ -109,7 +110,7 @@ class Input:
         except BlockingIOError:
             return False
         except OSError:  # EPIPE: the job closed its stdin
-            count = len(self.queue)
+            count, self.refused = len(self.queue), not self.is_pty
         del self.queue[:count]
         self.taken += count
         self.finish()

@@ -283,7 +283,8 @@ async def test_its_end_is_that_of_the_part_and_the_other_way_round(root: Path, a
     assert made.status == -signal.SIGKILL
 
 
-async def test_what_is_shared_stays_and_says_why(root: Path, ash: Engine, birch: Engine) -> None:
+async def test_what_is_shared_stays_where_nothing_can_be_forwarded(root, ash, birch, monkeypatch) -> None:
+    monkeypatch.setattr("omcore.parts.runner.MACHINE", "another")
     await pair(ash, birch)
     async with job(ash, root, f"cd $1; {sys.executable} pool.py") as made:
         await until(lambda: len(tree(ash.node.jobs.held[made.id].root_pid())) > 3)
@@ -417,3 +418,53 @@ async def test_a_child_stays_whose_named_pipe_its_job_may_open_later(root: Path,
         with pytest.raises(NotMovable, match="has the named pipe .*/orders open"):
             await made.send("bb", "birch")
     assert made.complete("bb") == []
+
+
+HEARS = """
+import os, signal, time
+name = "child" if os.fork() else "grandchild"
+for number in (signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(number, lambda number, _: os.write(1, f"{name} {signal.Signals(number).name}\\n".encode()))
+os.write(1, b"ready\\n")
+while not os.path.exists("stop"):
+    time.sleep(0.01)
+"""
+
+
+async def test_a_signal_reaches_the_process_or_the_group_that_it_was_for(root, ash, birch, cedar) -> None:
+    await meet(ash, birch, cedar)
+    (root / "hears.py").write_text(HEARS)
+    async with job(ash, root, f"cd $1; setsid {sys.executable} hears.py & wait") as made:
+        await until(lambda: made.said.count(b"ready") == 2)
+        await ash.client.adopt(made.find("hears.py"), "birch")
+        for turn, runner in enumerate((ash, cedar), 1):
+            deputy = next(filter(deputy_of, tree(runner.node.jobs.held[made.id].root_pid())))
+            await until(lambda deputy=deputy: len(tree(deputy)) == 2)
+            os.killpg(deputy, signal.SIGUSR1)
+            await until(lambda turn=turn: made.said.count(b"child SIGUSR1") == 3 * turn - 1)
+            os.kill(deputy, signal.SIGUSR1)
+            os.killpg(deputy, signal.SIGUSR2)
+            await until(lambda turn=turn: made.said.count(b"child SIGUSR2") == 2 * turn)
+            if runner is ash:
+                await ash.client.migrate(made.id, "cedar")
+    told = {"child SIGUSR1": 4, "grandchild SIGUSR1": 2, "child SIGUSR2": 2, "grandchild SIGUSR2": 2}
+    assert Counter(made.said.decode().splitlines()) == {"ready": 2, **told}
+
+
+@pytest.mark.parametrize(
+    ("script", "said"),
+    [
+        ("{ sh closes.sh 'echo last; exec >&-' | { cat; touch seen; }; } 2>&1", [b"last"]),
+        ("{ yes; echo status $? >&2; touch seen; } | sh closes.sh 'exec <&-'", [b"status", b"141"]),
+    ],
+    ids=["output", "input"],
+)
+async def test_the_other_end_sees_a_pipe_closed_before_the_part_ends(root, ash, birch, script, said) -> None:
+    await pair(ash, birch)
+    waits = "until [ -e {} ]; do sleep 0.05; done"
+    (root / "closes.sh").write_text(f"{waits.format('go')}; eval $1; {waits.format('seen')}")
+    async with job(ash, root, f"cd $1; {script}".replace("closes.sh", "$PWD/closes.sh")) as made:
+        await until(lambda: made.find(f"{root}/closes.sh"))
+        await ash.client.adopt(made.find(f"{root}/closes.sh"), "birch")
+        (root / "go").touch()
+    assert made.said.split() == said

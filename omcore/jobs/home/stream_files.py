@@ -10,6 +10,7 @@ from pathlib import Path
 
 from omcore.file_server import Stalled, bounded, deferred, patiently
 from omcore.jobs.held_file import HeldFile
+from omcore.protocol.frames import ALONE
 
 MOST_SIGNALS = 256
 """Signals that may wait for the owner."""
@@ -91,7 +92,7 @@ class SignalFile:
             found = [(int(seq), int(signum)) for seq, signum in words]
         except (OSError, ValueError):
             return []
-        return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and 1 <= signum <= 64]
+        return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and 1 <= signum & ~ALONE <= 64]
 
     @deferred
     def save(self, signals: Iterable[tuple[int, int]]) -> None:

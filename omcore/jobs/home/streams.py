@@ -12,7 +12,7 @@ from omcore.jobs.home.book import HomeBook
 from omcore.jobs.home.descriptors import DescriptorRelay
 from omcore.jobs.home.terminal import Terminal
 from omcore.protocol import requests
-from omcore.protocol.frames import STREAMS
+from omcore.protocol.frames import ALONE, STREAMS
 from omcore.protocol.messages import (
     AskOwner,
     Owner,
@@ -48,7 +48,9 @@ class HomeStreams:
         self.terminal = terminal
         terminal.on_ack = lambda stream, offset: self.tell_owner(StreamAck(home.id, stream, offset))
         terminal.on_input = lambda offset, data, eof: self.tell_owner(StreamIn(home.id, offset, data, eof))
-        terminal.on_signal = lambda seq, signum: self.tell_owner(StreamSignal(home.id, seq, signum))
+        terminal.on_signal = lambda seq, signum: self.tell_owner(
+            StreamSignal(home.id, seq, signum & ~ALONE, bool(signum & ALONE))
+        )
         self.descriptors = DescriptorRelay(lambda piece: self.tell_owner(PieceIn(home.id, piece)))
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the owner has said that it runs
@@ -124,6 +126,7 @@ class HomeStreams:
         self.terminal.took_signals(message.sig_taken)
         self.older_runner = message.wanted is None
         self.terminal.want(*message.wanted or (0, 0))
+        self.terminal.closed(message.closed)
         self._home.files_are(clean(message.note, 600), clean(message.notice, 900))
         if message.stopped != self.stopped:
             self.stopped = message.stopped

@@ -81,6 +81,7 @@ class Terminal:
         self.moving = False
         self.awaited = False  # a part's deputy wants every byte, also while it is not connected
         self._wanted = (0, 0)
+        self._closed = (-1, -1, -1)
         self.on_ack: Callable[[str, int], None] = lambda stream, offset: None
         self.on_input: Callable[[int, bytes, bool], None] = lambda offset, data, eof: None
         self.on_signal: Callable[[int, int], None] = lambda seq, signum: None
@@ -291,13 +292,21 @@ class Terminal:
     def input_state(self, again: bool = False) -> requests.InputState:
         """What deputies must know of their typed bytes."""
         offset, size = self._wanted
-        return requests.InputState(self.next_typed, self.taken, again, size if offset == self.typed else 0)
+        return requests.InputState(
+            self.next_typed, self.taken, again, size if offset == self.typed else 0, self._closed
+        )
 
     def want(self, offset: int, size: int) -> None:
         """Note that a part waits for up to `size` bytes of an input that it shares, having got all before `offset`."""
         wanted = offset, max(0, min(size, CHUNK))
         if wanted != self._wanted:
             self._wanted = wanted
+            self.tell(self.input_state())
+
+    def closed(self, streams: tuple[int, int, int]) -> None:
+        """Note where a part has closed its standard streams, so that its deputy closes them too."""
+        if self.awaited and streams != self._closed:
+            self._closed = streams
             self.tell(self.input_state())
 
     def took_input(self, offset: int) -> None:

@@ -378,7 +378,7 @@ class LocalCopy(CopyPods):
                 self.gone(epoch)
                 self.feed(inputs.CopyDied(epoch, untouched=untouched))
             case OutputEof():
-                pass
+                self.streams.closes(event)
 
     async def _bring_home(self, epoch: Epoch, event: Ended) -> None:
         self.ending.waits = True

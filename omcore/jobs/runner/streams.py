@@ -13,7 +13,8 @@ from typing import Any
 from omcore.handoff.records import CopyState
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.output_relay import OutRelay
-from omcore.pod.pod import Output, Pod
+from omcore.linux import procfs
+from omcore.pod.pod import Output, OutputEof, Pod
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     Owner,
@@ -31,6 +32,8 @@ from omcore.runtime.context import Context
 
 FLUSH_S = 0.005
 """Least pause between two messages of a stream: a program that prints line by line fills few messages."""
+CLOSED_S = 0.05
+"""Many programs close their output just before they end.  A part's files must be home before its reader sees that."""
 
 
 class RunnerStreams:
@@ -45,6 +48,7 @@ class RunnerStreams:
         self._flushing: asyncio.TimerHandle | None = None
         self._flushed = 0.0
         self.stopped = 0  # signal by which its user stopped it
+        self._closed: dict[str, int] = {}  # where each stream has ended that the job has closed
 
     @property
     def acked(self) -> tuple[int, int, int]:
@@ -60,6 +64,18 @@ class RunnerStreams:
         """The job wrote something."""
         if self._relay.add(event.stream, event.offset, event.data, self._context.now()):
             self._flush_soon()
+
+    def closes(self, event: OutputEof) -> None:
+        """Tell home that the job has closed a stream, unless it is about to end."""
+
+        def say() -> None:
+            runs = pod is not None and pod is self._held.pod and pod.phase == "running"
+            if pod and runs and "VmSize" in procfs.status_or_empty(pod.root_pid):  # one that ends has no memory
+                self._closed[event.stream] = event.offset
+                self.say_owner()
+
+        pod = self._held.pod
+        asyncio.get_running_loop().call_later(CLOSED_S * self._context.patience(), say)
 
     def stands(self, signum: int) -> None:
         """Tell home which signal has stopped the job; 0: it goes on."""
@@ -96,7 +112,8 @@ class RunnerStreams:
         taken, signals = pod.counters.taken, max(pod.counters.signals_taken, ending.signals)
         began = pod.counters.began
         cut = (began.get("out", 0), began.get("err", 0), began.get("tty", 0))
-        last = pod.counters.wanted, ending.note, ending.notice
+        closed = self._closed.get("in", -1), self._closed.get("out", -1), self._closed.get("err", -1)
+        last = pod.counters.wanted, ending.note, ending.notice, closed
         said = Owner(self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
         self._context.post(record.authority, said)
 
@@ -138,7 +155,7 @@ class RunnerStreams:
             case StreamSignal():
                 if message.seq <= pod.counters.signals_taken:
                     self.say_owner()
-                pod.signal(message.seq, message.signum)
+                pod.signal(message.seq, message.signum, message.alone)
             case StreamResize():
                 pod.resize(message.rows, message.cols)
             case StreamClose():

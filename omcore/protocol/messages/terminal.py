@@ -41,6 +41,7 @@ class StreamSignal(msgspec.Struct, frozen=True):
     job: JobId
     seq: int
     signum: int
+    alone: bool = False  # for the job's first process, and not for its group
 
 
 class StreamResize(msgspec.Struct, frozen=True):
@@ -88,6 +89,7 @@ class Owner(msgspec.Struct, frozen=True):
     wanted: tuple[int, int] | None = None  # offset and size of the input that a part waits for; None: an older engine
     note: str = ""  # of a job that has ended: where its files in /tmp are, to be shown beside it
     notice: str = ""  # the same for its terminal, if the user must hear it
+    closed: tuple[int, int, int] = (-1, -1, -1)  # where the job has closed its input, output and errors; -1: not
 
 
 class Welcome(msgspec.Struct, frozen=True):

@@ -93,6 +93,7 @@ class InputState(msgspec.Struct, frozen=True):
     taken: int
     again: bool = False
     wanted: int = 0  # bytes that a part waits for, of an input that it shares with its job
+    closed: tuple[int, int, int] = (-1, -1, -1)  # where a part has closed its input, output and errors; -1: not
 
 
 class CloseOutput(msgspec.Struct, frozen=True):
