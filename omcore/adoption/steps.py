@@ -57,11 +57,12 @@ def stand(question: Look) -> Stood:
     standing = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or standing.kernel or not standing.alive:
         return Stood(standing)
-    standing.worker = question.workers and needs_forwarding(standing, workers.has_semaphores(standing.pids))
+    standing.worker = question.workers and needs_forwarding(standing, workers.shares_semaphores(standing.pids))
     findings = examine(question.pid, worker=standing.worker)
     if standing.worker:  # its pipes are no streams of the deputy then
         first, second, third = (End("null") if end.kind == "pipe" else end for end in standing.ends)
         standing.ends = first, second, third
+        standing.unrest = workers.unrest(question.pid) if question.unasked else 0.0
     outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
     if question.part and not standing.worker and has_ended(question.pid):  # its copy has one that has ended, too
@@ -78,7 +79,7 @@ def stand(question: Look) -> Stood:
     if standing.worker and findings.alive:
         checks += (
             *workers.obstacles(findings, away=False),
-            *workers.in_its_job(findings, neighbours(question.pid, True)),
+            *workers.in_its_job(findings),
         )
     waits = () if question.part else interrupted_calls.before_freeze(standing.pids)
     return Stood(standing, checks, judged(findings, question), waits)

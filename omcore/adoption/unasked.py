@@ -16,6 +16,13 @@ from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20
 """Through its deputy, for each second of CPU time.  Carrying more takes the engines what the move would gain."""
+CALL_S = 0.0004
+"""What a worker waits for one forwarded call, with the network's round trip."""
+LEAVES_BELOW, RETURNS_ABOVE = 0.1, 0.25
+"""Time in forwarded calls, for each second of a worker's CPU time."""
+CALLS_FOR_EACH_TRANSFER = 3  # a pool's worker takes and gives a lock for each read and write
+MOST_UNREST = 0.15
+TALKS = "its tasks are too short: it would wait for its job more than a tenth of the time"
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 
@@ -25,9 +32,21 @@ def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
         return against.text
     if standing.stays:
         return "OMVIEW_STAY=1 is in its environment"
+    if standing.worker:  # its traffic is for `why_worker_stays`
+        return "" if standing.like_parent else "it shares pipes or semaphores with its job, and is no worker of a pool"
     if standing.traffic_bytes > MOST_BYTES_A_SECOND * max(1.0, cpu_s):
         return "it reads and writes more than it computes"
     return ""
+
+
+def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> str:
+    """Judge a worker by its reads and writes, their bytes, and the CPU time in which it has made them.
+
+    `unrest`: of its semaphores, as `checkpoint/workers.py` measures it.
+    """
+    if CALLS_FOR_EACH_TRANSFER * transfers * CALL_S > LEAVES_BELOW * cpu_s or unrest > MOST_UNREST:
+        return TALKS
+    return "it reads and writes more than it computes" if size > MOST_BYTES_A_SECOND * max(1.0, cpu_s) else ""
 
 
 def why_excluded(standing: Standing, config: Config, user: str, ordinary: bool) -> str:

@@ -32,6 +32,7 @@ class Look(msgspec.Struct, frozen=True):
     history: str = ""  # of its processors
     mixed: bool = False  # the cluster has several kinds of processors
     workers: bool = False  # the job's home and its pod know them
+    unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
 
 
 class Seen(msgspec.Struct, frozen=True):

@@ -9,11 +9,13 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import time
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import islice, pairwise
 
 from omcore.checkpoint.job_facts import Findings
-from omcore.checkpoint.shared_memory import Shared, find_sharers
+from omcore.checkpoint.shared_memory import Key, Shared, find_sharers
+from omcore.checkpoint.surroundings import neighbours
 from omcore.errors import IN_A_MOMENT
 from omcore.linux import procfs
 from omcore.linux.proc import read_bytes
@@ -23,36 +25,61 @@ from omcore.text import clean
 from omcore.types import Check
 
 _WHOLE = "Move all of the job."
+_LOOKS, _BETWEEN_S = 50, 0.001
 
 
-def has_semaphores(pids: Iterable[int]) -> bool:
-    """Whether one of these processes maps a POSIX semaphore."""
-    return any(holdings.is_semaphore(one) for pid in pids for one in _maps(pid))
+def shares_semaphores(tree: tuple[int, ...]) -> bool:
+    """Whether a tree maps a POSIX semaphore that another process of its job maps too."""
+    own = _semaphores(tree)
+    return bool(own and not own.keys().isdisjoint(_semaphores(set(neighbours(tree[0], True)) - set(tree))))
+
+
+def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
+    found = (one for pid in pids for one in _maps(pid) if holdings.is_semaphore(one))
+    return {("", f"{one.device} {one.inode}"): Shared(one.path, read_only=False) for one in found}
+
+
+def unrest(pid: int) -> float:
+    """In what share of some looks a semaphore of the process had changed since the look before.
+
+    A call that does not wait leaves no other trace.  Those of a pool hardly ever change, because each is taken and
+    given back within microseconds.
+    """
+    places = [one.start for one in _maps(pid) if holdings.is_semaphore(one)]
+    seen = []
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        for _ in range(_LOOKS if places else 0):
+            seen.append([os.pread(memory.fileno(), 4, place) for place in places])
+            time.sleep(_BETWEEN_S)
+    return sum(before != after for before, after in pairwise(seen)) / _LOOKS
 
 
 def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
     """What the tree itself holds.  `away`: it is a worker already, and may be done with that soon."""
     with contextlib.suppress(OSError):  # the findings say what cannot be read
         for pid, text in holdings.obstacles([task.pid for task in findings.tasks], away):
-            yield _no("worker_holds", f"{_who(pid)} {text}, which cannot be forwarded", IN_A_MOMENT if away else _WHOLE)
+            yield _no(
+                "worker_holds",
+                f"{_who(pid)} {text}; a worker on another node cannot have that",
+                IN_A_MOMENT if away else _WHOLE,
+            )
             return
 
 
-def in_its_job(findings: Findings, job: list[int]) -> Iterator[Check]:
-    """What a tree that is about to leave has in common with its `job`, or may come to have."""
-    own, job = [task.pid for task in findings.tasks], [pid for pid in job if procfs.inner_pid(pid) != 1]
+def in_its_job(findings: Findings) -> Iterator[Check]:
+    """What a tree that is about to leave has in common with its job, or may come to have."""
+    own = [task.pid for task in findings.tasks]
+    job = [pid for pid in neighbours(findings.root_pid, True) if procfs.inner_pid(pid) != 1]
     for found in (_semaphores_outside(own, job), _shared_memory(job), _listeners(job)):
         yield from islice(found, 1)
+    yield Check(
+        True, False, "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"
+    )
 
 
 def _semaphores_outside(own: list[int], job: list[int]) -> Iterator[Check]:
     """One without a name is replaced in all processes of the job, and so in no other."""
-    semaphores = {
-        ("", f"{one.device} {one.inode}"): Shared(one.path, read_only=False)
-        for pid in own
-        for one in _maps(pid)
-        if holdings.is_semaphore(one) and one.deleted
-    }
+    semaphores = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
     for pid, _ in find_sharers(semaphores, set(job)) if semaphores else ():
         if procfs.state(pid) not in "ZX" and not _is_in_pod_of(own[0], pid):
             yield _no("shared_memory", f"{_who(own[0])} shares a semaphore with {_who(pid)}, outside its job", _WHOLE)
@@ -86,7 +113,11 @@ def _listeners(job: list[int]) -> Iterator[Check]:
 
 def _is_fork_server(pid: int) -> bool:
     """Only the job's first process asks multiprocessing's fork server for anything."""
-    return b"multiprocessing.forkserver" in (read_bytes(f"/proc/{pid}/cmdline", 4096) or b"")
+    parents = (one.ppid for one in procfs.stats([pid]))
+    own, *above = (
+        b"multiprocessing.forkserver" in (read_bytes(f"/proc/{one}/cmdline", 4096) or b"") for one in (pid, *parents)
+    )
+    return own and not any(above)  # its children have its command line
 
 
 def _maps(pid: int) -> list[procfs.Mapping]:

@@ -64,6 +64,17 @@ for child in 1 2 3 4; do nice -n 5 awk 'BEGIN { while (1) n++ }' & done
 wait
 """
 
+_POOL = """\
+# An ordinary pool.  After `omview node all balance on` its workers spread over the hosts; `m` and `p` send one by hand.
+import itertools, multiprocessing, os
+def work(n):
+    return n, sum(i * i % (n + 7) for i in range(3_000_000)), os.uname().nodename
+with multiprocessing.get_context("fork").Pool(3, os.nice, [5]) as pool:
+    for start in itertools.count(0, 30):
+        for result in pool.imap(work, range(start, start + 30)):
+            print("task %d gave %d on %s" % result, flush=True)
+"""
+
 _LIFE = '''\
 """Conway's game of life in a terminal, twice a second: look at it with `omview attach life`, leave it with ~."""
 import os, random, shutil, time
@@ -93,6 +104,7 @@ _SCRIPTS = {
     "diary.py": _DIARY,
     "life.py": _LIFE,
     "four.sh": _FOUR,
+    "pool.py": _POOL,
 }
 _JOBS = (  # name, number of the host, command; those that burn come last, for they slow the start of the others
     ("diary", 2, ("python3", "diary.py")),
@@ -101,6 +113,7 @@ _JOBS = (  # name, number of the host, command; those that burn come last, for t
     ("primes", 1, ("python3", "primes.py")),
     ("pi", 1, ("python3", "pi.py")),
     ("four", 1, ("bash", "four.sh")),
+    ("pool", 1, ("python3", "pool.py")),
 )
 _ON_A_TERMINAL = ("life",)
 _START_SECONDS = 60.0

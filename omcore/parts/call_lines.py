@@ -12,6 +12,7 @@ import contextlib
 import logging
 import secrets
 import socket
+from weakref import WeakValueDictionary
 
 from omcore.config import move_ports
 from omcore.errors import OmError, Refused
@@ -32,6 +33,9 @@ PAUSE_S = 0.005
 """Between two callers of one job, which may dial as fast as it likes."""
 _TOKEN, _KEY, _JOB_ID, _CALLERS = 16, 32, 32, 4
 
+Relays = dict[CallRelay, tuple[JobId, NodeId]]
+"""The job on this node that each one serves, and the other node."""
+
 
 class CallLines:
     """This node's share in that: as a job's runner, as its home, and as a worker's runner."""
@@ -41,7 +45,9 @@ class CallLines:
         self._context = jobs.context
         self._doors: dict[JobId, socket.socket] = {}
         self._joining: dict[tuple[JobId, socket.socket], asyncio.Task[None]] = {}
-        self._relays: dict[CallRelay, tuple[JobId, NodeId]] = {}  # the job on this node, and the other node
+        self._awaiting: WeakValueDictionary[JobId, asyncio.Task[None]] = WeakValueDictionary()
+        self._deputies: Relays = {}
+        self.workers: Relays = {}
 
     # -- the job's runner
 
@@ -61,7 +67,7 @@ class CallLines:
                 self._joining.pop(key).cancel()
                 loop.remove_reader(key[1])
                 key[1].close()
-            for relay in [relay for relay, (its, _) in self._relays.items() if its == job]:
+            for relay in [relay for relay, (its, _) in self._deputies.items() if its == job]:
                 relay.close()
 
     def _await_caller(self, job: JobId, door: socket.socket) -> None:
@@ -72,7 +78,7 @@ class CallLines:
         loop = asyncio.get_running_loop()
         loop.remove_reader(door)
         loop.call_later(PAUSE_S * len(self._doors), self._await_caller, job, door)
-        held = sum(key[0] == job for key in self._joining) + sum(its == job for its, _ in self._relays.values())
+        held = sum(key[0] == job for key in self._joining) + sum(its == job for its, _ in self._deputies.values())
         with contextlib.suppress(OSError):  # out of descriptors, for now
             if held < MOST_PARTS:
                 deputy, _ = door.accept()
@@ -111,6 +117,8 @@ class CallLines:
 
     async def answer(self, sender: NodeId, question: JoinCalls) -> CallsJoined:
         """Serve the question as the home or as the worker's runner; raises OmError."""
+        if len(question.secret) != _TOKEN + _KEY:
+            raise Refused("That is no key for a worker's calls.")
         if question.caller is not None:
             return await self._admit(sender, question.caller, question)
         whole, part = self._jobs.home_of(question.job), self._jobs.home_of(question.part)
@@ -133,7 +141,10 @@ class CallLines:
             listener = self._listener(caller)
         except OSError as error:
             raise Refused(f"No connection for the worker's calls: {error.strerror or 'no answer'}.") from error
-        self._context.spawn(self._await_runner(question, caller, listener))
+        if earlier := self._awaiting.get(question.part):
+            earlier.cancel()  # one port for each worker, however often its job asks
+        task = self._awaiting[question.part] = self._context.spawn(self._await_runner(question, caller, listener))
+        task.add_done_callback(lambda _: listener.close())
         return CallsJoined(self._context.me, _address(listener))
 
     async def _await_runner(self, question: JoinCalls, caller: NodeId, listener: socket.socket) -> None:
@@ -155,19 +166,17 @@ class CallLines:
     ) -> None:
         account = self._jobs.records.owner(job)
         line, share = Line(far, secret[_TOKEN:], b"calls", way), self._context.cpu.of(account.uid if account else None)
-        self._relays[CallRelay(local, line, share, self._forget)] = job, node
-
-    def _forget(self, relay: CallRelay) -> None:
-        del self._relays[relay]
+        relays = self.workers if way == TO_HOME else self._deputies
+        relays[CallRelay(local, line, share, relays.pop)] = job, node
 
     def tick(self) -> None:
         """Once a second."""
-        for relay, (_, node) in tuple(self._relays.items()):
+        for relay, (_, node) in (self._deputies | self.workers).items():
             relay.tick(self._context.patience(node))
 
     def close(self) -> None:
         """Hang up on all: the engine ends."""
-        for relay in tuple(self._relays):
+        for relay in self._deputies | self.workers:
             relay.close()
 
 

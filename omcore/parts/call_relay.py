@@ -21,12 +21,13 @@ class CallRelay:
     """Owns both sockets.  `share`: the engine's time for the job's owner, where that is limited."""
 
     def __init__(
-        self, local: socket.socket, line: Line, share: CpuShare | None, ended: Callable[[CallRelay], None]
+        self, local: socket.socket, line: Line, share: CpuShare | None, ended: Callable[[CallRelay], object]
     ) -> None:
         self._local, self._line, self._share, self._ended = local, line, share, ended
         self._loop = asyncio.get_running_loop()
         self._waiting = bytearray()  # for the local socket
         self._watched = [False] * 4
+        self.passed = 0  # pieces from the local socket, which are about as many as calls
         local.setblocking(False)
         self._watch()
 
@@ -69,6 +70,7 @@ class CallRelay:
         if not (data := self._local.recv(CHUNK)):
             raise Broken
         self._line.put(DATA, data)
+        self.passed += 1
 
     def _from_far(self) -> None:
         for kind, data in self._line.take():

@@ -11,6 +11,7 @@ import signal
 from omcore.errors import OmError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.protocol import requests
 from omcore.protocol.messages import AskDeputies, DeputyStates
 from omcore.types import JobId
 
@@ -26,14 +27,36 @@ class DeputyWatch:
         self.leaving: set[JobId] = set()  # parts whose first move is not over
         self._stopped: set[JobId] = set()  # parts that we stopped because their deputy was
         self._asking: set[JobId] = set()
+        self._waiting: set[JobId] = set()  # jobs with a part on a silent node
 
     def tick(self) -> None:
         """Once a second: ask about all deputies, and forget parts whose end has reached their job."""
-        for part in [home for home in self._jobs.homes.values() if home.meta.part_of]:
+        parts = [home for home in self._jobs.homes.values() if home.meta.part_of]
+        self._name_silent([part for part in parts if part.terminal.awaited and part.hearing.silent_s is not None])
+        for part in parts:
             if part.terminal.awaited:
                 self.ask_soon(part.meta.part_of)
             elif part.ended.is_set() and not part.needed and part.id not in self.leaving:
                 self._jobs.forget_home(part)
+
+    def _name_silent(self, parts: list[HomeJob]) -> None:
+        """A worker may hold a lock for which all of its pool waits, so its job must say what has become of it."""
+        silent: dict[JobId, list[HomeJob]] = {}
+        for part in parts:
+            silent.setdefault(self._jobs.ancestry(part)[-1].id, []).append(part)
+        for job in silent.keys() | self._waiting:
+            nodes = sorted({self._context.cluster.name(part.owner) for part in silent.get(job, ())})
+            text = f"it waits for {', '.join(nodes[:3])}" if nodes else ""
+            if (whole := self._jobs.homes.get(job)) is not None and whole.waits_for != text:
+                whole.waits_for = text
+                self._context.changed()
+                for part in silent.get(job, ())[:1]:
+                    more = f" and {len(silent[job]) - 1} more" if len(silent[job]) > 1 else ""
+                    told = f"{whole.meta.name} waits for {part.meta.name}{more}, because {nodes[0]} does not answer."
+                    whole.terminal.tell(
+                        requests.Notice(f"{told} To give a part up: omview resolve {part.meta.name} drop")
+                    )
+        self._waiting = set(silent)
 
     def ask_soon(self, job: JobId) -> None:
         """Ask about the deputies in this job, unless that is under way."""

@@ -69,13 +69,13 @@ class PartRunner:
 
     # -- looking
 
-    async def look(self, job: JobId, pid: int, workers: bool = True) -> Stood:
+    async def look(self, job: JobId, pid: int, workers: bool = True, unasked: bool = False) -> Stood:
         """Return how a process of a job here stands, with all checks; raises UsageError if it has ended.
 
-        `workers`: the job's home knows them.
+        `workers`: the job's home knows them.  `unasked`: the balancer wants to know.
         """
         account = self._jobs.records.owner(job)
-        question = await self._question(job, pid, workers)
+        question = replace(await self._question(job, pid, workers), unasked=unasked)
         stood = await self._jobs.permissions.as_user(account).do(stand, question)
         if stood.seen is None:
             raise UsageError(f"Process {pid} has ended.")

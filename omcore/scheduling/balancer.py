@@ -48,6 +48,7 @@ from omcore.runtime.handlers import Handlers
 from omcore.scheduling.busy_processes import BusyProcesses, Process
 from omcore.scheduling.node_settings import NodeSettingsStore
 from omcore.scheduling.seen_nodes import seen_nodes
+from omcore.scheduling.talking_workers import TalkingWorkers
 from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
 
 log = logging.getLogger(__name__)
@@ -98,6 +99,7 @@ class Balancing:
         self._since: dict[JobId, float] = {}  # when each job here was first seen here
         self._parts = parts
         self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
+        self._workers = TalkingWorkers(jobs, runner.doors.calls)
         self._kept: deque[Kept] = deque(maxlen=KEPT)
         self._free_bytes = 0
         self._falling_bps = 0.0
@@ -118,6 +120,8 @@ class Balancing:
         free = max(0, sample.mem_total_bytes - sample.mem_used_bytes)
         self._falling_bps = (self._falling_bps + max(0, self._free_bytes - free)) / 2
         self._free_bytes = free
+        if self._settings.balances:
+            self._workers.tick(now)
         candidates = self._candidates(now)
         capacity = sample.cores * sample.speed
         parts = {candidate.id: candidate.load / capacity for candidate in candidates}
@@ -220,7 +224,7 @@ class Balancing:
             if held.part is not None:
                 continue  # it counts as a process of its job
             since = self._since.setdefault(job, now)
-            pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else ""
+            pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else self._workers.why_stays(job)
             load, known = self._jobs.host.runnable(figures.pid), jobs.settings.of(job)
             found.append(
                 Candidate(

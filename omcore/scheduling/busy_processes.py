@@ -15,7 +15,7 @@ import msgspec
 from omcore.adoption import unasked
 from omcore.adoption.adopt import Adoptions
 from omcore.balance import Candidate
-from omcore.checkpoint.surroundings import identify
+from omcore.checkpoint.surroundings import Standing, identify
 from omcore.errors import OmError, Refused
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
@@ -38,6 +38,7 @@ NEW_S = 3.0  # until the meters tell a new job's children apart
 START_CPU_S = 0.1  # a script may need so much before it has its first child
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
+COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
 UNKNOWN = "it has not been looked at yet"
 
 
@@ -53,6 +54,8 @@ class Process(msgspec.Struct):
     look_at: float = 0.0
     pause_s: float = 0.0
     leaving: bool = False
+    counted: tuple[int, int, float] | None = None  # of a worker at the last look: reads and writes, bytes, CPU time
+    soon: bool = False  # those say too little yet
 
 
 class BusyProcesses:
@@ -141,14 +144,15 @@ class BusyProcesses:
                 one.why_stays = error.text.rstrip(".")
             except OSError:
                 one.why_stays = "it changed while it was checked"
-            one.look_at = self._context.now() + LOOK_AGAIN_S
+            one.look_at = self._context.now() + (LEAST_BUSY_S if one.soon else LOOK_AGAIN_S)
 
     async def _why_stays(self, one: Process) -> str:
         pid = one.unit.pid
         if one.job is not None:
-            one.name = str(inner_pid(pid))
-            stood = await self._runner.look(one.job, pid)
-            return unasked.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
+            one.name, one.soon = str(inner_pid(pid)), False
+            stood = await self._runner.look(one.job, pid, unasked=True)
+            why = unasked.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
+            return why or (self._why_worker_stays(one, stood.standing) if stood.standing.worker else "")
         # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
         if why := await asyncio.to_thread(self._why_excluded, one):
             return why
@@ -156,6 +160,17 @@ class BusyProcesses:
         one.name, one.uid = clean(f"{look.standing.name} {pid}", 60), look.standing.uids[0]
         why = unasked.why_not_adopted(look.standing, self._context.config, user_name(one.uid), is_ordinary(one.uid))
         return why or unasked.why_stays(look.standing, look.checks, one.unit.cpu_s)
+
+    def _why_worker_stays(self, one: Process, standing: Standing) -> str:
+        """A new interpreter reads hundreds of files, so a worker's first figures may say nothing of its tasks."""
+        (transfers, size), cpu_s, first = standing.io, one.unit.cpu_s, one.counted is None
+        before = one.counted or (0, 0, 0.0)
+        one.counted = transfers, size, cpu_s
+        why = unasked.why_worker_stays(transfers - before[0], size - before[1], cpu_s - before[2], standing.unrest)
+        if why and (first or cpu_s - before[2] < COUNTED_CPU_S):
+            one.counted, one.soon = one.counted if first else before, True
+            return UNKNOWN if first else why
+        return why
 
     def _why_excluded(self, one: Process) -> str:
         """Return "" also where the process cannot be read: the inspection then gives the reason."""

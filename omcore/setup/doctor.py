@@ -31,6 +31,7 @@ from omcore.setup.doctor_security import memory_lines
 from omcore.setup.doctor_site import account_lines, sharing_lines, site_lines
 from omcore.setup.doctor_trial import why_no_move
 from omcore.setup.node_map import map_lines
+from omcore.shim.forwarding import fuse
 from omcore.text import clean
 from omcore.types import DoctorLine
 
@@ -59,6 +60,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
             cgroup_lines(),
             image_lines(in_use, own=in_use == places),
             ptrace_lines(),
+            fuse_lines(),
             program_lines(),
             place_lines(places, in_use),
             aside_lines(in_use),
@@ -121,6 +123,15 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
     yield _ok("CRIU check", "a program was saved and restored in a pod")
     for problem in check(criu):
         yield _warn("CRIU check", problem[:200], MAY_WORK)
+
+
+def fuse_lines() -> Lines:
+    """Check what the workers of a pool need to leave their job."""
+    if fuse.may_mount():
+        yield _ok("/dev/fuse", "workers of a pool can leave this node and come to it")
+    else:
+        text = "missing or closed: processes that share pipes or semaphores stay together"
+        yield _warn("/dev/fuse", text, "as root: modprobe fuse; chmod 666 /dev/fuse")
 
 
 def pod_lines(proc: Path = PROC) -> Lines:

@@ -175,6 +175,7 @@ class Copy(Dumping, Restoring):
         watch, history = self.watch.copy(), self.history()
         sender = part.send_off(call["root"], line, self.host, self.hardening, self.usual, watch, history, semaphores)
         self.senders |= {sender}
+        self.semaphore_files.close_named()
         self._answer(call, ok=True)
 
     def _semaphores_of(self, root: int) -> dict[Key, int]:

@@ -59,6 +59,8 @@ def doubt_lines(job: JobView, doubt: DoubtView) -> list[str]:
         "",
         f"{paint(f'! {name} {head}:', 'bad' if not doubt.waits else 'busy', wants_colour())} {doubt.text}.{cut}",
     ]
+    if job.part_of and doubt.unheard_s is not None:
+        lines.append("    Its job waits for it. Once it is given up, its parent sees a child that was killed.")
     words = [f"omview resolve {name} {choice.word}" for choice in doubt.choices]
     width = max(map(len, words), default=0)
     lines += [f"    {word:<{width}}   {choice.meaning}" for word, choice in zip(words, doubt.choices, strict=True)]

@@ -67,6 +67,7 @@ class HomeBook(ABC):
         self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
         self.terminal.awaited = bool(meta.part_of)
         self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on
+        self.waits_for = ""  # says which silent nodes have parts of it
         self.owner: NodeId = journal.owner
         self.epoch: Epoch = journal.epoch
         self.end: End | None = journal.end

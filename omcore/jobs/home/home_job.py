@@ -464,7 +464,7 @@ class HomeJob(HomeBook):
             stdio=tty,
             attached=self.terminal.attached,
             status=self.status,
-            note=self.with_remark(self._epitaph() or self.note),
+            note=self.with_remark(self._epitaph() or self.note or self.waits_for),
             checkpoints=self.checkpoints.view() if self.checkpoints else None,
             movable=Movable.NO if self.end else movable,
             doubt=None if self.end else self.doubt_view(),

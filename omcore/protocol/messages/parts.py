@@ -79,7 +79,7 @@ class JoinCalls(msgspec.Struct, frozen=True):
 
     job: JobId
     part: JobId
-    secret: Annotated[bytes, msgspec.Meta(min_length=48, max_length=48)]
+    secret: bytes
     address: str = ""
     caller: NodeId | None = None  # the job's runner; set by the home
 

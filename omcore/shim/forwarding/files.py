@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_TRUNC | os.O_SYNC | os.O_DIRECTORY
 _CHANGEABLE = os.O_APPEND | os.O_NONBLOCK
+_AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY  # a lease must not hold up all other calls
 _LARGE = 1 << 20  # such a file stays in the cache from one opening to the next, as long as its size and times stay
 _LOCK, _RANGE = struct.Struct("<QQqqI4xI4x"), struct.Struct("<hh4xqqi4x")
 _TO_THE_END = (1 << 63) - 1
@@ -73,14 +74,14 @@ class Files:
 
     def _open(self, request: fuse.Request, node: Node) -> Steps:
         flags = struct.unpack_from("<I", request.body)[0] & _PASSED
-        fd, _ = yield Call("openat", HERE, node.path(), flags | os.O_NOCTTY, blocks=node.pipe)
+        fd, _ = yield Call("openat", HERE, node.path(), flags if node.pipe else flags | _AT_ONCE, blocks=node.pipe)
         reply = open_reply(self._tree.open(fd, node, flags))
         return reply if request.operation == fuse.OPEN else reply[:8] + bytes(8)
 
     def _create(self, request: fuse.Request, parent: Node) -> Steps:
         (flags, mode), (name,) = struct.unpack_from("<II", request.body), request.names(16)
         flags = flags & (_PASSED | os.O_EXCL) | os.O_CREAT | os.O_NOFOLLOW
-        fd, _ = yield Call("openat", HERE, parent.path(name), flags, mode & 0o7777, blocks=True)
+        fd, _ = yield Call("openat", HERE, parent.path(name), flags | _AT_ONCE, mode & 0o7777)
         _, data = yield Call("fstatat", HERE, b"/proc/self/fd/%d" % fd, OUT, 0, back=STAT.size)
         node = self._tree.found(parent, name, data)
         node.own = parent.fixed and name.startswith(b"sem.") and bool(flags & os.O_EXCL)

@@ -19,6 +19,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+_EXITING = 4  # PF_EXITING
+
 
 class Forwarder:
     """Does nothing in the pod of a job that is no worker.  The methods raise OSError or ValueError."""
@@ -72,12 +74,16 @@ class Forwarder:
 
     def lives(self) -> bool:
         """Whether the server has not begun to end."""
-        return any(not one.ended and not one.flags & server.EXITING for one in procfs.stats([self.pid]))
+        return any(not one.ended and not one.flags & _EXITING for one in procfs.stats([self.pid]))
 
     def go(self) -> None:
-        """Call before the worker runs."""
-        if self.pid and self.lives():
-            os.write(self._orders, server.GO)
+        """Call before the worker runs.  This waits, because a server that is still would refuse its calls."""
+        try:
+            if self.pid:
+                os.write(self._orders, server.GO)
+                os.read(self._orders, 1)
+        except ConnectionError:
+            return  # it has ended, which ends the worker too
 
     def new_line(self) -> int:
         """Return a socket on which the server speaks to the deputy from now on."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import stat
 
 from omcore.linux import procfs
@@ -16,6 +17,7 @@ FIRST_KEPT, MOST_KEPT = 16, 256
 """The numbers that a deputy gives to the descriptors that it begins with; as in `parts/calls.c`."""
 SERVER, MACHINE = "omview-server", "x86_64"
 _PAGE = 4096
+_LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # which its deputy inherits, and needs to renumber them
 
 
 def is_semaphore(mapping: procfs.Mapping) -> bool:
@@ -58,6 +60,8 @@ def _of_mappings(pid: int, away: bool) -> Iterator[str]:
     mappings = procfs.maps(pid)
     if not away and any(map(is_semaphore, mappings)) and not any("/libc.so.6" in one.path for one in mappings):
         yield "uses semaphores without glibc's shared library"
+    if not away and any(one.path.endswith("/libshm.so") for one in mappings):
+        yield "has loaded PyTorch, whose tensors travel in shared memory"
     for one in mappings:
         if not is_in_view(one.path) or one.path == SEMAPHORES or (not away and (one.deleted or is_semaphore(one))):
             continue
@@ -70,6 +74,8 @@ def _of_mappings(pid: int, away: bool) -> Iterator[str]:
 
 
 def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
+    if not away and 0 <= resource.prlimit(pid, resource.RLIMIT_NOFILE)[0] < _LEAST_FILES:
+        yield f"has a limit of less than {_LEAST_FILES} open files"
     for _, fd, link in procfs.descriptors([pid]):
         if not (link.startswith("pipe:[") or is_in_view(link)):
             continue

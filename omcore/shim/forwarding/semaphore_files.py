@@ -66,6 +66,11 @@ class SemaphoreFiles:
         if lost:
             self._replace(lost, clock)
 
+    def close_named(self) -> None:
+        """Keep only those that cannot be opened again.  Another file would seem to be in use outside the job."""
+        for key in [key for key, fd in self.open.items() if os.fstat(fd).st_nlink]:
+            os.close(self.open.pop(key))
+
     def _replace(self, lost: set[nameless.Key], clock: Clock) -> None:
         def users() -> dict[int, list[procfs.Mapping]]:
             found = _mapped(processes.pids())

@@ -31,12 +31,12 @@ if TYPE_CHECKING:
     from omcore.shim.forwarding.nodes import Steps
 
 GO, STILL, CONNECT = b"g", b"s", b"c"
-"""The shim's orders.  `STILL` is answered; a descriptor follows `CONNECT`."""
+"""The shim's orders.  `GO` and `STILL` are answered; a descriptor follows `CONNECT`."""
 WHICH_HANDLE = 0x6F6D
 """An ioctl() that returns the deputy's descriptor for an open file."""
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
 _SETTLE_S = 3.0
-EXITING, _KILLED = 4, 1 << 8  # PF_EXITING; SIGKILL among the pending signals
+_KILLED = 1 << 8  # SIGKILL among the pending signals
 _ALL = 0x40000000  # of waitpid(): threads too
 _READY = select.POLLIN | select.POLLOUT
 _OF_THE_KERNEL = (fuse.WRITE, fuse.FLUSH)  # these may come without a thread
@@ -126,6 +126,7 @@ class Server:
             self._cancel()
         elif order == GO:
             self._go()
+            os.write(self._orders, GO)
         return bool(order)
 
     def _go(self) -> None:
@@ -266,8 +267,9 @@ class Server:
                 self._close(handle)
 
     def _root_ends(self) -> bool:
-        found = procfs.stats([self._root])
-        return not found or bool(found[0].flags & EXITING and found[0].threads == 1)
+        """/proc/PID/stat would wait for an execve(), which may wait for us."""
+        status = procfs.status_or_empty(self._root)
+        return "VmSize" not in status and status.get("Threads", "1") == "1"
 
     def _close(self, handle: Handle) -> None:
         self._tree.close(handle)
