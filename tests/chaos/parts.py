@@ -10,22 +10,22 @@ import time
 from omcore.errors import OmError
 from omcore.types import JobState
 from tests.chaos.hosts import IN_MEMORY
-from tests.chaos.plan import Fault
+from tests.chaos.plan import WORKERS_FROM, Fault
 from tests.chaos.run import MOVE_S, SETTLE_S, Run
 
 CHILD = """
 import os, sys, time
-shared, stop, status = sys.argv[1:]
+shared, stop, status, out = sys.argv[1:]
 number, memory = 0, os.urandom(4 << 20)
 while not os.path.exists(stop):
     with open(shared, "a") as file:
         print(number, os.uname().nodename, file=file)
-    os.write(1, b"%d\\n" % number)
+    os.write(int(out), b"%d\\n" % number)
     number += 1
     time.sleep(0.004)
 sys.exit(int(status))
 """
-SCRIPT = '{ /usr/bin/python3 -IS -c "$0" "$1" "$2" "$3" & echo $! >"$4"; wait $!; echo "status $?"; } | cat >>"$5"'
+SCRIPT = '{ /usr/bin/python3 -IS -c "$0" "$1" "$2" "$3" OUT & echo $! >"$4"; wait $!; echo "status $?"; } | cat >>"$5"'
 
 
 class PartRun(Run):
@@ -36,7 +36,8 @@ class PartRun(Run):
     async def _begin(self) -> None:
         os.mknod(self.file("shared"))
         files = self.file("shared"), self.file("stop"), str(self.plan.status), self.file("pid"), self.file("out0")
-        words = ["omview", "run", "--detach", "--name", self.name, "--on", self.plan.source, "--", "sh", "-c", SCRIPT]
+        script = SCRIPT.replace("OUT", "3 3>&1 >/dev/null" if self.plan.seed >= WORKERS_FROM else "1")
+        words = ["omview", "run", "--detach", "--name", self.name, "--on", self.plan.source, "--", "sh", "-c", script]
         await self.home.do("call", [*words, CHILD, *files])
         await self._until(lambda: self._counted() > 10, 30, "the job did not start")
         view = await self._view()

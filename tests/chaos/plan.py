@@ -46,6 +46,9 @@ PARTS_FROM = 1_000_000
 AHEAD_FROM = 2_000_000
 """From this seed on the job is large enough to be copied ahead."""
 
+WORKERS_FROM = 3_000_000
+"""From this seed on the child writes into a further pipe, and so is a worker whose calls are forwarded."""
+
 AHEAD = ("source.ahead.held", "source.ahead.round", "source.ahead.done", "dest.ahead.first", "dest.ahead.fill")
 
 PARTING = ("source.part.saved", "source.part.armed", "source.part.execed")
@@ -119,6 +122,8 @@ class Plan:
 
 def draw(seed: int) -> Plan:
     """The plan of a seed; every point is the main one in turn."""
+    if seed >= WORKERS_FROM:
+        return _part(seed)
     if seed >= AHEAD_FROM:
         return _ahead(seed)
     if seed >= PARTS_FROM:

@@ -32,6 +32,7 @@ SEEDS = (
 every kind: terminals, lazy moves with faults in their tail, homes that reboot."""
 
 PARTS = (1000000, 1000002, 1000003, 1000006, 1000011)
+WORKERS = (3000000, 3000002, 3000003, 3000006, 3000011)
 
 
 def test_the_seeds_have_jobs_of_every_kind() -> None:
@@ -40,7 +41,9 @@ def test_the_seeds_have_jobs_of_every_kind() -> None:
     assert sum(not draw(seed).kinds for group in SEEDS for seed in group) >= 5
 
 
-@pytest.mark.parametrize("seeds", long_except([*SEEDS, PARTS], SEEDS[0]), ids=lambda seeds: "-".join(map(str, seeds)))
+@pytest.mark.parametrize(
+    "seeds", long_except([*SEEDS, PARTS, WORKERS], SEEDS[0]), ids=lambda seeds: "-".join(map(str, seeds))
+)
 async def test_nothing_is_lost_or_done_twice(seeds: tuple[int, ...]) -> None:
     try:
         results = await chaos(list(seeds), labs=1)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from omcore.adoption.unasked import why_not_adopted, why_stays
+from omcore.adoption.unasked import TALKS, why_not_adopted, why_stays, why_worker_stays
 from omcore.checkpoint.surroundings import End, Holder, Standing
 from omcore.config import Config
 from omcore.types import Check, replace
@@ -30,6 +30,7 @@ def test_a_busy_program_of_a_person_is_taken() -> None:
         ({"sockets": True}, "socket"),
         ({"ends": (End("tty"), NULL, NULL), "tty_group": 7}, "foreground"),
         ({"ends": (End("pipe", inode=3), NULL, NULL), "outside": {3: [Holder(6, "sh", True)]}}, "shares its input"),
+        ({"worker": True}, "no worker of a pool"),
         ({"stays": True}, "OMVIEW_STAY"),
         ({"traffic_bytes": 1 << 30}, "reads and writes"),
     ],
@@ -37,6 +38,16 @@ def test_a_busy_program_of_a_person_is_taken() -> None:
 def test_each_guard_keeps_it(facts: dict[str, Any], word: str) -> None:
     standing = replace(PLAIN, **facts)
     assert word in (why_not_adopted(standing, Config(), "ana", ordinary=True) or why_stays(standing, (), 10.0))
+
+
+def test_a_worker_leaves_if_its_tasks_are_long_and_small() -> None:
+    def of_tasks(seconds: float, size: int = 100, unrest: float = 0.0) -> str:
+        return why_worker_stays(3 * 50, 50 * size, 50 * seconds, unrest)
+
+    assert why_stays(replace(PLAIN, worker=True, like_parent=True, traffic_bytes=1 << 30), (), 1.0) == ""
+    assert [of_tasks(seconds) for seconds in (0.001, 0.02, 0.05, 1.0)] == [TALKS, TALKS, "", ""]
+    assert "reads and writes" in of_tasks(0.1, size=1 << 20)
+    assert of_tasks(1.0, unrest=0.5) == TALKS
 
 
 def test_what_would_lose_something_stays() -> None:

@@ -8,6 +8,7 @@ from tests.generated.program.table import OPERATIONS, Makes
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
 _TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
+_OF_WORKERS = (("capacity", "EBADF"), ("pipe_size", "EBADF"), ("map_file", "ENODEV"))
 
 
 def comparable(steps):
@@ -31,6 +32,8 @@ def port_outlived_the_reboot(reason):
 
 def documented(name, expected, got, steps):
     """The row of docs/what-is-carried.md that allows this difference in an operation's answer, or ""."""
+    if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS:
+        return "what is different for a worker, in docs/spread.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
     if (expected, got) == ("ECONNREFUSED", "ENOTCONN"):
@@ -117,13 +120,16 @@ def _with_one_connection_over_a_restart(steps):
 
 
 def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
-    """Faults of children that have left their job.  Take a rule out when its fault is fixed.
-
-    One more needs no rule, since no operation does it: a part closes its output, and the reader does not see the end.
-    """
-    if step[1] in ("kill", "stop"):  # a signal for a part reaches all processes below it
+    """Faults of children that have left their job.  Take a rule out when its fault is fixed."""
+    if step[1] in (
+        "kill",
+        "stop",
+    ):  # a stop reaches all processes below a part; so does any signal if it left childless
         target = child_of(process_of(step), step[2])
-        return target in left and any(one[1:2] == ("fork",) and one[0] == target for one in steps)
+        forks = [at for at, one in enumerate(steps) if one[1:2] == ("fork",) and one[0] == target]
+        if target not in left or not forks:
+            return False
+        return step[1] == "stop" or step[3] == "CONT" or forks[0] > [one[:2] for one in steps].index(("part", target))
     if step[1] == "named_pipe":  # part and job each get a pipe of their own
         users = (process_of(one) for one in filter(is_operation, steps) if step[2] in one[2:])
         return _in_tmp(step) or len({tuple(within(user, part) for part in leaving) for user in users}) > 1

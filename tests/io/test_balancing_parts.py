@@ -72,7 +72,7 @@ async def test_a_job_does_not_leave_for_the_load_of_its_start(ash: Engine) -> No
         assert found.pinned == why
 
 
-POOL = "import multiprocessing as m; m.get_context('fork').Pool(2).map(sum, [range(10**12)] * 2, 1)"
+POOL = "import multiprocessing as m; v = m.Value('i'); m.get_context('fork').Pool(2).map(sum, [range(10**12)] * 2, 1)"
 TWO = "for child in 1 2; do while :; do :; done & done; wait"
 
 

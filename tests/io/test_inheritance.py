@@ -202,7 +202,8 @@ async def test_a_job_ends_although_nobody_takes_its_output(ash, shell, tmp_path,
 
 @pytest.mark.long
 @pytest.mark.criu
-async def test_a_child_that_alone_holds_a_served_pipe_stays(ash, birch, shell, tmp_path):
+async def test_a_child_that_alone_holds_a_served_pipe_stays(ash, birch, shell, tmp_path, monkeypatch):
+    monkeypatch.setattr("omcore.parts.runner.MACHINE", "one where no call can be forwarded")
     await pair(ash, birch)
     os.mkfifo(tmp_path / "go")
     child = await shell("omview run -- sh -c '(read x <go; echo kept >&3) & exec 3>&-; echo $!; wait' 3>out")

@@ -16,6 +16,10 @@ from omcore.users.helper import Helper
 from tests import covering
 from tests.io.podkit import Home
 
+_OPEN_FUSE = (
+    "mount -t tmpfs fuse /mnt && mknod -m 666 /mnt/fuse c 10 229 && mount --bind /mnt/fuse /dev/fuse && umount /mnt"
+)
+
 
 def criu_for_all(place: Path) -> Criu | None:
     """A CRIU below `place` that every user can run: root's own lies where nobody else can read."""
@@ -48,14 +52,18 @@ class HomeOfUser(Home):
         return path
 
 
-def as_nobody(command: list[str], where: Path, timeout: float) -> subprocess.CompletedProcess[str]:
-    """Run a command of ours in `where`, as a user without any privilege who can read the clone, its Python and CRIU."""
+def as_nobody(command: list[str], where: Path, timeout: float, fuse: bool = False) -> subprocess.CompletedProcess[str]:
+    """Run a command of ours in `where`, as a user without any privilege who can read the clone, its Python and CRIU.
+
+    `fuse`: they find a /dev/fuse that is open to all, as on most machines; the machine's own is not changed.
+    """
     closed = {
         next((above for above in reversed(place.parents) if not above.stat().st_mode & stat.S_IXOTH), None)
         for place in covering.needed()
     }
     become = "setpriv --reuid=61235 --regid=61235 --clear-groups --bounding-set=-all --inh-caps=-all --no-new-privs"
-    script = " && ".join([*(covering.cover(above) for above in closed if above), f'exec {become} "$@"'])
+    steps = [*([_OPEN_FUSE] if fuse else []), *(covering.cover(above) for above in closed if above)]
+    script = " && ".join([*steps, f'exec {become} "$@"'])
     home = {"HOME": "/dev/shm", "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
     home["PYTEST_ADDOPTS"] = ""  # they may name a report of the outer run
     return subprocess.run(

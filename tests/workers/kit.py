@@ -28,7 +28,7 @@ class Job:
     def __init__(self, engine, place, command):
         self.engine, self.place = engine, place
         self._stream = engine.client.run(replace(spec(*command), cwd=str(place)))
-        self.said, self.status = "", None
+        self.said, self.notices, self.status = "", [], None
 
     async def begin(self):
         self.id = await attached(self._stream)
@@ -39,6 +39,8 @@ class Job:
             if isinstance(item, requests.Output):
                 self.said += item.data.decode()
                 self._stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
+            if isinstance(item, requests.Notice):
+                self.notices.append(item.text)
             if isinstance(item, requests.JobEnded):
                 self.status = item.status
                 return
@@ -69,9 +71,9 @@ class Job:
         moved = await again_in_a_moment(lambda: self.engine.client.move_part(self.id, pid, to))
         return moved.job
 
-    async def end(self):
+    async def end(self, seconds=60):
         (self.place / "stop").touch()
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(seconds):
             await self.listening
         return self.status, self.rest
 

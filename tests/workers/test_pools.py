@@ -3,6 +3,7 @@
 import pytest
 
 from tests.io.enginekit import meet
+from tests.tiers import long_except
 from tests.workers.kit import MARKS, again_in_a_moment, job
 
 pytestmark = MARKS
@@ -22,9 +23,10 @@ async def test_both_workers_leave(root, ash, birch, kind, method):
         assert await made.end() == (0, ["exact"])
 
 
-async def test_a_worker_and_its_job_move_on(root, ash, birch, cedar):
+@pytest.mark.parametrize("method", long_except(["fork", "spawn"], "fork"))
+async def test_a_worker_and_its_job_move_on(root, ash, birch, cedar, method):
     await meet(ash, birch, cedar)
-    async with job(ash, root, "pools.py", "pool", "fork") as made:
+    async with job(ash, root, "pools.py", "pool", method) as made:
         first, second = await made.workers(2)
         part = await made.send(first, "birch")
         for moved, to in ((part, "cedar"), (made.id, "birch"), (part, "birch"), (made.id, "cedar")):

@@ -66,6 +66,8 @@ def ready(fd):
 def kind_of(fd):
     mode = os.fstat(fd).st_mode
     name = os.readlink(f"/proc/self/fd/{fd}")
+    if stat.S_ISREG(mode) and attempt(os.lseek, fd, 0, os.SEEK_CUR) == "ESPIPE":
+        return "p"  # of a worker; see docs/spread.md
     return name.partition(":")[2].strip("[]") if name.startswith("anon_inode:") else stat.filemode(mode)[0]
 
 
@@ -336,7 +338,7 @@ def _about(fd, kind):
         yield "mode", oct(stat.S_IMODE(os.fstat(fd).st_mode))
         yield "attributes", attempt(attributes, fd)
     elif kind == "p":
-        yield "capacity", fcntl.fcntl(fd, fcntl.F_GETPIPE_SZ)
+        yield "capacity", attempt(fcntl.fcntl, fd, fcntl.F_GETPIPE_SZ)
     elif kind == "s":
         with as_socket(fd) as one:
             yield "options", [one.type, *(attempt(one.getsockopt, socket.SOL_SOCKET, n) for n in OPTIONS.values())]

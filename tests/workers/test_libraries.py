@@ -1,0 +1,65 @@
+"""The pools that people really use.  `make test-all` installs them."""
+
+import importlib.util
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.io.enginekit import meet, until
+from tests.workers.kit import MARKS, PROGRAMS, job
+
+pytestmark = [*MARKS, pytest.mark.long]
+DEBIANS = "/usr/bin/python3"
+
+
+def needs(*modules):
+    if (
+        not shutil.which(DEBIANS)
+        or subprocess.run([DEBIANS, "-c", f"import {','.join(modules)}"], check=False).returncode
+    ):
+        pytest.skip(f"{DEBIANS} lacks {' or '.join(modules)}")
+
+
+@pytest.mark.parametrize("name", ["joblib_arrays", "cross_validation"])
+async def test_joblib(root, ash, birch, cedar, name):
+    needs("sklearn")
+    await meet(ash, birch, cedar)
+    async with job(ash, root, DEBIANS, "-u", str(PROGRAMS / "libraries.py"), name) as made:
+        for pid, node in zip(await made.workers(2), ("birch", "cedar"), strict=True):
+            await made.send(pid, node)
+            await made.works_away(pid)
+        assert await made.end() == (0, ["exact"])
+
+
+@pytest.mark.parametrize("name", ["tqdm", "R"])
+async def test_a_pool_for_one_call(root, ash, birch, name):
+    if name == "tqdm":
+        needs("tqdm")
+    elif not shutil.which("Rscript"):
+        pytest.skip("there is no R")
+    words = (
+        (DEBIANS, "-u", str(PROGRAMS / "libraries.py"), "process_map")
+        if name == "tqdm"
+        else ("Rscript", str(PROGRAMS / "forks.R"))
+    )
+    await meet(ash, birch)
+    async with job(ash, root, *words) as made:
+        for pid in await made.workers(2):
+            await made.send(pid, "birch")
+        assert await made.end() == (0, ["exact"])
+        assert "away" in made.said
+        assert "here" not in made.said
+
+
+@pytest.mark.skipif(importlib.util.find_spec("xdist") is None, reason="there is no pytest-xdist")
+async def test_pytest_xdist(root, ash, birch):
+    await meet(ash, birch)
+    words = "-m", "pytest", "-q", "-n2", "-c/dev/null", "--noconftest", "-pno:cacheprovider", f"--basetemp={root}/temp"
+    async with job(ash, root, sys.executable, *words, str(PROGRAMS / "suite.py")) as made:
+        await until(lambda: len(list(made.place.glob("worker-*"))) == 2 or made.listening.done())
+        for name in list(made.place.glob("worker-*")):
+            await made.send(int(name.name.removeprefix("worker-")), "birch")
+        status, rest = await made.end()
+    assert (status, rest[-1].split()[:2]) == (0, ["20", "passed"])
