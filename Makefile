@@ -42,7 +42,7 @@ test: venv apt criu ## What every change must pass: make check, the fast tests, 
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh g++ chromium slapd nscd nslcd=libnss-ldapd
+	@bash tools/apt.sh g++ chromium slapd nscd nslcd=libnss-ldapd Rscript=r-base-core python3-sklearn python3-tqdm
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
@@ -77,9 +77,9 @@ bench-migrate: venv apt criu ## What moves cost, beside the same moves with bare
 bench-balance: venv ## Simulate the balancer at full size, beside reference figures
 	@$(BIN)/python -m tools.bench_balance
 
-bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves in a lab of four hosts, beside the ideal
-	@bash tools/apt.sh parallel
-	@$(BIN)/python -m tools.bench_spread
+bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves in a lab of four hosts, beside the ideal: PARTS="pool task"
+	@bash tools/apt.sh parallel python3-distributed
+	@$(BIN)/python -m tools.bench_spread $(PARTS)
 
 bench-checkpoint: venv apt criu ## What checkpoints cost: freeze, CPU, and the time to go on after a reboot
 	@$(BIN)/python -m tools.bench_checkpoint

@@ -6,7 +6,8 @@ same minute), and beside no balancing at all (computed: all on one host).  Then 
 drained, and one whose jobs want more memory than its control group allows must send some away before the kernel
 kills one.  First of all: what balancing itself costs a node.
 
-bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [--cpu CORES] [--work SECONDS]
+bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [pool] [task] [tiny]
+    [--cpu CORES] [--work SECONDS]
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ import subprocess
 import sys
 import time
 
-from tools import bench_parts
+from tools import bench_parts, bench_pools
 from tools.balancer_cost import own_cost
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 LAB = "bench-spread"
+PARTS = "cost eight nine drain usher twelve leaving short pool task tiny"
 HOSTS = 4
 BURN = "import sys\nfor n in range(int(sys.argv[1])): pass"
 CALIBRATE = 3_000_000
@@ -157,9 +159,7 @@ def usher() -> list[Number]:
 def main() -> int:
     """Measure what was asked for; 1 if a promise is broken."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "what", nargs="*", default=["cost", "eight", "nine", "drain", "usher", "twelve", "leaving", "short"]
-    )
+    parser.add_argument("what", nargs="*", default=PARTS.split())
     parser.add_argument("--cpu", type=float, default=0.4)
     parser.add_argument("--work", type=float, default=8.0, help="CPU seconds of one job")
     asked = parser.parse_args()
@@ -181,8 +181,14 @@ def main() -> int:
                 found = bench_parts.leaving()
             case "short":
                 found = bench_parts.short()
+            case "pool":
+                found = bench_pools.pool(asked.cpu, 180.0)
+            case "task":
+                found = bench_pools.task_cost()
+            case "tiny":
+                found = bench_pools.short_tasks()
             case _:
-                parser.error(f"there is no {what!r}; there are: cost eight nine drain usher twelve leaving short")
+                parser.error(f"there is no {what!r}; there are: {PARTS}")
         for number in found:
             print(number, flush=True)
         numbers += found
