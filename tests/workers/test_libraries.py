@@ -54,7 +54,8 @@ async def test_a_pool_for_one_call(root, ash, birch, name):
 
 
 @pytest.mark.skipif(importlib.util.find_spec("xdist") is None, reason="there is no pytest-xdist")
-async def test_pytest_xdist(root, ash, birch):
+async def test_pytest_xdist(root, ash, birch, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)  # The job would inherit it and print another last line.
     await meet(ash, birch)
     words = "-m", "pytest", "-q", "-n2", "-c/dev/null", "--noconftest", "-pno:cacheprovider", f"--basetemp={root}/temp"
     async with job(ash, root, sys.executable, *words, str(PROGRAMS / "suite.py")) as made:
