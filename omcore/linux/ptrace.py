@@ -82,7 +82,7 @@ MACHINES = {
         216, b"\x0f\x05", 1,
         {
             **{"close": 3, "mmap": 9, "mprotect": 10, "munmap": 11, "mremap": 25, "shmat": 30, "execve": 59},
-            **{"socket": 41, "connect": 42, "recvmsg": 47, "personality": 135, "prctl": 157, "dup3": 292},
+            **{"socket": 41, "connect": 42, "recvmsg": 47, "personality": 135, "prctl": 157, "dup3": 292, "chdir": 80},
             **{"rt_sigaction": 13, "madvise": 28, "waitid": 247, "userfaultfd": 323, "io_uring_setup": 425},
             **{"mincore": 27, "mlockall": 151, "munlock": 150, "set_tid_address": 218, "set_robust_list": 273},
             **{"mlock2": 325, "pkey_mprotect": 329, "pkey_alloc": 330, "pkey_free": 331, "fcntl": 72, "mseal": 462},
@@ -98,7 +98,7 @@ MACHINES = {
         272, b"\x01\x00\x00\xd4", 4,
         {
             **{"dup3": 24, "close": 57, "personality": 92, "prctl": 167, "socket": 198, "connect": 203, "recvmsg": 212},
-            **{"munmap": 215, "mremap": 216, "shmat": 196, "execve": 221, "mmap": 222, "mprotect": 226},
+            **{"munmap": 215, "mremap": 216, "shmat": 196, "execve": 221, "mmap": 222, "mprotect": 226, "chdir": 49},
             **{"set_tid_address": 96, "set_robust_list": 99, "munlock": 229, "mincore": 232, "madvise": 233},
             **{"waitid": 95, "fcntl": 25, "mlockall": 230, "mlock2": 284, "io_uring_setup": 425, "mseal": 462},
             "rt_sigaction": 134,

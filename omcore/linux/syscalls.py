@@ -56,6 +56,8 @@ _SIGACTION = {"x86_64": 13, "aarch64": 134}
 _TGKILL = {"x86_64": 234, "aarch64": 131}
 _GETDENTS = {"x86_64": 217, "aarch64": 61}
 _PIDFD_GETFD = 438  # the same number on every architecture
+_OPEN_TREE, _MOVE_MOUNT = 428, 429  # these too
+_HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
 _PUNCH_HOLE = 3
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -92,6 +94,16 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = 
 def unmount(place: str) -> None:
     """Take a mount away; it ends when nobody uses it any more."""
     _check(_libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+
+
+def copy_mounts(place: str) -> int:
+    """Copy a directory's mount and those below it, for `attach_mounts` in any mount namespace."""
+    return _check(_libc.syscall(_OPEN_TREE, _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
+
+
+def attach_mounts(copy: int, place: str) -> None:
+    """Mount such a copy."""
+    _check(_libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
 
 
 def loose_tmpfs(below: str, options: str) -> int:

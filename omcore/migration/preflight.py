@@ -235,7 +235,7 @@ class Preflight:
         if reason:
             checks = (Check(False, True, "lazy", f"its memory cannot follow: {reason}", hint), *checks)
         apart, found = self._jobs.records.files(job).apart, scratch.Measured()
-        if question.since:
+        if question.since and not looked.needs.worker:  # a worker takes no files along
             about, owner = scratch.Question(held.root_pid(), apart, question.since), self._jobs.records.owner(job)
             found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
             self._beside[job] = found.others

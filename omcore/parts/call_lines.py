@@ -12,6 +12,7 @@ import contextlib
 import logging
 import secrets
 import socket
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from omcore.config import move_ports
@@ -33,8 +34,16 @@ PAUSE_S = 0.005
 """Between two callers of one job, which may dial as fast as it likes."""
 _TOKEN, _KEY, _JOB_ID, _CALLERS = 16, 32, 32, 4
 
-Relays = dict[CallRelay, tuple[JobId, NodeId]]
-"""The job on this node that each one serves, and the other node."""
+
+class Ends(NamedTuple):
+    """What a relay connects.  One of the two runs on this node, the other on the node `other`."""
+
+    job: JobId
+    worker: JobId
+    other: NodeId
+
+
+Relays = dict[CallRelay, Ends]
 
 
 class CallLines:
@@ -67,7 +76,7 @@ class CallLines:
                 self._joining.pop(key).cancel()
                 loop.remove_reader(key[1])
                 key[1].close()
-            for relay in [relay for relay, (its, _) in self._deputies.items() if its == job]:
+            for relay in [relay for relay, ends in self._deputies.items() if ends.job == job]:
                 relay.close()
 
     def _await_caller(self, job: JobId, door: socket.socket) -> None:
@@ -78,7 +87,7 @@ class CallLines:
         loop = asyncio.get_running_loop()
         loop.remove_reader(door)
         loop.call_later(PAUSE_S * len(self._doors), self._await_caller, job, door)
-        held = sum(key[0] == job for key in self._joining) + sum(its == job for its, _ in self._deputies.values())
+        held = sum(key[0] == job for key in self._joining) + sum(one.job == job for one in self._deputies.values())
         with contextlib.suppress(OSError):  # out of descriptors, for now
             if held < MOST_PARTS:
                 deputy, _ = door.accept()
@@ -93,7 +102,7 @@ class CallLines:
             if home is not None and valid_job_id(part):
                 question = JoinCalls(job, part, secrets.token_bytes(_TOKEN + _KEY))
                 node, far = await self._reach(home, question)
-                self._relay(job, node, deputy.dup(), far, question.secret, TO_GUEST)
+                self._relay(question, node, deputy.dup(), far, TO_GUEST)
         except (OmError, OSError) as error:
             log.debug("no line for calls job=%s error=%s", job[:8], error)
         finally:
@@ -157,22 +166,20 @@ class CallLines:
     async def _serve_worker(self, question: JoinCalls, caller: NodeId, far: socket.socket) -> None:
         with far:
             if (pod := self._jobs.running_pod(question.part)) is not None:
-                self._relay(question.part, caller, await pod.calls(), far.dup(), question.secret, TO_HOME)
+                self._relay(question, caller, await pod.calls(), far.dup(), TO_HOME)
 
     # -- both runners
 
-    def _relay(
-        self, job: JobId, node: NodeId, local: socket.socket, far: socket.socket, secret: bytes, way: int
-    ) -> None:
-        account = self._jobs.records.owner(job)
-        line, share = Line(far, secret[_TOKEN:], b"calls", way), self._context.cpu.of(account.uid if account else None)
-        relays = self.workers if way == TO_HOME else self._deputies
-        relays[CallRelay(local, line, share, relays.pop)] = job, node
+    def _relay(self, question: JoinCalls, node: NodeId, local: socket.socket, far: socket.socket, way: int) -> None:
+        here, relays = (question.part, self.workers) if way == TO_HOME else (question.job, self._deputies)
+        account, line = self._jobs.records.owner(here), Line(far, question.secret[_TOKEN:], b"calls", way)
+        share = self._context.cpu.of(account.uid if account else None)
+        relays[CallRelay(local, line, share, relays.pop)] = Ends(question.job, question.part, node)
 
     def tick(self) -> None:
         """Once a second."""
-        for relay, (_, node) in (self._deputies | self.workers).items():
-            relay.tick(self._context.patience(node))
+        for relay, ends in (self._deputies | self.workers).items():
+            relay.tick(self._context.patience(ends.other))
 
     def close(self) -> None:
         """Hang up on all: the engine ends."""

@@ -16,9 +16,11 @@ it again, and talks to it in the frames of `protocol/frames.py`.  Which call is 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import socket
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -65,6 +67,7 @@ from omcore.pod.spawn import (
 )
 from omcore.protocol import frames, pieces
 from omcore.shim.images import MAX_RELAY, RELAY
+from omcore.shim.scratch.files import PLACES
 from omcore.text import clean
 from omcore.types import RunSpec
 
@@ -168,11 +171,17 @@ class Pod(PodConnection):
         return handed[0]
 
     async def _handed_over(self, operation: str, most: int) -> list[int]:
-        with socket.socket(socket.AF_UNIX) as sock, short_name(self.directory) as place:
-            sock.setblocking(False)
-            sock.connect(f"{place}/{PAGES}")
+        async with self._side_line() as sock:
             await self._simple(operation)
             return socket.recv_fds(sock, 1, most)[1]
+
+    @contextlib.asynccontextmanager
+    async def _side_line(self) -> AsyncIterator[socket.socket]:
+        async with self._handing:
+            with socket.socket(socket.AF_UNIX) as sock, short_name(self.directory) as place:
+                sock.setblocking(False)
+                sock.connect(f"{place}/{PAGES}")
+                yield sock
 
     async def probe(self) -> None:
         """Have CRIU find out about this kernel, in a pod that is still empty; raises PodError."""
@@ -241,6 +250,30 @@ class Pod(PodConnection):
         if not (handed := await self._handed_over("calls", 1)):
             raise PodError("its pod has handed no socket over")
         return socket.socket(fileno=handed[0])
+
+    async def need(self) -> tuple[str, bool]:
+        """The path for which this worker needs its job's node, or ""; and whether it would fail without that."""
+        answer = await self._simple("need")
+        return clean(str(answer.get("path", "")), 200), answer.get("vital") is True
+
+    async def waive(self, vital: bool) -> None:
+        """Let this worker make such calls where it is; raises OmError."""
+        await self._simple("waive", vital=vital)
+
+    async def borrow(self, job: str, lender: Pod) -> None:
+        """Give this worker the /tmp of its job, which runs in that pod; raises OmError or OSError."""
+        handed = await lender._handed_over("lend", 1 + len(PLACES))
+        try:
+            async with self._side_line() as sock:
+                socket.send_fds(sock, [b"f"], handed)
+                await self._simple("borrow", lender=job)
+        finally:
+            for fd in handed:
+                os.close(fd)
+
+    async def give_back(self) -> None:
+        """Undo `borrow`; raises OmError while the worker holds something there."""
+        await self._simple("give_back")
 
     async def part(self, inner: int, worker: bool = False) -> None:
         """Have one process of the running job sent off alone, on a line that has come already; see `pod/part.py`."""

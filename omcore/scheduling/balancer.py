@@ -47,6 +47,7 @@ from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.scheduling.busy_processes import BusyProcesses, Process
 from omcore.scheduling.node_settings import NodeSettingsStore
+from omcore.scheduling.recalled_workers import RecalledWorkers
 from omcore.scheduling.seen_nodes import seen_nodes
 from omcore.scheduling.talking_workers import TalkingWorkers
 from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
@@ -100,6 +101,7 @@ class Balancing:
         self._parts = parts
         self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
         self._workers = TalkingWorkers(jobs, runner.doors.calls)
+        self._recalled = RecalledWorkers(jobs, runner, moving)
         self._kept: deque[Kept] = deque(maxlen=KEPT)
         self._free_bytes = 0
         self._falling_bps = 0.0
@@ -111,6 +113,7 @@ class Balancing:
                 messages.CancelRoom: lambda _, question: self._balancer.cancelled(question.job),
                 messages.AskMove: self._move_from_here,
                 messages.AskDecisions: self._decided,
+                messages.Recall: self._recalled.answer,
             }
         )
 
@@ -120,6 +123,7 @@ class Balancing:
         free = max(0, sample.mem_total_bytes - sample.mem_used_bytes)
         self._falling_bps = (self._falling_bps + max(0, self._free_bytes - free)) / 2
         self._free_bytes = free
+        self._recalled.tick(now)
         if self._settings.balances:
             self._workers.tick(now)
         candidates = self._candidates(now)
@@ -233,7 +237,7 @@ class Balancing:
                     cpu_s=jobs.measuring.cpu_time_s(job),
                     rss_bytes=figures.rss_bytes or 0,
                     guest=record.authority != self._context.me,
-                    pinned=pinned,
+                    pinned=pinned or self._recalled.why_stays(job),
                     moved_s=None if record.epoch.number < 2 else now - since,
                     allowed=known.allowed,
                     forbidden=known.forbidden,

@@ -46,7 +46,7 @@ class TalkingWorkers:
         """Once a second, while this node balances."""
         before, self._counts = self._counts, {}
         self._rest_until = {job: until for job, until in self._rest_until.items() if until > now}
-        for line, (job, node) in self._lines.workers.items():
+        for line, (_, job, node) in self._lines.workers.items():
             count, old = Count(line, now, line.passed, self._jobs.measuring.cpu_time_s(job)), before.get(job)
             if old is not None and old.line is line and now - old.at < COUNT_S:
                 count = old

@@ -28,9 +28,12 @@ from omcore.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.shim.carried import listings, socket_names, stops
 from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory import criu_calls
+from omcore.shim.carried.state import CarriedState
 from omcore.shim.dump import Dumping
+from omcore.shim.forwarding import places, server
 from omcore.shim.forwarding.semaphore_files import SemaphoreFiles
 from omcore.shim.job import KDAT, KILL, CriuRun, Refused
+from omcore.shim.namespaces import note_mounts
 from omcore.shim.proof import rehearsal
 from omcore.shim.restore import Restoring
 from omcore.shim.scratch import places as scratch
@@ -39,6 +42,7 @@ from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
     from omcore.shim.carried.memory.nameless import Key
@@ -57,6 +61,11 @@ _NEEDED = {
     "part": "running",
     "deputies": "running",
     "calls": "running",
+    "need": "running",
+    "waive": "running",
+    "lend": "running",
+    "borrow": "running",
+    "give_back": "running",
     "merge": "running",
     "undo": "frozen",
     "restore": "empty",
@@ -196,6 +205,48 @@ class Copy(Dumping, Restoring):
             syscalls.send_fds(stream.fileno(), [line.fileno()])
         self._answer(call, ok=True)
 
+    def _need(self, call: dict[str, Any]) -> None:
+        self._answer(call, ok=True, **self.forwarder.ask(server.NEED))
+
+    def _waive(self, call: dict[str, Any]) -> None:
+        self.forwarder.ask(server.WAIVE_ALL if call["vital"] else server.WAIVE)
+        self._answer(call, ok=True)
+
+    def _lend(self, call: dict[str, Any]) -> None:
+        with open(self.pages.stream(), "wb") as stream:
+            self.loans.lend(stream.fileno())
+        self._answer(call, ok=True)
+
+    def _borrow(self, call: dict[str, Any]) -> None:
+        with open(self.pages.stream(), "wb") as stream:
+            os.set_blocking(stream.fileno(), False)
+            handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
+        try:
+            if not self.forwarder.places.lender:
+                self._change_places(lambda pids: self.forwarder.places.take(call["lender"], handed, pids))
+        finally:
+            for fd in handed:
+                os.close(fd)
+        if not self.hardening.userns:
+            note_mounts()
+        self._answer(call, ok=True)
+
+    def _give_back(self, call: dict[str, Any]) -> None:
+        self._change_places(self.forwarder.places.give_back)
+        self._answer(call, ok=True)
+
+    def _change_places(self, change: Callable[[list[int]], None]) -> None:
+        """Stop the worker as for a dump, and resume it as after one that was refused."""
+        waits = Waits(processes.pids(), self._clock())
+        self.carried, self.stood = CarriedState(self.root, self.hardening.userns), True
+        self.carried.collect(processes.tasks(), waits, self.usual)
+        self._stand_still(waits)
+        try:
+            self._with_settled_worker(change)
+        finally:
+            self.forwarder.go()
+            self._take_back_stops()
+
     def _pause_tracer(self) -> None:
         """Let the sender of a part trace it; `reap` ends the pause."""
         if self.tracer.traced:
@@ -323,6 +374,7 @@ class Copy(Dumping, Restoring):
             self.phase = "ended"
         self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
         self._kill_all()
+        self.forwarder.places.drop()
         self.pages.over()
         self.rounds.end()
 

@@ -69,6 +69,9 @@ class Dumping(JobCopy):
             raise Refused("it has just come from another pod", "Try again.")
         if self.pages.fetching:
             raise Refused("its memory is still arriving here", "Try again in a moment.")
+        if self.loans.outstanding():
+            text = "one of its workers uses a file in /tmp or /dev/shm together with it"
+            raise Refused(text, "Try again when that worker has closed the file, or has ended.")
         if self.scratch.apart and not call["scratch"]:
             text = f"its files in {' and '.join(self.scratch.apart)} would stay behind: an engine is too old for them"
             raise Refused(text, "Update omview at its home and at the destination.")
@@ -133,7 +136,7 @@ class Dumping(JobCopy):
             self.unread = inner_terminals.empty([task.pid for task in processes.tasks()])
         try:
             if worker:
-                self._settle_worker()
+                self._with_settled_worker(self.forwarder.prepare_dump)
             if leased:
                 _check_leases([task.pid for task in self._tasks()])
             if ringed or connected:  # the dump changes these; the job stands, or a cgroup holds it
@@ -168,14 +171,13 @@ class Dumping(JobCopy):
         if self.reads_clocks:
             vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])
 
-    def _settle_worker(self) -> None:
-        """A stop ends each forwarded call as made or as not made, but only the deputy can say which."""
-        found = [task for task in processes.tasks() if not task.ended]
-        why = self.forwarder.settle([task.pid for task in found])
-        if not why and any(procfs.state(thread) != "T" for task in found for thread in procfs.threads(task.pid)):
-            why = "it waits for an answer from its job"
-        if why:
-            raise Refused(why, "Try again in a moment.")
+    def _with_settled_worker(self, step: Callable[[list[int]], None]) -> None:
+        pids = [task.pid for task in processes.tasks() if not task.ended]
+        try:
+            self.forwarder.settle(pids)
+            step(pids)
+        except ValueError as error:
+            raise Refused(str(error), "Try again in a moment.") from error
 
     def _take_out_rings(self) -> None:
         try:

@@ -33,6 +33,7 @@ from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.forwarding.forwarder import Forwarder
+from omcore.shim.forwarding.places import Loans
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.namespaces import WENT, Hardening, Host, mark
@@ -110,6 +111,7 @@ class JobCopy:
         self.deaf = both_ends.Deaf()
         self.scratch = Scratch(hardening.apart)
         self.forwarder = Forwarder()
+        self.loans = Loans(hardening.userns)
         self.watch = Watch()
         self.named: list[str] = []  # paths on network file systems that it is known to have used here
         self.made_at = time.time()
@@ -144,6 +146,7 @@ class JobCopy:
             "fetching": self.pages.fetching,
             "lost": self.pages.lost,
             "processor": self.history(),
+            "lender": self.forwarder.places.lender,
             **counters,
         }
 

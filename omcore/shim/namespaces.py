@@ -157,6 +157,11 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     return host, hardening
 
 
+def allow_mount_copies(allowed: bool) -> None:
+    """A loose copy of a mount counts as a mount namespace.  The job has no capability with which to make one."""
+    _write("/proc/sys/user/max_mnt_namespaces", "64" if allowed else "0")
+
+
 def _await_maps(said: int, heard: int) -> None:
     """Ask the helper for this user namespace's maps: only it may write a line for each of the owner's groups."""
     os.write(said, b"m")

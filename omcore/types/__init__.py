@@ -37,6 +37,7 @@ from omcore.types.jobs import (
 )
 from omcore.types.moves import (
     BY_PROCESSOR,
+    BY_SHARING,
     COPY_AHEAD,
     NO_CHOICE,
     PACE,
@@ -86,6 +87,7 @@ from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 
 __all__ = [
     "BY_PROCESSOR",
+    "BY_SHARING",
     "Account",
     "Actor",
     "AlertView",

@@ -38,6 +38,8 @@ class CopiedAhead(msgspec.Struct, frozen=True):
     given_up: str = ""  # why the move goes on as a plain one
 
 
+BY_SHARING = "sharing"
+"""Who has moved a worker that needed its job's node for a call."""
 BY_PROCESSOR = "processor"
 """`MoveView.by` for a job that needed an instruction which its node lacks."""
 

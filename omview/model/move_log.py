@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omcore.types import BY_PROCESSOR, ClusterView, MoveView
+from omcore.types import BY_PROCESSOR, BY_SHARING, ClusterView, MoveView
 from omview import format as fmt
 from omview.model.cluster import node_name
 from omview.model.decisions import RESULTS, Entry, move_of
@@ -42,4 +42,6 @@ def asked_by(move: MoveView) -> str:
     """Return who wanted a move: "by a drain"."""
     if move.by == BY_PROCESSOR:
         return "because the job needed an instruction that its node lacked"
+    if move.by == BY_SHARING:
+        return "because the worker needed its job's node for a file or socket"
     return {"you": "by a person", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")

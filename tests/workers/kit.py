@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import subprocess
 import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 from omcore.errors import IN_A_MOMENT, OmError
 from omcore.protocol import requests
 from omcore.shim.forwarding import fuse
-from omcore.types import replace
+from omcore.types import BY_SHARING, Step, replace
 from tests.io.enginekit import attached, spec, until
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -71,11 +72,22 @@ class Job:
         moved = await again_in_a_moment(lambda: self.engine.client.move_part(self.id, pid, to))
         return moved.job
 
+    def returns(self):
+        """How often a worker has had to go to its job's node."""
+        moves = self.engine.node.jobs.moving.moves(self.engine.node.context.now())
+        return sum(move.by == BY_SHARING and move.step is Step.DONE for move in moves)
+
     async def end(self, seconds=60):
         (self.place / "stop").touch()
         async with asyncio.timeout(seconds):
             await self.listening
         return self.status, self.rest
+
+
+def plainly(scenes):
+    """What scenes.py prints on one machine."""
+    command = [sys.executable, PROGRAMS / "scenes.py", "--plain", *scenes]
+    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=100).stdout.splitlines()[1:]
 
 
 async def again_in_a_moment(move):

@@ -1,25 +1,18 @@
 """A worker on another node observes what it would have observed beside its parent."""
 
-import subprocess
-import sys
 
 import pytest
 
 from tests.io.enginekit import meet
-from tests.workers.kit import MARKS, PROGRAMS, again_in_a_moment, job
+from tests.workers.kit import MARKS, again_in_a_moment, job, plainly
 
 pytestmark = MARKS
 SCENES = {
     "pipes": "ends breaks polled large forked",
     "signals": "signals",
     "semaphores": "semaphores counter",
-    "files": "names open_files locks database named_pipe",
+    "files": "names open_files locks named_pipe rewritten listed_socket",
 }
-
-
-def plainly(scenes):
-    command = [sys.executable, PROGRAMS / "scenes.py", "--plain", *scenes]
-    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=100).stdout.splitlines()[1:]
 
 
 @pytest.mark.parametrize("subject", SCENES)
@@ -29,6 +22,7 @@ async def test_calls_have_the_same_results(root, ash, birch, subject):
     async with job(ash, root, "scenes.py", *scenes) as made:
         await made.send(*await made.workers(), "birch")
         assert await made.end() == (0, plainly(scenes))
+        assert made.returns() == 0
 
 
 @pytest.mark.long

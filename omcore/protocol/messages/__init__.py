@@ -160,6 +160,8 @@ TABLE = (
     Row(224, parts.DeputyBytes, WORK, JOB),
     Row(144, parts.JoinCalls, WORK, JOB),
     Row(145, parts.CallsJoined, WORK, JOB),
+    Row(146, parts.Recall, WORK, JOB),  # taken from the worker's runner only
+    Row(147, parts.Recalled, WORK, JOB),
     # checkpoints: what changes anything takes the job's token
     Row(225, checkpoints.AskStandings, WORK, TALK),
     Row(226, checkpoints.Standings, WORK, TALK),

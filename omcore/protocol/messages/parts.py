@@ -89,3 +89,21 @@ class CallsJoined(msgspec.Struct, frozen=True):
 
     node: NodeId
     address: str
+
+
+class Recall(msgspec.Struct, frozen=True):
+    """From a worker's runner to its home: the worker needs its job's node for this path.
+
+    `vital`: it would fail without.  `obstacle`: it is there already, and cannot have the job's files for this reason.
+    """
+
+    worker: JobId
+    path: str
+    vital: bool
+    obstacle: str = ""
+
+
+class Recalled(msgspec.Struct, frozen=True):
+    """Answer to `Recall`.  Unless it `waits`, the worker makes its call where it is."""
+
+    waits: bool

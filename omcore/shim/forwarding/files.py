@@ -1,7 +1,7 @@
 """Requests about open files: opening, reading, writing, listing, locking and closing.  Pipes are read in `pipes.py`.
 
-Reads and writes pass the kernel's cache, so the kernel refuses to map such a file as shared.  Two kinds are cached in
-order that they can be mapped: files that are open only for reading, and the semaphores that a worker makes for itself.
+Reads and writes pass the kernel's cache, so the kernel refuses to map such a file as shared.  Files that are open only
+for reading are cached, so that they can be mapped.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from omcore.shim.forwarding.nodes import Steps
+    from omcore.shim.forwarding.recall import Recall
 
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_TRUNC | os.O_SYNC | os.O_DIRECTORY
 _CHANGEABLE = os.O_APPEND | os.O_NONBLOCK
 _AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY  # a lease must not hold up all other calls
-_LARGE = 1 << 20  # such a file stays in the cache from one opening to the next, as long as its size and times stay
+_NEVER_CHANGED = b"/joblib_memmapping_folder_"
+"""These files stay cached from one opening to the next.  A write through a mapping may leave a file's times alone."""
 _LOCK, _RANGE = struct.Struct("<QQqqI4xI4x"), struct.Struct("<hh4xqqi4x")
 _TO_THE_END = (1 << 63) - 1
 _FLOCKS = {fcntl.F_RDLCK: fcntl.LOCK_SH, fcntl.F_WRLCK: fcntl.LOCK_EX, fcntl.F_UNLCK: fcntl.LOCK_UN}
@@ -37,11 +39,9 @@ def open_reply(handle: Handle) -> bytes:
     handle.opened += 1
     if node.pipe:
         flags |= fuse.STREAM
-    elif node.own:
-        flags = fuse.KEEP_CACHE
     elif not handle.flags & os.O_ACCMODE:
         before, node.cached = node.cached, (node.about[7], *node.about[-4:])
-        flags = fuse.KEEP_CACHE if before == node.cached and before[0] >= _LARGE else 0
+        flags = fuse.KEEP_CACHE if before == node.cached and _NEVER_CHANGED in node.shown() else 0
     return struct.pack("<QI4x", handle.fd, flags)
 
 
@@ -57,8 +57,8 @@ def follow_flags(handle: Handle, flags: int) -> Steps:
 class Files:
     """Answers these requests."""
 
-    def __init__(self, tree: Tree) -> None:
-        self._tree = tree
+    def __init__(self, tree: Tree, recall: Recall) -> None:
+        self._tree, self._recall = tree, recall
         self.lockers: dict[tuple[int, int], int] = {}  # by node and process: a descriptor that holds its fcntl() locks
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
@@ -74,6 +74,8 @@ class Files:
 
     def _open(self, request: fuse.Request, node: Node) -> Steps:
         flags = struct.unpack_from("<I", request.body)[0] & _PASSED
+        if not node.pipe:
+            self._recall.opens(request, node.shown(), flags)
         fd, _ = yield Call("openat", HERE, node.path(), flags if node.pipe else flags | _AT_ONCE, blocks=node.pipe)
         reply = open_reply(self._tree.open(fd, node, flags))
         return reply if request.operation == fuse.OPEN else reply[:8] + bytes(8)
@@ -81,20 +83,19 @@ class Files:
     def _create(self, request: fuse.Request, parent: Node) -> Steps:
         (flags, mode), (name,) = struct.unpack_from("<II", request.body), request.names(16)
         flags = flags & (_PASSED | os.O_EXCL) | os.O_CREAT | os.O_NOFOLLOW
+        self._recall.opens(request, parent.shown(name), flags)
         fd, _ = yield Call("openat", HERE, parent.path(name), flags | _AT_ONCE, mode & 0o7777)
         _, data = yield Call("fstatat", HERE, b"/proc/self/fd/%d" % fd, OUT, 0, back=STAT.size)
         node = self._tree.found(parent, name, data)
-        node.own = parent.fixed and name.startswith(b"sem.") and bool(flags & os.O_EXCL)
         return node.entry() + open_reply(self._tree.open(fd, node, flags))
 
     def _read(self, request: fuse.Request, _: Node) -> Steps:
         offset, size = fuse.TRANSFER.unpack_from(request.body)[1:3]
         return (yield Call("pread", self._handle(request).fd, OUT, size, offset, back=RESULT))[1]
 
-    def _write(self, request: fuse.Request, node: Node) -> Steps:
+    def _write(self, request: fuse.Request, _node: Node) -> Steps:
         handle, (_, offset, size, flags) = self._handle(request), fuse.TRANSFER.unpack_from(request.body)
-        if not node.own:  # what is written back from a mapping has no flags
-            yield from follow_flags(handle, flags)
+        yield from follow_flags(handle, flags)
         count, _data = yield Call("pwrite", handle.fd, request.body[fuse.TRANSFER.size :], size, offset)
         return struct.pack("<I4x", count)
 

@@ -11,8 +11,10 @@ from omcore.linux.ptrace import SeizeError
 from omcore.protocol import frames
 from omcore.shim import images as podimages
 from omcore.shim import processes
+from omcore.shim.carried import stops
 from omcore.shim.forwarding import fuse, holdings, images, semaphores, server
 from omcore.shim.forwarding.nodes import top_name
+from omcore.shim.forwarding.places import Borrowed
 from omcore.shim.scratch.files import PLACES, SERVED
 
 TYPE_CHECKING = False
@@ -27,6 +29,7 @@ class Forwarder:
 
     def __init__(self) -> None:
         self.pid = 0
+        self.places = Borrowed()
         self._orders = -1
         self._mounted: list[str] = []
         self._open: dict[str, Any] = {}
@@ -76,14 +79,21 @@ class Forwarder:
         """Whether the server has not begun to end."""
         return any(not one.ended and not one.flags & _EXITING for one in procfs.stats([self.pid]))
 
+    def ask(self, order: bytes) -> dict[str, Any]:
+        """Give the server an order, and return its answer."""
+        splitter, said = frames.Splitter(), list[tuple[int, bytes]]()
+        try:
+            os.write(self._orders, order)
+            while not said and (data := os.read(self._orders, frames.MAX_DATA)):
+                said += splitter.feed(data)
+        except ConnectionError:
+            said.clear()  # its end ends the worker too
+        return dict(frames.unpack(said[0][1])) if said else {"refused": "its server has ended"}
+
     def go(self) -> None:
         """Call before the worker runs.  This waits, because a server that is still would refuse its calls."""
-        try:
-            if self.pid:
-                os.write(self._orders, server.GO)
-                os.read(self._orders, 1)
-        except ConnectionError:
-            return  # it has ended, which ends the worker too
+        if self.pid:
+            self.ask(server.BESIDE if self.places.lender else server.GO)
 
     def new_line(self) -> int:
         """Return a socket on which the server speaks to the deputy from now on."""
@@ -98,17 +108,25 @@ class Forwarder:
             os.close(theirs)
         return ours
 
-    def settle(self, pids: list[int]) -> str:
-        """Have the server become still for the dump of these stopped processes; returns why not, or ""."""
-        os.write(self._orders, server.STILL)
-        splitter, said = frames.Splitter(), list[tuple[int, bytes]]()
-        while not said:
-            if not (data := os.read(self._orders, frames.MAX_DATA)):
-                return "its server has ended"
-            said += splitter.feed(data)
-        self._open = frames.unpack(said[0][1])
-        obstacles = (f"it {text}" for _, text in holdings.obstacles(pids, away=True))
-        return self._open.get("refused") or next(obstacles, "")
+    def settle(self, pids: list[int]) -> None:
+        """Have the server become still, once these processes are stopped.
+
+        A stop ends each forwarded call as made or as not made, but only the deputy can say which.
+        """
+        self._open = self.ask(server.STILL)
+        if why := self._open.get("refused"):
+            raise ValueError(why)
+        for pid in pids:
+            stops.stands(pid)
+        if any(procfs.state(thread) != "T" for pid in pids for thread in procfs.threads(pid)):
+            raise ValueError("it waits for an answer from its job")
+
+    def prepare_dump(self, pids: list[int]) -> None:
+        """Make sure that the settled worker has only what another server can stand for."""
+        for _, text in holdings.obstacles(pids, away=True):
+            raise ValueError(f"it {text}")
+        if self.places.lender:
+            self.places.give_back(pids)
 
     def save(self, directory: int, pids: list[int]) -> None:
         """Correct the finished images of the dumped worker, and add what the next server begins with."""

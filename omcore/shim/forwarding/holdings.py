@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import _socket
 import os
 import resource
 import stat
 
-from omcore.linux import procfs
+from omcore.linux import procfs, syscalls
+from omcore.shim import processes
 from omcore.shim.scratch.files import PLACES, SEMAPHORES, SERVED, place_of
 
 TYPE_CHECKING = False
@@ -42,11 +44,13 @@ def is_worker(mountinfo: bytes) -> bool:
     return f" {SERVED} ".encode() in mountinfo
 
 
-def obstacles(pids: Iterable[int], away: bool) -> Iterator[tuple[int, str]]:
+def obstacles(pids: list[int], away: bool) -> Iterator[tuple[int, str]]:
     """A process, and the end of a sentence about what no server can stand for; raises OSError.
 
     `away`: the tree is a worker already.  Before, a deleted file is its own and is copied; then it is the deputy's.
     """
+    if away:
+        yield from of_borrowed_places(pids)
     for pid in pids:
         try:
             yield from ((pid, text) for text in (*_of_mappings(pid, away), *_of_descriptors(pid, away)))
@@ -54,6 +58,40 @@ def obstacles(pids: Iterable[int], away: bool) -> Iterator[tuple[int, str]]:
                 yield pid, f"works in {cwd}"
         except (FileNotFoundError, ProcessLookupError):
             continue  # it has ended
+
+
+def working_directories(pids: Iterable[int]) -> dict[int, str]:
+    """Of those processes that work in one of the job's places."""
+    found = {}
+    for pid in pids:
+        try:
+            if place_of(path := os.readlink(f"/proc/{pid}/cwd")) in PLACES:
+                found[pid] = path
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return found
+
+
+def of_borrowed_places(pids: list[int]) -> Iterator[tuple[int, str]]:
+    """As `obstacles`: what a worker holds in its job's places directly, and not through its server."""
+    for pid in pids:
+        try:
+            yield from ((pid, f"uses {path} together with its job") for path in _borrowed(pid))
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # it has ended, or still runs and has closed that
+
+
+def _borrowed(pid: int) -> Iterator[str]:
+    served = os.stat(f"/proc/{pid}/root{SERVED}").st_dev
+    device = f"{os.major(served):02x}:{os.minor(served):02x}"
+    yield from (one.path for one in procfs.maps(pid) if is_in_view(one.path) and one.device != device)
+    for _, fd, link in procfs.descriptors([pid]):
+        if is_in_view(link) and os.stat(f"/proc/{pid}/fd/{fd}").st_dev != served:
+            yield link
+    for _, _, sock in processes.borrow_sockets(procfs.sockets([pid])):
+        path = syscalls.unix_path(sock.fileno()) if sock.family == _socket.AF_UNIX else ""
+        if path and (is_in_view(path) or not os.path.isabs(path)):
+            yield path
 
 
 def _of_mappings(pid: int, away: bool) -> Iterator[str]:

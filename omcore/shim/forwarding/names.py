@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from omcore.shim.forwarding.nodes import Steps
+    from omcore.shim.forwarding.recall import Recall
 
 HERE = -100  # AT_FDCWD
 _NO_FOLLOW, _DIRECTORY, _FOLLOW, _EXCHANGE = 0x100, 0x200, 0x400, 2
@@ -38,8 +39,8 @@ def attributes_reply(node: Node) -> bytes:
 class Names:
     """Answers these requests."""
 
-    def __init__(self, tree: Tree) -> None:
-        self._tree = tree
+    def __init__(self, tree: Tree, recall: Recall) -> None:
+        self._tree, self._recall = tree, recall
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
         """By operation."""
@@ -52,12 +53,14 @@ class Names:
             fuse.SETXATTR: self._set_attribute, fuse.REMOVEXATTR: self._remove_attribute,
         }  # fmt: skip
 
-    def _entry(self, parent: Node, name: bytes) -> Steps:
+    def _entry(self, parent: Node, name: bytes, lookup: fuse.Request | None = None) -> Steps:
         _, data = yield Call("fstatat", HERE, parent.path(name), OUT, _NO_FOLLOW, back=STAT.size)
+        if lookup and stat.S_ISSOCK(STAT.unpack(data)[3]):
+            self._recall.finds_socket(lookup, parent.shown(name))
         return self._tree.found(parent, name, data).entry()
 
     def _lookup(self, request: fuse.Request, node: Node) -> Steps:
-        return self._entry(node, request.names()[0])
+        return self._entry(node, request.names()[0], request)
 
     def _getattr(self, _: fuse.Request, node: Node) -> Steps:
         if not node.pipe or not node.handles:
@@ -98,10 +101,12 @@ class Names:
         return (yield from self._entry(node, name))
 
     def _mknod(self, request: fuse.Request, node: Node) -> Steps:
-        mode, device = struct.unpack_from("<II", request.body)
+        (mode, device), (name,) = struct.unpack_from("<II", request.body), request.names(16)
+        if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode):
+            self._recall.require(request, node.shown(name))
         if stat.S_ISFIFO(mode):  # the kernel would insist on a pipe of its own, which the job cannot reach
             raise OSError(errno.EOPNOTSUPP, "named pipe")
-        yield Call("mknodat", HERE, node.path(name := request.names(16)[0]), mode, device)
+        yield Call("mknodat", HERE, node.path(name), mode, device)
         return (yield from self._entry(node, name))
 
     def _mkdir(self, request: fuse.Request, node: Node) -> Steps:
@@ -117,9 +122,7 @@ class Names:
     def _link(self, request: fuse.Request, node: Node) -> Steps:
         old, (name,) = self._tree.nodes[struct.unpack_from("<Q", request.body)[0]], request.names(8)
         yield Call("linkat", HERE, old.path(), HERE, node.path(name), _FOLLOW if old.handles else 0)
-        reply = yield from self._entry(node, name)
-        node.children[name].own = old.own
-        return reply
+        return (yield from self._entry(node, name))
 
     def _rename(self, request: fuse.Request, node: Node) -> Steps:
         tree, longer = self._tree, request.operation == fuse.RENAME2

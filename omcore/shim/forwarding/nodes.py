@@ -44,7 +44,6 @@ class Node:
         self.children: dict[bytes, Node] = {}
         self.handles: list[Handle] = []
         self.lookups = 0
-        self.own = False  # the worker has created it
         self.cached: tuple[int, ...] = ()  # its size and times when the kernel's cache was begun
         self.identity: tuple[int, ...] = ()
         self.about = [0, number, 1, mode, os.getuid(), os.getgid(), 0, 0, 4096, 0, 0, 0, 0, 0, 0, 0]
@@ -82,6 +81,16 @@ class Node:
         """The reply that tells the kernel of this node."""
         self.lookups += 1
         return struct.pack("<4Q8x", self.number, 0, fuse.FOR_EVER if self.fixed else 0, 0) + self.attributes()
+
+    def shown(self, name: bytes = b"") -> bytes:
+        """The path by which the worker knows it, or a name in it."""
+        if self.parent is None:
+            own = self.name
+        elif self.parent.number == fuse.ROOT:
+            own = b"/" + self.name.replace(b"-", b"/")
+        else:
+            own = self.parent.shown(self.name)
+        return own + b"/" + name if name else own
 
     def path(self, name: bytes = b"") -> bytes:
         """How the deputy reaches it, or a name in it.  An open file is found also when it was renamed or deleted."""
@@ -169,7 +178,8 @@ class Tree:
         place = next(place for place in PLACES if f"{path}/".startswith(place + "/"))
         node = self.root.children[top_name(place).encode()]
         for name in filter(None, os.fsencode(path[len(place) :]).split(b"/")):
-            node = node.children.get(name) or self.add(node, name, stat.S_IFDIR | 0o700)
+            known = node.children.get(name)
+            node = known if known and stat.S_ISDIR(known.mode) else self.add(node, name, stat.S_IFDIR | 0o700)
             node.identity = (stat.S_IFDIR,)
 
     def open(self, fd: int, node: Node, flags: int) -> Handle:

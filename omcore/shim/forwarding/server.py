@@ -16,12 +16,14 @@ import time
 
 from omcore.linux import procfs, syscalls
 from omcore.protocol import frames
-from omcore.shim.forwarding import fuse, restarts, semaphores
+from omcore.shim import processes
+from omcore.shim.forwarding import fuse, holdings, restarts, semaphores
 from omcore.shim.forwarding.files import Files, open_reply
 from omcore.shim.forwarding.line import Call, Line
 from omcore.shim.forwarding.names import Names, attributes_reply
 from omcore.shim.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.shim.forwarding.pipes import Pipes
+from omcore.shim.forwarding.recall import Held, Recall
 from omcore.shim.scratch.files import SEMAPHORES
 
 TYPE_CHECKING = False
@@ -30,8 +32,8 @@ if TYPE_CHECKING:
 
     from omcore.shim.forwarding.nodes import Steps
 
-GO, STILL, CONNECT = b"g", b"s", b"c"
-"""The shim's orders.  `GO` and `STILL` are answered; a descriptor follows `CONNECT`."""
+GO, BESIDE, STILL, CONNECT, NEED, WAIVE, WAIVE_ALL = (bytes([letter]) for letter in b"gbscnwa")
+"""The shim's orders.  A descriptor follows `CONNECT`, and the others are answered.  `BESIDE`: `GO` with a loan."""
 WHICH_HANDLE = 0x6F6D
 """An ioctl() that returns the deputy's descriptor for an open file."""
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
@@ -59,9 +61,10 @@ class Server:
     def __init__(self, device: int, orders: int, saved: dict[str, Any], root: int) -> None:
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = Line(), Tree(), restarts.Restarts()
-        self._files = Files(self._tree)
+        self._recall = Recall()
+        self._files = Files(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
-        self._handlers = Names(self._tree).handlers() | self._files.handlers()
+        self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
         self._of_pipes = self._pipes.handlers()
         self._works: dict[int, Work] = {}
         self._closing: set[Handle] = set()  # a poll() of the deputy may still keep these open
@@ -87,7 +90,7 @@ class Server:
                     poll.unregister(watched[0])
                 if (watched := wanted)[0] >= 0:
                     poll.register(*wanted)
-            for fd, _ in poll.poll(_AGAIN_MS if self._cancel_at else None):
+            for fd, _ in poll.poll(_AGAIN_MS if self._cancel_at or self._recall.held else None):
                 if fd == self._device.fd:
                     if request := self._device.take():
                         self._take(request)
@@ -99,6 +102,9 @@ class Server:
                     return
             if self._cancel_at and time.monotonic() >= self._cancel_at:
                 self._cancel()
+            for request in self._recall.due() if self._recall.held else ():
+                self._restarts.begin(request.thread, restarts.ALWAYS)
+                self._device.reply(request.unique, error=errno.EINTR)
             if self._settle_by:
                 self._settle()
             line.flush()
@@ -124,10 +130,19 @@ class Server:
         elif order == STILL:
             self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
             self._cancel()
-        elif order == GO:
+        elif order in (GO, BESIDE):
+            self._recall.beside = order == BESIDE
             self._go()
-            os.write(self._orders, GO)
+            self._say({})
+        elif order == NEED:
+            self._say(self._recall.need())
+        elif order in (WAIVE, WAIVE_ALL):
+            self._recall.waive(vital=order == WAIVE_ALL)
+            self._say({})
         return bool(order)
+
+    def _say(self, answer: dict[str, object]) -> None:
+        os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(answer)))
 
     def _go(self) -> None:
         self._line.paused, self._pipes.watching = False, True
@@ -142,9 +157,11 @@ class Server:
         line, said = self._line, dict[str, object]()
         if self._files.lockers:
             said["refused"] = "it has locked a file in its job's /tmp"
-        elif line.idle and not self._restarts.coming:
+        elif line.idle and not self._restarts.coming and not self._recall.held:
             line.paused = True
             line.hang_up()
+            for path in holdings.working_directories(processes.pids()).values():
+                self._tree.expect(path)
             handles = self._tree.handles.values()
             said["files"] = [[one.fd, one.flags, one.node.about] for one in handles]
             said["inodes"] = [[one.node.inode, one.fd] for one in handles]
@@ -152,7 +169,7 @@ class Server:
             said["refused"] = "it waits for an answer from its job"
         if said:
             self._settle_by = 0.0
-            os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(said)))
+            self._say(said)
 
     # -- requests
 
@@ -229,6 +246,8 @@ class Server:
                 work.call = work.steps.send((result, data))
             self._line.ask(work.call, lambda result, data: self._step(work, result, data))
             return
+        except Held:
+            work.replied = True
         except StopIteration as done:
             body = done.value
         except OSError as error:

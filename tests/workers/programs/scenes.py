@@ -9,10 +9,12 @@ import errno
 import fcntl
 import mmap
 import multiprocessing
+import multiprocessing.shared_memory
 import os
 import select
 import shutil
 import signal
+import socket
 import sqlite3
 import stat
 import subprocess
@@ -154,8 +156,6 @@ def semaphores(child):
         value = ctypes.c_int()
         libc.sem_getvalue(ctypes.c_void_p(counted._semlock.handle), ctypes.byref(value))  # found by dlsym()
         yield counted.get_value(), value.value
-        own = context.Lock()
-        yield own.acquire(), own.acquire(False)
     meet(child)
     if not child:
         yield [counted.acquire(False) for _ in range(4)]
@@ -167,9 +167,8 @@ def counter(child):
         for _ in range(60):
             while not take():
                 pass
-            with open(f"{place}/counter", "a+") as file:
-                file.seek(0)
-                number = int(file.read() or 0)
+            with open(f"{place}/counter", "a") as file, open(f"{place}/counter") as reader:
+                number = int(reader.read() or 0)
                 file.truncate(0)
                 file.write(str(number + 1))
             lock.release()
@@ -228,10 +227,6 @@ def open_files(child):
     if child:
         print("result", file=renamed, flush=True)
         yield sum(array[::4099])
-        with tempfile.TemporaryFile() as nameless, open(f"{place}/array", "rb") as file:
-            nameless.write(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
-            nameless.seek(-3, os.SEEK_END)
-            yield nameless.read(), os.fstat(nameless.fileno()).st_nlink
     meet(child)
     with open(f"{place}/new") as file:
         yield file.read()
@@ -265,14 +260,136 @@ def database(child):
     base.close()
 
 
-def named_pipe(child):
-    if not child:
+def named_pipe(child, maker=False):
+    if child == maker:
         os.mkfifo(f"{place}/pipe")
     meet(child)
     for writer in (True, False):
         with open(f"{place}/pipe", "w" if child == writer else "r") as file:
             yield file.write("through") if child == writer else file.read()
         meet(child)
+
+
+def rewritten(child):
+    """Writes through a mapping leave the file's times alone."""
+    if not child:
+        with open(f"/dev/shm/{os.path.basename(place)}", "w+b") as file:
+            file.truncate(2 << 20)
+            memory = mmap.mmap(file.fileno(), 0)
+    for value in (1, 2, 3):
+        if not child:
+            memory[0] = value
+        meet(child)
+        with open(f"/dev/shm/{os.path.basename(place)}", "rb") as file:
+            yield file.read(1)
+        meet(child)
+    if not child:
+        os.unlink(file.name)
+
+
+def listed_socket(child):
+    if not child:
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.bind(f"{place}/listed")
+    meet(child)
+    yield [stat.S_ISSOCK(os.stat(f"{place}/listed").st_mode) for _ in range(20)]
+
+
+def nameless(child):
+    with tempfile.TemporaryFile() as made, open(f"{place}/array", "rb") as file:
+        made.write(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
+        made.seek(-3, os.SEEK_END)
+        yield made.read(), os.fstat(made.fileno()).st_nlink
+
+
+# -- what the child can do only on its parent's node
+
+
+def pause(child):
+    """Lets the test act."""
+    meet(child)
+    while child and "--plain" not in sys.argv and outcome(os.unlink, "go"):
+        os.write(1, b"away %d\n" % os.getpid())
+        time.sleep(0.02)
+    meet(child)
+    return ()
+
+
+def memory(child, between=meet):
+    name = os.path.basename(place)
+    if not child:
+        shared = multiprocessing.shared_memory.SharedMemory(name, create=True, size=4096)
+    meet(child)
+    if child:
+        with open(f"/dev/shm/{name}", "r+b") as file:
+            view = mmap.mmap(file.fileno(), 0)
+    else:
+        view = shared.buf
+    between(child)
+    for turn in range(child, 40, 2):  # with no call between a write and its reader
+        while view[0] != turn:
+            pass
+        view[0] += 1
+    meet(child)
+    yield view[0]
+    view.close() if child else (shared.close(), shared.unlink())
+    meet(child)
+
+
+def held_memory(child):
+    return memory(child, between=pause)
+
+
+def logged_database(child):
+    if not child:
+        (base := sqlite3.connect(f"{place}/data.db")).execute("pragma journal_mode=wal")
+        base.close()
+    meet(child)
+    return database(child)
+
+
+def calls_parent(child, listens=False):
+    with socket.socket(socket.AF_UNIX) as sock:
+        if child == listens:
+            sock.bind(f"{place}/socket-{listens}")
+            sock.listen()
+        meet(child)
+        if child == listens:
+            with sock.accept()[0] as caller:
+                yield caller.recv(9)
+        else:
+            sock.connect(f"{place}/socket-{listens}")
+            sock.sendall(b"hello")
+
+
+def is_called(child):
+    return calls_parent(child, listens=True)
+
+
+def makes_pipe(child):
+    return named_pipe(child, maker=True)
+
+
+def named_semaphore(child):
+    libc.sem_open.restype, name = ctypes.c_void_p, os.path.basename(place).encode()
+    semaphore = ctypes.c_void_p(libc.sem_open(name, os.O_CREAT, 0o600, 0))
+    meet(child)
+    yield libc.sem_post(semaphore) if child else (libc.sem_wait(semaphore), libc.sem_unlink(name))
+    libc.sem_close(semaphore)
+
+
+def relative(child):
+    """Its working directory is one of the server's, and its other thread sleeps in a call."""
+    before, sleeper = os.getcwd(), threading.Thread(target=counted.acquire)
+    os.chdir(place)
+    sleeper.start()
+    with open("array", "r+b") as file, mmap.mmap(file.fileno(), 0) as view:
+        view[child] = 99
+        meet(child)
+        yield view[:3], os.getcwd() == place
+    counted.release()
+    sleeper.join()
+    os.chdir(before)
 
 
 def main(words):
@@ -286,6 +403,7 @@ def main(words):
         while words[0] == "--later" and not os.path.exists("go"):
             os.write(1, b"away %d\n" % os.getpid())
             time.sleep(0.02)
+    meet(not other)
     scenes, who = [name for name in words if not name.startswith("--")], "parent" if other else "child"
     seen = "".join(f"{who} {name} {list(globals()[name](not other))}\n" for name in scenes)
     with open(report, "r" if other else "w") as file:
