@@ -71,7 +71,7 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
 
 def needs_forwarding(standing: Standing, shares_semaphores: bool) -> bool:
     """Test if a process can leave only as a worker.  Other parts need no /dev/fuse, and have a /tmp of their own."""
-    return shares_semaphores or bool(_outside_pipes(standing))
+    return shares_semaphores or bool(standing.relayed or _outside_pipes(standing))
 
 
 def _outside_pipes(standing: Standing) -> list[int]:

@@ -15,7 +15,7 @@ import msgspec
 from omcore.adoption import image, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
-from omcore.checkpoint import workers
+from omcore.checkpoint import relayed_sockets, workers
 from omcore.checkpoint.criu import Criu, explain, last_errors
 from omcore.checkpoint.descriptors import READS_KEYS
 from omcore.checkpoint.findings import examine
@@ -57,10 +57,15 @@ def stand(question: Look) -> Stood:
     standing = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or standing.kernel or not standing.alive:
         return Stood(standing)
+    if question.workers and standing.sockets:
+        standing.relayed = relayed_sockets.find(standing.pids, neighbours(question.pid, True))
     standing.worker = question.workers and needs_forwarding(standing, workers.shares_semaphores(standing.pids))
-    findings = examine(question.pid, worker=standing.worker)
-    if standing.worker:  # its pipes are no streams of the deputy then
-        first, second, third = (End("null") if end.kind == "pipe" else end for end in standing.ends)
+    findings = examine(question.pid, worker=standing.worker, relayed=standing.relayed)
+    if standing.worker:  # its pipes and sockets are no streams of the deputy then
+        links = {f"socket:[{inode}]" for inode in standing.relayed}
+        first, second, third = (
+            End("null") if end.kind == "pipe" or end.path in links else end for end in standing.ends
+        )
         standing.ends = first, second, third
         standing.unrest = workers.unrest(question.pid) if question.unasked else 0.0
     outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy

@@ -8,7 +8,15 @@ import re
 from collections.abc import Iterable
 from functools import cache
 
-from omcore.checkpoint import losses, mapped_locks, outsiders, priorities, process_state, unopened_paths
+from omcore.checkpoint import (
+    losses,
+    mapped_locks,
+    outsiders,
+    priorities,
+    process_state,
+    relayed_sockets,
+    unopened_paths,
+)
 from omcore.checkpoint.descriptors import Descriptors
 from omcore.checkpoint.job_facts import Findings, Held, Task
 from omcore.checkpoint.mappings import Mappings
@@ -34,17 +42,20 @@ _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 _GLANCE_BYTES = 256 << 20
 
 
-def examine(root_pid: int, glance: bool = False, worker: bool = False) -> Findings:
+def examine(root_pid: int, glance: bool = False, worker: bool = False, relayed: tuple[int, ...] = ()) -> Findings:
     """List what the tree of `root_pid` holds: blocking, about 4 ms for a small program and 2 ms per further process.
 
     To show the flags of mappings the kernel walks all page tables, some ms for each GiB.  A `glance` leaves those of
     large processes out, and must not decide a move.  Never raises for a process that ends meanwhile: then `alive` is
-    False, or it is just not in the list.  `worker`: it is to leave its job as one.
+    False, or it is just not in the list.  `worker`: it is to leave its job as one, with these sockets `relayed`.
     """
     found = _Examination(root_pid, glance, worker).run()
     # A program that changes its descriptors between two readings can seem to have an obstacle.
     refused = any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds)
-    return _Examination(root_pid, glance, worker).run() if refused else found
+    found = _Examination(root_pid, glance, worker).run() if refused else found
+    if found.worker:
+        found.sockets = relayed_sockets.marked(found.sockets, relayed)
+    return found
 
 
 def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:

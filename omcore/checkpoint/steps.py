@@ -70,6 +70,8 @@ def judged(findings: Findings, question: Look) -> Seen:
     movable, checks = judge(findings, question.tcp)
     if findings.worker and not question.part and (held := tuple(workers.obstacles(findings, away=True))):
         movable, checks = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable, (*held, *checks)
+    if findings.worker and question.part and (lost := tuple(workers.losses(findings))):
+        movable, checks = Movable.LOSS if movable is Movable.YES else movable, (*lost, *checks)
     use = use_of(question.history, findings.tasks if question.mixed and not question.glance else [])
     needs = replace(needs_of(findings, question.criu, question.machine), processor=use)
     room = tuple(image_room(findings.rss_bytes, question.images))

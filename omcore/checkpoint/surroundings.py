@@ -100,6 +100,7 @@ class Standing(msgspec.Struct):
     named_pipe: str = ""  # one that the tree has open, and that others could still open
     has_children: bool = False  # or has had some
     worker: bool = False  # its calls on pipes, semaphores and files in /tmp are to be forwarded
+    relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
     io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
     like_parent: bool = False  # it runs the same program
     unrest: float = 0.0  # of a worker's semaphores: see `workers.py`

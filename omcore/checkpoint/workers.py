@@ -66,6 +66,18 @@ def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
             return
 
 
+def losses(findings: Findings) -> Iterator[Check]:
+    """What a tree gives up when it leaves as a worker.  Balancing never takes such a one."""
+    if any(sock.state == "relayed" and sock.kind == "unix" for sock in findings.sockets):
+        text = "its socket to its job will carry bytes, but no open files or connections"
+        yield Check(False, False, "relayed_socket", text, "If it passes those, move all of the job.", loss=True)
+    for file in findings.files:
+        if holdings.is_in_view(file.path) and not file.deleted and file.flags & os.O_ACCMODE == os.O_RDWR:
+            text = f"it has {clean(file.path, 200)} open, and will not be able to map that file as shared memory"
+            yield Check(False, False, "forwarded_file", text, "If it does that, move all of the job.", loss=True)
+            return
+
+
 def in_its_job(findings: Findings) -> Iterator[Check]:
     """What a tree that is about to leave has in common with its job, or may come to have."""
     own = [task.pid for task in findings.tasks]

@@ -63,6 +63,7 @@ class Sock(msgspec.Struct, frozen=True):
     sort: str = ""  # family, type and protocol, as far as they differ in kind: "inet/stream/6", "unix/dgram", "netlink"
     phase: str = ""  # tcp: the kernel's name of its state
     layer: str = ""  # tcp: the protocol that the kernel speaks on top of it, such as "tls"
+    inode: int = 0
 
 
 class SocketReader:
@@ -90,7 +91,7 @@ class SocketReader:
                     sock = self._ask(borrowed, inode, owner, own_net)
                     trouble = socket_state.trouble(borrowed, inode, own_net, self._inodes)
                     sock = replace(sock, trouble=trouble, sort=_sort(borrowed))
-            found.append(sock)
+            found.append(replace(sock, inode=inode))
         return _paired(found)
 
     def _ask(self, sock: socket.socket, inode: int, owner: str, own_net: bool) -> Sock:

@@ -13,8 +13,8 @@ enum { EBADF_ = 9, ENOSYS_ = 38, EOVERFLOW_ = 75, ETIMEDOUT_ = 110 };
 enum { WAKE = 1, WAIT_UNTIL = 9, PRIVATE = 128, ANY = -1 };
 
 /* What a part may ask for: calls on descriptors and paths, and none that concerns processes or memory. */
-static const short allowed[] = {0, 1, 3, 7, 8, 17, 18, 72, 73, 74, 76, 77, 137, 188, 191, 194, 197, 217, 257, 258, 259,
-                                260, 262, 263, 265, 266, 267, 268, 269, 280, 285, 316};
+static const short allowed[] = {0, 1, 3, 7, 8, 17, 18, 48, 72, 73, 74, 76, 77, 137, 188, 191, 194, 197, 217, 257, 258,
+                                259, 260, 262, 263, 265, 266, 267, 268, 269, 280, 285, 316};
 
 struct ask { U server, serial; L arguments[6]; unsigned slot, number, size; int back; B pointers, kind, unused[6]; };
 struct answer { U serial; L result; unsigned slot, size; };
@@ -213,9 +213,9 @@ static void keep(const char *list) {
 
 static void begin_calls(void) {
     L handler[4] = {(L)nothing, 0x04000000, (L)after_signal, 0}, null = call(OPEN, -100, (L) "/dev/null", 2, 0, 0);
-    for (int fd = 0; fd < 3; fd++) {  /* a pipe that we kept there too would never end */
-        L about[18];
-        if (call(FSTAT, fd, (L)about, 0, 0, 0) < 0 || (about[3] & 0170000) == 0010000) call(DUP3, null, fd, 0, 0, 0);
+    for (int fd = 0; fd < 3; fd++) {  /* a pipe or socket that we kept there too would never end */
+        L about[18], kind = call(FSTAT, fd, (L)about, 0, 0, 0) < 0 ? 0 : about[3] & 0170000;
+        if (!kind || kind == 0010000 || kind == 0140000) call(DUP3, null, fd, 0, 0, 0);
     }
     if (null > 2) call(CLOSE, null, 0, 0, 0, 0);
     call(UMASK, 0, 0, 0, 0, 0);  /* the part's kernel has applied its own */

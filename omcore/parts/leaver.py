@@ -86,7 +86,7 @@ class Leaver:
         if scratch is not None:  # should it be restored here after all, then with the files that it took along
             records.write_files(self._job, replace(records.files(self._job), apart=scratch.elsewhere))
         key = standing.ends[standing.tty_fds[0]].key if standing.tty_fds else ""
-        streams = Streams(standing.tty_fds, key, tuple(image.names(standing)), shares_input(standing))
+        streams = Streams(standing.tty_fds, key, tuple(image.names(standing)), shares_input(standing), standing.relayed)
         async with self._one:
             self.seen()
             done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout)
@@ -135,7 +135,7 @@ class Leaver:
 
 
 def _ties(standing: Standing) -> tuple[object, ...]:
-    return standing.start, standing.ends, standing.worker, shares_input(standing)
+    return standing.start, standing.ends, standing.worker, standing.relayed, shares_input(standing)
 
 
 def recovered(records: RecordStore, record: Record) -> Record:

@@ -27,6 +27,7 @@ class Streams(msgspec.Struct, frozen=True):
     key: str  # what CRIU calls the terminal
     names: tuple[int | str, ...]  # what CRIU calls those that go through pipes; 0: that one does not
     shared: bool  # others read its input, too
+    relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
 
 
 class Departure:

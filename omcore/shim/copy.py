@@ -79,6 +79,7 @@ class Copy(Dumping, Restoring):
 
     senders: frozenset[int] = frozenset()  # the forks that send parts off
     unreaped = False  # `reap` has made way for other work
+    last_status: int | None = None  # of a worker whose server still delivers what it wrote
     semaphore_files = SemaphoreFiles()
 
     def call(self, call: dict[str, Any]) -> None:
@@ -335,7 +336,7 @@ class Copy(Dumping, Restoring):
                 self._root_changed(status)
             elif pid == self.forwarder.pid:
                 if not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status)):
-                    self._server_ended()
+                    self._server_ended(status)
             elif pid in self.senders and not os.WIFSTOPPED(status) and not os.WIFCONTINUED(status):
                 self.senders -= {pid}
                 if self.tracer.wanted and self.phase == "running" and not self.senders:
@@ -347,11 +348,14 @@ class Copy(Dumping, Restoring):
         if self.phase == "ended" and self.relay and self.relay.pty:
             self.relay.pty.close_slave()
 
-    def _server_ended(self) -> None:
+    def _server_ended(self, status: int) -> None:
         """A worker cannot live without it."""
         if self.phase in ("frozen", "restored"):
             os._exit(3)
         self._kill_all()
+        if self.last_status is not None:
+            self.status = -KILL if status else self.last_status
+            self._end()
 
     def _root_changed(self, status: int) -> None:
         if os.WIFSTOPPED(status):
@@ -362,6 +366,10 @@ class Copy(Dumping, Restoring):
                 self.stopped = 0
         elif self.phase in ("running", "dumping"):
             served = not self.forwarder.pid or self.forwarder.lives()  # else it may have ended over an error of ours
+            if served and self.forwarder.relays and self.phase == "running":
+                self.last_status = os.waitstatus_to_exitcode(status)
+                self.forwarder.finish()
+                return
             self.status = os.waitstatus_to_exitcode(status) if served else -KILL
             self._end()
         elif self.phase in ("frozen", "restored"):

@@ -119,6 +119,7 @@ class Dumping(JobCopy):
 
         def start(first: Callable[[], None] | None) -> int:
             argv = [*self._argv(call), *criu_words(found, self.root, call["tcp"]), *unopened]
+            argv += self.forwarder.criu_words(pids)
             return exec.start_criu(argv, images, None, own_ipc, more, first)
 
         terminals = bool(inner_terminals.masters(pids))

@@ -36,6 +36,7 @@ from omcore.shim.carried.descriptors import terminal_files
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState, criu_words
 from omcore.shim.carried.stops import ChildNews
+from omcore.shim.forwarding import sockets
 from omcore.shim.forwarding.departure import IDLE, InCall, Shared
 from omcore.shim.forwarding.semaphores import waits_for_one
 from omcore.shim.namespaces import Hardening, Host
@@ -262,6 +263,7 @@ class Departure:
         try:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
             argv = [*call["argv"], *criu_words(found, self.root), "--action-script", script]
+            argv += sockets.criu_words([task.pid for task in found], call.get("relayed", []))
             criu = self.criu_calls.start(
                 lambda first: exec.start_criu(argv, images, None, more=more, first=first),
                 None,
@@ -331,7 +333,8 @@ class Departure:
         own = {"last": call["first"], "relay": relay, "processor": self.history}
         size = self.carried.save(images, found, self.clock, own)
         if self.shared:
-            self.shared.save(images, [task.pid for task in found if not task.ended], call["names"], call["wrappers"])
+            living = [task.pid for task in found if not task.ended]
+            self.shared.save(images, living, call["names"], call["wrappers"], call.get("relayed", []))
         return size
 
     # -- the end of it here

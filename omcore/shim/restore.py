@@ -203,6 +203,8 @@ class Restoring(JobCopy):
             mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
             self.store.fill(work.images, saved["ahead"], mapped)
+        self.forwarder.connect(worker := saved.get("worker", {}))
+        comparison.note_relayed((pid, fd) for pid, fd, *_ in worker.get("sockets", []))
         self._reconnect(saved, found)
         relay.close_job_ends()
         self.root, self.stopped = saved["root"], saved["stopped"]
@@ -226,7 +228,7 @@ class Restoring(JobCopy):
             self.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
         if self.forwarder.pid and self.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
-        self.forwarder.wrap(saved.get("worker", {}), [task.pid for task in found])
+        self.forwarder.wrap(worker, [task.pid for task in found])
         if rehearsed:
             self._clear()
             self._answer(work.call, ok=True, criu_s=micro(took), told=[])

@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.kit import finish
 from tests.io.enginekit import until
-from tests.workers.kit import MARKS
+from tests.workers.kit import MARKS, PROGRAMS
 
 pytestmark = [*MARKS, pytest.mark.lab]
 
@@ -41,3 +41,48 @@ async def test_a_worker_sees_the_tmp_of_its_job_wherever_both_are(cluster):
     cluster.migrate("pool", "node3")
     cluster.omview("node1", "migrate", worker, "node3")  # the job ends as soon as a task has run there
     assert finish(job)[:2] == (0, b"exact\n")
+
+
+LATE_MEMORY = """
+import multiprocessing.resource_tracker, os, pathlib, sys, time
+from multiprocessing.shared_memory import SharedMemory
+def leave():
+    pathlib.Path(f"{sys.argv[1]}/worker").write_text(str(os.getpid()))
+    while os.uname().nodename == "node1":
+        pass
+def fill(memory):
+    memory.buf[:5] = os.uname().nodename.encode()
+multiprocessing.resource_tracker.ensure_running()
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    pool.apply(leave)
+    while os.uname().nodename == "node1":
+        time.sleep(0.01)
+    pool.apply(fill, [memory := SharedMemory(create=True, size=4096)])
+    print(bytes(memory.buf[:5]).decode())
+    memory.unlink()
+"""
+
+
+@pytest.mark.long
+async def test_a_worker_gets_the_memory_of_a_job_that_is_a_guest(cluster):
+    (place := cluster.shared / "late").mkdir()
+    job = cluster.start("node1", "--name", "late", "--", sys.executable, "-c", LATE_MEMORY, str(place))
+    await until(lambda: (place / "worker").exists() and (place / "worker").read_text())
+    cluster.migrate(f"late/{(place / 'worker').read_text()}", "node2")
+    cluster.omview("node1", "migrate", "late", "node3")
+    assert finish(job)[:2] == (0, b"node3\n")
+
+
+@pytest.mark.long
+async def test_a_job_moves_with_its_connection_to_a_worker(cluster):
+    (place := cluster.shared / "connected").mkdir()
+    (log := place / "log").touch()
+    script = f"cd {place}; {sys.executable} {PROGRAMS}/connected.py tcp echo | cat >>log"
+    job = cluster.start("node1", "--name", "connected", "--", "sh", "-c", script)
+    await until(lambda: "worker" in log.read_text())
+    for moved, to in ((f"connected/{log.read_text().split()[1]}", "node2"), ("connected", "node3")):
+        cluster.migrate(moved, to)
+        enough = log.read_text().count("away") + 50
+        await until(lambda enough=enough: log.read_text().count("away") > enough)
+    (place / "stop").touch()
+    assert (finish(job)[0], log.read_text().split()[-1]) == (0, "exact")

@@ -1,6 +1,5 @@
 """A worker on another node observes what it would have observed beside its parent."""
 
-
 import pytest
 
 from tests.io.enginekit import meet

@@ -10,7 +10,7 @@ from tests.io.userkit import as_nobody
 from tests.workers.kit import MARKS
 
 pytestmark = [*MARKS, pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")]
-MORE = "job_move_on or executor-forkserver or same_results or moves_on_with_it or arrays or xdist or follows"
+MORE = "job_move_on or executor-forkserver or same_results or moves_on_with_it or arrays or xdist or follows or no_byte"
 
 
 @pytest.mark.timeout(900)

@@ -11,7 +11,7 @@ from omcore.shim import processes
 from omcore.shim.carried.agent import Door
 from omcore.shim.carried.memory import nameless
 from omcore.shim.carried.memory.calls import Inside
-from omcore.shim.forwarding import holdings, images, nodes, semaphores
+from omcore.shim.forwarding import holdings, images, nodes, semaphores, sockets
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,10 +35,11 @@ class Shared:
         self._files: list[list[Any]] = []
         self._given: list[int] = []  # to the original, until it is replaced
 
-    def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes) -> None:
+    def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
         """Correct the finished images of the held tree, and add what its server and its wrappers begin with.
 
         `carried`: CRIU's names of the standard streams that the deputy writes itself.  `code`: of the wrappers.
+        `relayed`: the inodes of its sockets to its job.
         """
         for _, text in holdings.obstacles(pids, away=False):
             raise ValueError(f"it {text}")
@@ -56,7 +57,11 @@ class Shared:
 
         far = {str(pid): rows for pid in pids if (rows := self._semaphores(pid))}
         directories = images.redirect(directory, pids, of_descriptor, self._of_mapping)
-        images.add_state(directory, {"files": self._files, "directories": directories, "semaphores": far, "code": code})
+        for inode, place in sockets.find(pids, relayed).items():
+            self._keep(("socket", inode), processes.borrow(*place))
+        ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
+        state = {"files": self._files, "directories": directories, "semaphores": far, "code": code}
+        images.add_state(directory, state | {"sockets": sockets.disconnect(directory, pids, ends)})
 
     def _keep(self, key: Hashable, fd: int) -> None:
         if fd < 0 or len(self._kept) >= holdings.MOST_KEPT:

@@ -12,7 +12,7 @@ from omcore.protocol import frames
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.carried import stops
-from omcore.shim.forwarding import fuse, holdings, images, semaphores, server
+from omcore.shim.forwarding import fuse, holdings, images, semaphores, server, sockets
 from omcore.shim.forwarding.nodes import top_name
 from omcore.shim.forwarding.places import Borrowed
 from omcore.shim.scratch.files import PLACES, SERVED
@@ -30,6 +30,7 @@ class Forwarder:
     def __init__(self) -> None:
         self.pid = 0
         self.places = Borrowed()
+        self.relays = False  # the server has got sockets
         self._orders = -1
         self._mounted: list[str] = []
         self._open: dict[str, Any] = {}
@@ -46,6 +47,7 @@ class Forwarder:
                 processes.keep_only(device, theirs)
                 syscalls.set_name(holdings.SERVER.encode())
                 server.Server(device, theirs, saved, root).serve()
+                os._exit(0)
             except BaseException:
                 sys.excepthook(*sys.exc_info())
             finally:
@@ -56,6 +58,18 @@ class Forwarder:
         for place in filter(os.path.isdir, PLACES):
             syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
             self._mounted.append(place)
+
+    def connect(self, saved: dict[str, Any]) -> None:
+        """Connect the restored, stopped worker's sockets with its server."""
+        for pid, fd, *_ in saved.get("sockets", []):
+            with open(sockets.connect(pid, fd), "rb", buffering=0) as other_end:
+                os.write(self._orders, server.SOCKET)
+                syscalls.send_fds(self._orders, [other_end.fileno()])
+            self.relays = True
+
+    def finish(self) -> None:
+        """The worker's first process has ended.  Have the server deliver what is in its sockets, and end too."""
+        self.ask(server.FINISH)
 
     def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
         """Give the restored, stopped worker its wrappers, if it has just left its job."""
@@ -125,14 +139,21 @@ class Forwarder:
         """Make sure that the settled worker has only what another server can stand for."""
         for _, text in holdings.obstacles(pids, away=True):
             raise ValueError(f"it {text}")
+        if why := self._open.get("unmovable"):
+            raise ValueError(why)
         if self.places.lender:
             self.places.give_back(pids)
+
+    def criu_words(self, pids: list[int]) -> list[str]:
+        """What the dump of the settled worker needs on CRIU's command line."""
+        return sockets.criu_words(pids, [row[0] for row in self._open.get("sockets", [])])
 
     def save(self, directory: int, pids: list[int]) -> None:
         """Correct the finished images of the dumped worker, and add what the next server begins with."""
         inodes = dict(self._open["inodes"])
         directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
-        images.add_state(directory, {"files": self._open["files"], "directories": directories})
+        ends = sockets.disconnect(directory, pids, self._open["sockets"])
+        images.add_state(directory, {"files": self._open["files"], "directories": directories, "sockets": ends})
 
 
 def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:

@@ -19,7 +19,7 @@ _NUMBERS = {
     **{"fsync": 74, "truncate": 76, "ftruncate": 77, "statfs": 137, "setxattr": 188, "getxattr": 191},
     **{"listxattr": 194, "removexattr": 197, "getdents": 217, "openat": 257, "mkdirat": 258, "mknodat": 259},
     **{"fchownat": 260, "fstatat": 262, "unlinkat": 263, "linkat": 265, "symlinkat": 266, "readlinkat": 267},
-    **{"fchmodat": 268, "faccessat": 269, "utimensat": 280, "fallocate": 285, "renameat": 316},
+    **{"fchmodat": 268, "faccessat": 269, "utimensat": 280, "fallocate": 285, "renameat": 316, "shutdown": 48},
     **{"sem_trywait": 1000, "sem_post": 1001, "sem_getvalue": 1002, "sem_wait": 1003},
 }
 _ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")

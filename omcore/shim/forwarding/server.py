@@ -24,6 +24,7 @@ from omcore.shim.forwarding.names import Names, attributes_reply
 from omcore.shim.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.shim.forwarding.pipes import Pipes
 from omcore.shim.forwarding.recall import Held, Recall
+from omcore.shim.forwarding.relays import Relays
 from omcore.shim.scratch.files import SEMAPHORES
 
 TYPE_CHECKING = False
@@ -32,8 +33,11 @@ if TYPE_CHECKING:
 
     from omcore.shim.forwarding.nodes import Steps
 
-GO, BESIDE, STILL, CONNECT, NEED, WAIVE, WAIVE_ALL = (bytes([letter]) for letter in b"gbscnwa")
-"""The shim's orders.  A descriptor follows `CONNECT`, and the others are answered.  `BESIDE`: `GO` with a loan."""
+GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH = (bytes([letter]) for letter in b"gbsconwaf")
+"""The shim's orders.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
+
+`BESIDE` is `GO` for a worker that has mounted its job's places.
+"""
 WHICH_HANDLE = 0x6F6D
 """An ioctl() that returns the deputy's descriptor for an open file."""
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
@@ -61,7 +65,7 @@ class Server:
     def __init__(self, device: int, orders: int, saved: dict[str, Any], root: int) -> None:
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = Line(), Tree(), restarts.Restarts()
-        self._recall = Recall()
+        self._recall, self._relays, self._finishing = Recall(), Relays(self._line, saved.get("sockets", [])), False
         self._files = Files(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
         self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
@@ -79,18 +83,22 @@ class Server:
             self._tree.expect(path)
 
     def serve(self) -> None:
-        """Serve until the shim hangs up."""
-        line, children = self._line, syscalls.watch_children()
-        poll, watched = select.poll(), (-1, 0)
+        """Serve until the shim hangs up, or until the job has the last bytes of a worker that has ended."""
+        line, relays, children = self._line, self._relays, syscalls.watch_children()
+        poll, watched = select.poll(), dict[int, int]()
         for fd in (self._device.fd, self._orders, children):
             poll.register(fd, select.POLLIN)
-        while True:
-            if watched != (wanted := (line.fd, _READY if line.outgoing else select.POLLIN)):
-                if watched[0] >= 0:
-                    poll.unregister(watched[0])
-                if (watched := wanted)[0] >= 0:
-                    poll.register(*wanted)
-            for fd, _ in poll.poll(_AGAIN_MS if self._cancel_at or self._recall.held else None):
+        while not (self._finishing and relays.delivered()):
+            wanted = {line.fd: _READY if line.outgoing else select.POLLIN} if line.fd >= 0 else {}
+            if relays.running:
+                wanted |= relays.events()
+            if wanted != watched:
+                for fd in watched:
+                    poll.unregister(fd)
+                for fd, events in (watched := wanted).items():
+                    poll.register(fd, events)
+            ready = poll.poll(_AGAIN_MS if self._cancel_at or self._recall.held else None)
+            for fd, _ in ready:
                 if fd == self._device.fd:
                     if request := self._device.take():
                         self._take(request)
@@ -100,14 +108,20 @@ class Server:
                     line.receive()
                 elif fd == self._orders and not self._obey():
                     return
-            if self._cancel_at and time.monotonic() >= self._cancel_at:
-                self._cancel()
-            for request in self._recall.due() if self._recall.held else ():
-                self._restarts.begin(request.thread, restarts.ALWAYS)
-                self._device.reply(request.unique, error=errno.EINTR)
-            if self._settle_by:
-                self._settle()
+            if relays.running and relays.advance(dict(ready)):
+                self._cancel_at = self._cancel_at or time.monotonic()
+            if self._cancel_at or self._recall.held:
+                self._tick()
             line.flush()
+
+    def _tick(self) -> None:
+        if self._cancel_at and time.monotonic() >= self._cancel_at:
+            self._cancel()
+        for request in self._recall.due():
+            self._restarts.begin(request.thread, restarts.ALWAYS)
+            self._device.reply(request.unique, error=errno.EINTR)
+        if self._settle_by:
+            self._settle()
 
     def _hear_threads(self, children: int) -> None:
         syscalls.heard(children)
@@ -127,7 +141,14 @@ class Server:
                     os.close(fd)
                 else:
                     self._line.connect(fd)
+        elif order == SOCKET:
+            self._relays.add(*syscalls.receive_fds(self._orders, 1))
+        elif order == FINISH:
+            self._finishing = True
+            _kill_the_rest()
+            self._say({})
         elif order == STILL:
+            self._relays.running = False
             self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
             self._cancel()
         elif order in (GO, BESIDE):
@@ -147,6 +168,7 @@ class Server:
     def _go(self) -> None:
         self._line.paused, self._pipes.watching = False, True
         self._line.start()
+        self._relays.resume()
         for handle in list(self._tree.handles.values()):
             self._pipes.wake(handle)
             if not handle.opened:
@@ -157,12 +179,13 @@ class Server:
         line, said = self._line, dict[str, object]()
         if self._files.lockers:
             said["refused"] = "it has locked a file in its job's /tmp"
-        elif line.idle and not self._restarts.coming and not self._recall.held:
+        elif line.idle and not self._restarts.coming and not self._recall.held and self._relays.empty():
             line.paused = True
             line.hang_up()
             for path in holdings.working_directories(processes.pids()).values():
                 self._tree.expect(path)
             handles = self._tree.handles.values()
+            said |= self._relays.saved()
             said["files"] = [[one.fd, one.flags, one.node.about] for one in handles]
             said["inodes"] = [[one.node.inode, one.fd] for one in handles]
         elif time.monotonic() > self._settle_by:
@@ -268,7 +291,7 @@ class Server:
         interrupted = [work for work in self._works.values() if work.interrupted]
         self._closing = {handle for handle in self._closing if handle.watched}
         handles = [*self._closing, *(() if self._pipes.watching else self._tree.handles.values())]
-        calls = [call for handle in handles for call in handle.watched.values()]
+        calls = [call for handle in handles for call in handle.watched.values()] + self._relays.unwanted()
         for work in interrupted:
             if not work.replied and int(procfs.status_or_empty(work.request.thread).get("SigPnd", "100"), 16) & _KILLED:
                 work.replied = True  # it must be able to die while the line is down
@@ -296,3 +319,11 @@ class Server:
         self._closing.add(handle)
         self._line.ask(Call("close", handle.fd), lambda *_: None)
         self._cancel()
+
+
+def _kill_the_rest() -> None:
+    """All in the pod but its PID 1 and us: a child may still have the worker's sockets."""
+    try:
+        os.kill(-1, 9)
+    except ProcessLookupError:
+        return

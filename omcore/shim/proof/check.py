@@ -76,6 +76,10 @@ class Comparison:
         """Whether the source has summed all memory."""
         return self._original is not None and self._original.contents.get("everything") is True
 
+    def note_relayed(self, places: Iterable[tuple[int, int]]) -> None:
+        """Name the PIDs and descriptors of the sockets that lead to a worker's server."""
+        self._around.relayed = {descriptors.identity(os.stat(f"/proc/{pid}/fd/{fd}")) for pid, fd in places}
+
     def read_mappings(self, found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
         """Read the mappings while most pages are still missing, which is far quicker; they are tried first."""
         mapped = fingerprint.mappings_of(found)

@@ -61,6 +61,7 @@ class Surroundings:
         self.streams = streams  # the identities of the pod's pipes and terminal
         self.outsider = outsider  # the root's PID if the original had no pod of its own
         self.rehearsal = rehearsal  # see `rehearsal.py`
+        self.relayed: Collection[str] = ()  # the identities of a worker's sockets to its server
 
 
 class Expected:
@@ -82,6 +83,10 @@ def _forwarded(one: Difference, _: Surroundings) -> bool:
     if one.kind == MAPPING:
         return one.new["file"] == SEMAPHORES or one.fact in ("file", "identity", "flag sh", "flag mw")
     return one.fact in ("file", "type", "identity")
+
+
+def _relayed(one: Difference, around: Surroundings) -> bool:
+    return one.fact == "unread bytes" and one.new.get("identity") in around.relayed
 
 
 def _same_file(one: Difference, _: Surroundings) -> bool:
@@ -223,6 +228,11 @@ TABLE = (
         "The pipes, semaphores and files in `/tmp` that a [worker](spread.md#workers) has",
         "They stay in its job, and files of its pod stand for them.",
         _forwarded,
+    ),
+    Expected(
+        "The unread bytes in a socket between a worker and its job",
+        "They stay in the job, and are relayed when the worker has resumed.",
+        _relayed,
     ),
     Expected(
         "The path of a file, where a symbolic link on the way differs between the nodes",
