@@ -121,7 +121,7 @@ def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
     if standing.named_pipe and not standing.fifos:
         text = f"{who} has the named pipe {clean(standing.named_pipe, 120)} open, by which its job could not reach it"
         yield _no("fifo", text, "Move all of the job.")
-    if standing.worker:
+    if standing.worker and not standing.for_files:
         return
     for inode in standing.both:
         yield _no("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)

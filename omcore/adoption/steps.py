@@ -15,7 +15,7 @@ import msgspec
 from omcore.adoption import image, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
-from omcore.checkpoint import relayed_sockets, workers
+from omcore.checkpoint import live_tmp, relayed_sockets, workers
 from omcore.checkpoint.criu import Criu, explain, last_errors
 from omcore.checkpoint.descriptors import READS_KEYS
 from omcore.checkpoint.findings import examine
@@ -27,7 +27,7 @@ from omcore.linux import freezer
 from omcore.shim.carried import interrupted_calls
 from omcore.shim.exec import CRIU_ENVIRONMENT
 from omcore.shim.images import log_of
-from omcore.types import Check
+from omcore.types import Check, replace
 from omcore.users.run_as import DUMP_S
 
 
@@ -60,8 +60,21 @@ def stand(question: Look) -> Stood:
     if question.workers and standing.sockets:
         standing.relayed = relayed_sockets.find(standing.pids, neighbours(question.pid, True))
     standing.worker = question.workers and needs_forwarding(standing, workers.shares_semaphores(standing.pids))
+    if standing.worker or not question.part or not (why := live_tmp.reason(standing)):
+        return _stood(standing, question)
+    if not (obstacle := question.no_live_tmp):
+        live = _stood(replace(standing, worker=True, for_files=True, outside=dict(standing.outside)), question)
+        if not (obstacle := next((one.text for one in live.checks if one.code in workers.OBSTACLES), "")):
+            return live
+    plain = _stood(standing, question)
+    assert plain.seen is not None
+    return replace(plain, seen=replace(plain.seen, checks=(*plain.seen.checks, live_tmp.copied(why, obstacle))))
+
+
+def _stood(standing: Standing, question: Look) -> Stood:
     findings = examine(question.pid, worker=standing.worker, relayed=standing.relayed)
-    if standing.worker:  # its pipes and sockets are no streams of the deputy then
+    forwards_streams = standing.worker and not standing.for_files
+    if forwards_streams:
         links = {f"socket:[{inode}]" for inode in standing.relayed}
         first, second, third = (
             End("null") if end.kind == "pipe" or end.path in links else end for end in standing.ends
@@ -70,7 +83,7 @@ def stand(question: Look) -> Stood:
         standing.unrest = workers.unrest(question.pid) if question.unasked else 0.0
     outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
-    if question.part and not standing.worker and has_ended(question.pid):  # its copy has one that has ended, too
+    if question.part and not forwards_streams and has_ended(question.pid):  # its copy has one that has ended, too
         standing.outside.pop(standing.ends[0].inode, None)
         standing.ends = (End("null"), *standing.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:

@@ -23,6 +23,7 @@ LEAVES_BELOW, RETURNS_ABOVE = 0.1, 0.25
 CALLS_FOR_EACH_TRANSFER = 3  # a pool's worker takes and gives a lock for each read and write
 MOST_UNREST = 0.15
 TALKS = "its tasks are too short: it would wait for its job more than a tenth of the time"
+NO_POOL = "it shares pipes, sockets or semaphores with its job, and is no worker of a pool"
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 
@@ -32,8 +33,8 @@ def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
         return against.text
     if standing.stays:
         return "OMVIEW_STAY=1 is in its environment"
-    if standing.worker:  # its traffic is for `why_worker_stays`
-        return "" if standing.like_parent else "it shares pipes or semaphores with its job, and is no worker of a pool"
+    if standing.worker and not standing.for_files:  # its traffic is for `why_worker_stays`
+        return "" if standing.like_parent else NO_POOL
     if standing.traffic_bytes > MOST_BYTES_A_SECOND * max(1.0, cpu_s):
         return "it reads and writes more than it computes"
     return ""

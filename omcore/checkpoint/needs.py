@@ -220,7 +220,7 @@ def check_needs(
 
 def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Check]:
     if not fuse.may_mount():
-        text = f"{needs.name} shares pipes or semaphores with its job, which takes /dev/fuse here"
+        text = f"{needs.name} has its calls forwarded to its job, which takes /dev/fuse here"
         yield Check(False, True, "fuse_missing", text, NO_FUSE)
     history, kind = history_of(needs.processor.history), kind_of(machine.processor) if machine else None
     if history and kind and (history.lacking(kind) or history.hidden(kind)):

@@ -45,7 +45,7 @@ def find(pids: Iterable[int]) -> str:
     searched = set()
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
-            program = os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))
+            program = _program(pid)
             shell = bool(_SHELL.fullmatch(program))
             if (shell or _INTERPRETER.fullmatch(program)) and (mounts := NetworkMounts(procfs.mounts(pid))):
                 cwd = os.readlink(f"/proc/{pid}/cwd")
@@ -59,6 +59,23 @@ def find(pids: Iterable[int]) -> str:
                 if os.path.exists(f"/proc/{pid}/root"):  # otherwise it ended, and its scripts were not seen
                     searched.add(same)
     return ""
+
+
+def shell_scripts(pids: Iterable[int]) -> Iterator[str]:
+    """The command lines of the shells among these processes, and the scripts that those name as arguments."""
+    for pid in pids:
+        with contextlib.suppress(OSError):  # it has ended
+            if _SHELL.fullmatch(_program(pid)):
+                yield (line := os.fsdecode(procfs.read(pid, "cmdline")))
+                places = os.readlink(f"/proc/{pid}/cwd"), *_started_in(pid)
+                for path in _paths(places, line.split("\0")[1:_FIRST_WORDS]):
+                    if os.path.isfile(script := f"/proc/{pid}/root{path}"):
+                        yield os.fsdecode((read_bytes(script, _SCRIPT_BYTES) or b"").partition(b"\0")[0])
+                        break
+
+
+def _program(pid: int) -> str:
+    return os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))
 
 
 def logs_in(text: str, shell: bool, cwd: str, mounts: NetworkMounts) -> Iterator[str]:

@@ -33,6 +33,7 @@ class Look(msgspec.Struct, frozen=True):
     mixed: bool = False  # the cluster has several kinds of processors
     workers: bool = False  # the job's home and its pod know them
     unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
+    no_live_tmp: str = ""  # why no process can leave this job as a worker
 
 
 class Seen(msgspec.Struct, frozen=True):

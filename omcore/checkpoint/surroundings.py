@@ -100,6 +100,7 @@ class Standing(msgspec.Struct):
     named_pipe: str = ""  # one that the tree has open, and that others could still open
     has_children: bool = False  # or has had some
     worker: bool = False  # its calls on pipes, semaphores and files in /tmp are to be forwarded
+    for_files: bool = False  # it is a worker only to see /tmp live, and its deputy carries its standard streams
     relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
     io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
     like_parent: bool = False  # it runs the same program

@@ -24,6 +24,7 @@ from omcore.shim.processes import borrow_sockets
 from omcore.text import clean
 from omcore.types import Check
 
+OBSTACLES = ("worker_holds", "shared_memory", "job_listens")
 _WHOLE = "Move all of the job."
 _LOOKS, _BETWEEN_S = 50, 0.001
 

@@ -23,7 +23,7 @@ def left_behind(
     if (needs.worker or needs.has_workers) and not answer.workers:
         yield Check(False, True, "parts", f"{name} has an older omview, which cannot forward a worker's calls", update)
     if needs.worker and files == "home":
-        text = f"{needs.name} shares pipes or semaphores with its job, and cannot have its home's files as well"
+        text = f"{needs.name} has its calls forwarded to its job, and cannot have its home's files as well"
         yield Check(False, True, "home_files", text, "Move it with --files check, or --files ship.")
     if examined.apart is not None and answer.apart is None and needs.run_files:
         text = f"its files in /run stay behind: {name} has an older omview"

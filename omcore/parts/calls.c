@@ -211,11 +211,11 @@ static void keep(const char *list) {
     call(CLOSE_RANGE, FIRST_KEPT + MOST_KEPT, 0xffffffff, 0, 0, 0);
 }
 
-static void begin_calls(void) {
+static void begin_calls(int carries) {  /* `carries`: the pipes at 0, 1 and 2 are streams of the deputy */
     L handler[4] = {(L)nothing, 0x04000000, (L)after_signal, 0}, null = call(OPEN, -100, (L) "/dev/null", 2, 0, 0);
     for (int fd = 0; fd < 3; fd++) {  /* a pipe or socket that we kept there too would never end */
         L about[18], kind = call(FSTAT, fd, (L)about, 0, 0, 0) < 0 ? 0 : about[3] & 0170000;
-        if (!kind || kind == 0010000 || kind == 0140000) call(DUP3, null, fd, 0, 0, 0);
+        if (!kind || (kind == 0010000 && !carries) || kind == 0140000) call(DUP3, null, fd, 0, 0, 0);
     }
     if (null > 2) call(CLOSE, null, 0, 0, 0, 0);
     call(UMASK, 0, 0, 0, 0, 0);  /* the part's kernel has applied its own */

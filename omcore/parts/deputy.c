@@ -399,7 +399,7 @@ static void hear(void) {
 #include "calls.c"
 #else
 static void keep(const char *list) { (void)list; }
-static void begin_calls(void) {}
+static void begin_calls(int carries) { (void)carries; }
 #endif
 
 /* ---- its life */
@@ -430,7 +430,9 @@ __attribute__((noreturn, used)) void begin(L *stack) {
     if (stack[0] < 5) end(255);
     job = words[1];
     for (const char *c = words[4]; *c; c++) if (*c == '+') call_witness(words);
-    if (stack[0] > 5) begin_calls();
+    int carries = 0;
+    for (const char *c = words[3]; *c; c++) carries |= call(LSEEK, *c - '0', 0, 1, 0, 0) < 0;
+    if (stack[0] > 5) begin_calls(carries);
     signals = call(SIGNALFD, -1, (L)&all, 8, 02004000, 0);
     for (const char *c = words[3]; *c; c++) {
         if (*c == '0') input = own(0, 0);

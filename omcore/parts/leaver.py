@@ -135,7 +135,7 @@ class Leaver:
 
 
 def _ties(standing: Standing) -> tuple[object, ...]:
-    return standing.start, standing.ends, standing.worker, standing.relayed, shares_input(standing)
+    return standing.start, standing.ends, standing.worker, standing.for_files, standing.relayed, shares_input(standing)
 
 
 def recovered(records: RecordStore, record: Record) -> Record:

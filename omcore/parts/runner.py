@@ -92,7 +92,7 @@ class PartRunner:
             text = "it belongs to a worker that has left its own job"
             checks.append(Check(False, True, "worker_holds", text, "Move all of that worker."))
         if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
-            text = f"it shares pipes or semaphores with its job, which takes /dev/fuse on {self._context.info.name}"
+            text = f"its calls must be forwarded to its job, which takes /dev/fuse on {self._context.info.name}"
             checks.append(Check(False, True, "fuse_missing", text, NO_FUSE))
         if stood.standing.worker and history and history.hidden(history.last):
             checks.append(Check(False, True, "traced_job", *TRACED_WORKER))
@@ -102,7 +102,15 @@ class PartRunner:
         pod = self._jobs.running_pod(job)
         workers = workers and pod is not None and pod.knows_workers and os.uname().machine == MACHINE
         history = pod.history if pod else ""
-        return replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
+        question = replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
+        return replace(question, no_live_tmp=self._why_no_worker(workers, history))
+
+    def _why_no_worker(self, known: bool, history: str) -> str:
+        if not known:
+            return "a live one takes x86-64, and a job that this version of omview has started"
+        if not fuse.may_mount():
+            return f"a live one takes /dev/fuse on {self._context.info.name}"
+        return "its job is traced" if (met := history_of(history)) and met.hidden(met.last) else ""
 
     def _pod(self, job: JobId, asker: NodeId) -> Pod:
         """Return the pod in which a job of that home runs; raises Refused."""

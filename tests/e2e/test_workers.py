@@ -6,6 +6,7 @@ import pytest
 
 from tests.e2e.kit import finish
 from tests.io.enginekit import until
+from tests.tiers import long_except
 from tests.workers.kit import MARKS, PROGRAMS
 
 pytestmark = [*MARKS, pytest.mark.lab]
@@ -86,3 +87,27 @@ async def test_a_job_moves_with_its_connection_to_a_worker(cluster):
         await until(lambda enough=enough: log.read_text().count("away") > enough)
     (place / "stop").touch()
     assert (finish(job)[0], log.read_text().split()[-1]) == (0, "exact")
+
+
+CHILD = "echo $BASHPID >child; until [ $(uname -n) = node2 ]; do sleep 0.05; done; touch away"
+PARENT = "until [ -e away ]; do sleep 0.05; done"
+IN_TMP = {
+    "lock": f"""({CHILD}; until [ -e held ]; do sleep 0.05; done; flock -n $d/lock true || echo good) &
+        {PARENT}; exec 9>$d/lock; flock 9; touch held; wait""",
+    "named pipe": f"mkfifo $d/pipe; ({CHILD}; echo good >$d/pipe) & {PARENT}; timeout 30 cat $d/pipe",
+    "open file": f"""exec 3>$d/log; (exec 3<$d/log; {CHILD}; until grep . <&3; do :; done) &
+        {PARENT}; echo good >&3; wait""",
+    "asked": f"""OMVIEW_TMP=live bash -c '{CHILD}; until [ -e renamed ]; do sleep 0.05; done; echo good' >$d/new &
+        {PARENT}; mv $d/new $d/out; touch renamed; wait; cat $d/out""",
+    "streams": f"""({PARENT}; echo good) | OMVIEW_TMP=live bash -c '{CHILD}; [ -p /dev/stdin ] && tail -n1' | cat""",
+}
+
+
+@pytest.mark.parametrize("sign", long_except(IN_TMP, "lock"))
+async def test_the_child_of_a_script_sees_tmp_live(cluster, sign):
+    (place := cluster.shared / sign.replace(" ", "-")).mkdir()
+    (place / "script").write_text(f"cd {place}; d=$(mktemp -d -p /tmp)\n{IN_TMP[sign]}\n")
+    job = cluster.start("node1", "--name", place.name, "--", "bash", str(place / "script"))
+    await until(lambda: (place / "child").exists() and (place / "child").read_text())
+    cluster.omview("node1", "migrate", f"{place.name}/{(place / 'child').read_text().strip()}", "node2")
+    assert finish(job)[:2] == (0, b"good\n")

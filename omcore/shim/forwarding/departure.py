@@ -45,7 +45,7 @@ class Shared:
             raise ValueError(f"it {text}")
         if any(map(semaphores.is_in_call, pids)):
             raise InCall(IDLE)
-        private = _private_pipes(pids)
+        private = _private_pipes(pids) | {f"pipe:[{name}]" for name in carried}
 
         def of_descriptor(pid: int, fd: int, link: str, file: int) -> int | None:
             pipe = link.startswith("pipe:[") and link not in private

@@ -1,0 +1,41 @@
+"""Decides whether a part that shares no pipes, sockets or semaphores should see its job's /tmp live all the same.
+
+Not every part does, because a worker can do less: it has no parts of its own, and some calls bring it back.  Blocking.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+
+from omcore.checkpoint import script_logs
+from omcore.checkpoint.surroundings import Standing
+from omcore.linux import procfs
+from omcore.shim.forwarding.holdings import is_forwarded
+from omcore.types import Check
+
+SWITCH = "OMVIEW_TMP"
+_MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMPDIR|/tmp/|/dev/shm/")
+_ASKED = f"{SWITCH}=live is in its environment"
+
+
+def reason(standing: Standing) -> str:
+    """Why a copy of /tmp would not do; "" if there is no sign of that."""
+    with contextlib.suppress(OSError):  # it has ended
+        environment = procfs.environment(standing.pid)
+        if (choice := environment.get(SWITCH)) in ("live", "copy"):
+            return _ASKED if choice == "live" else ""
+        if any(is_forwarded(one.path) for one in standing.scratch_shared):
+            return "it has a file there open together with its job"
+        if standing.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):
+            return "make's jobserver is there"
+        for text in script_logs.shell_scripts(standing.pids):
+            if (found := _MEETS.search(text)) and _IN_TMP.search(text):
+                return f"its script uses {found[1]}"
+    return ""
+
+
+def copied(why: str, obstacle: str) -> Check:
+    """The check for a process that has such a reason, and can only get a copy."""
+    text = f"it would get a copy of its job's /tmp, although {why}: {obstacle}"
+    return Check(False, why == _ASKED, "tmp_copied", text, "Move all of the job.", loss=why != _ASKED)
