@@ -77,7 +77,7 @@ def twelve(cpu: float, seconds: float) -> list[Number]:
         ours, count = timed(made.words("node1", *script(CHILDREN))), moves(made)
     why = f"{ours:.1f} s; ideal {ideal:.1f} s, GNU parallel over ssh {gnu:.1f} s"
     return [
-        Number(f"{CHILDREN} children of one script", ours / ideal, 1.15, "x ideal", why),
+        Number(f"{CHILDREN} children of one script", ours / ideal, 1.10, "x ideal", why),
         Number("  moves for that", count, CHILDREN, "moves", "nine are needed"),
     ]
 

@@ -16,7 +16,7 @@ from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20
 """Through its deputy, for each second of CPU time.  Carrying more takes the engines what the move would gain."""
-CALL_S = 0.0004
+CALL_S = 0.0005
 """What a worker waits for one forwarded call, with the network's round trip."""
 LEAVES_BELOW, RETURNS_ABOVE = 0.1, 0.25
 """Time in forwarded calls, for each second of a worker's CPU time."""

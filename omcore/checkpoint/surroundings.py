@@ -14,19 +14,21 @@ import select
 import stat as st
 import termios
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
 
 import msgspec
 
 from omcore.checkpoint import process_state, script_logs, shared_files
 from omcore.checkpoint.file_positions import Position, Turns, is_carried, is_shared, position
 from omcore.linux import procfs
-from omcore.linux.proc import Stat, read_bytes, stat, tree, visible_pids
+from omcore.linux.proc import Stat, children, read_bytes, stat, tree, visible_pids
 from omcore.shim.carried.memory import first_code
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
 _TTY_ALIAS = os.makedev(5, 0)  # /dev/tty
 _ELF_32 = 1
+_SENDERS = ("omview-part", "omview-pod")  # a fork of the pod's PID 1 has its name for a moment
 _CHILD_FAULTS = 11  # the field of /proc/PID/stat that every child adds to when it is waited for
 _LIMITS = (("RLIMIT_AS", resource.RLIMIT_AS), ("RLIMIT_DATA", resource.RLIMIT_DATA))
 
@@ -290,7 +292,8 @@ def _pipes(found: Standing, part: bool) -> None:
     stdio = {end.inode for end in found.ends if end.kind == "pipe"}
     found.both = tuple(inode for inode in stdio if len(own.get(inode, ())) > 1)
     common = [file for file in files if not file.reads or (file.fd == 0 and not file.at_end)]
-    others = neighbours(found.pid, part)
+    # A child that the tree has got since it was listed is no outsider.
+    others = _in_pod(found.pid, skip=(found.pid,)) if part else neighbours(found.pid, False)
     if own or fifos or common:
         found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids, others)
         _outputs(found, files, turns, part)
@@ -328,13 +331,14 @@ def neighbours(pid: int, part: bool) -> list[int]:
     return _in_pod(pid) if part else [one for one in visible_pids() if one != os.getpid()]
 
 
-def _in_pod(pid: int) -> list[int]:
-    """Return all processes of the pod that this one is in, but for those that send parts off."""
+def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:
+    """Return all processes of the pod that this one is in, without the trees of `skip` and of senders of parts."""
     while (
         (now := stat(pid)) is not None and now.ppid and procfs.status_or_empty(pid).get("NSpid", "1").split()[-1] != "1"
     ):
         pid = now.ppid
-    return [one for one in tree(pid) if _name(one) != "omview-part"]
+    firsts = [one for one in children(pid) if one not in skip and _name(one) not in _SENDERS]
+    return [pid, *(one for first in firsts for one in tree(first, skip))]
 
 
 def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], part: bool) -> None:
@@ -355,7 +359,7 @@ def _holders(
     inodes: Iterable[int], fifos: list[str], files: list[Position], own: tuple[int, ...], others: Iterable[int]
 ) -> tuple[dict[int, list[Holder]], tuple[tuple[str, str], ...], tuple[Turns, ...]]:
     """Who else holds these pipes, these named ones, and these open files."""
-    wanted, mine = set(inodes), {*own, os.getpid()}
+    wanted, mine, name = set(inodes), {*own, os.getpid()}, cache(_name)
     found: dict[int, list[Holder]] = {}
     named: dict[str, str] = {}
     turns: dict[tuple[str, bool], Turns] = {}
@@ -364,8 +368,10 @@ def _holders(
             continue
         try:
             for fd, path in _descriptors(pid):
-                if path.startswith("pipe:[") and (inode := int(path[6:-1])) in wanted and not _named_only(pid, fd):
-                    found.setdefault(inode, []).append(Holder(pid, _name(pid), _reads(pid, fd)))
+                if path.startswith("pipe:[") and (inode := int(path[6:-1])) in wanted:
+                    # With O_PATH, by which a pod's shim finds a pipe again, neither end is open.
+                    if not (flags := _flags(pid, fd)) & os.O_PATH:
+                        found.setdefault(inode, []).append(Holder(pid, name(pid), not flags & os.O_ACCMODE))
                 elif path in fifos:
                     named[path] = f"{_name(pid)} {pid}"
                 for file in files:
@@ -415,11 +421,6 @@ def _link(path: str) -> str:
 
 def _reads(pid: int, fd: str) -> bool:
     return _flags(pid, fd) & os.O_ACCMODE == os.O_RDONLY
-
-
-def _named_only(pid: int, fd: str) -> bool:
-    """Whether a descriptor keeps neither end open, as the one by which a pod's shim finds a pipe again."""
-    return bool(_flags(pid, fd) & os.O_PATH)
 
 
 def _flags(pid: int, fd: str) -> int:

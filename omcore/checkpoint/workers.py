@@ -109,7 +109,7 @@ def _is_in_pod_of(member: int, pid: int) -> bool:
 def _shared_memory(job: list[int]) -> Iterator[Check]:
     for pid in job:
         for one in _maps(pid):
-            if holdings.is_in_view(one.path) and one.permissions == "rw-s" and not holdings.is_semaphore(one):
+            if holdings.is_in_view(one.path) and not holdings.is_semaphore(one):
                 path = one.path.removesuffix(procfs.DELETED)
                 text = f"{_who(pid)} shares memory with its workers, or may: {path}"
                 yield _no("shared_memory", text, "Those that share memory stay together: move all of the job.")
@@ -135,7 +135,7 @@ def _is_fork_server(pid: int) -> bool:
 
 def _maps(pid: int) -> list[procfs.Mapping]:
     try:
-        return procfs.maps(pid)
+        return procfs.shared_for_writing(pid)
     except OSError:
         return []
 

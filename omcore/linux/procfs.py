@@ -257,6 +257,12 @@ def maps(of: int | str) -> list[Mapping]:
     return parse_maps(read(of, "maps"))
 
 
+def shared_for_writing(of: int | str) -> list[Mapping]:
+    """Read only the shared, writable mappings; parsing the others would take most of the time."""
+    found = (Mapping(line) for line in read(of, "maps").split(b"\n") if b" rw-s " in line)
+    return [one for one in found if one.permissions == "rw-s"]
+
+
 def smaps(of: int | str) -> list[Mapping]:
     """Read them with their flags, keys and sizes; for that the kernel walks over all of its page tables."""
     return parse_smaps(read(of, "smaps"))

@@ -24,7 +24,7 @@ from omcore.adoption.steps import Stood, stand
 from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.steps import Look, Seen
 from omcore.checkpoint.surroundings import Standing
-from omcore.errors import CheckpointFailed, NotMovable, PodError
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, PodError
 from omcore.handoff.records import FIRST, CopyState, Record
 from omcore.handoff.source_restart import part_record
 from omcore.jobs.registry import Jobs
@@ -102,7 +102,7 @@ class Leaver:
             raise CheckpointFailed(check.text, check.hint)
         before, now = self._stood.standing, stood.standing
         if _ties(now) != _ties(before):
-            raise CheckpointFailed("it has just changed what it is connected to", "Try again.")
+            raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT)
 
     async def replace(self) -> None:
         """Put its deputy in its place; raises OmError while it is there as it was."""

@@ -7,6 +7,7 @@ import contextlib
 import os
 from weakref import WeakValueDictionary
 
+from omcore.adoption.part_rules import STOPPED
 from omcore.adoption.steps import Stood, stand
 from omcore.checkpoint.needs import NO_FUSE
 from omcore.checkpoint.obstacles import first_obstacle
@@ -78,6 +79,9 @@ class PartRunner:
         account = self._jobs.records.owner(job)
         question = replace(await self._question(job, pid, workers), unasked=unasked)
         stood = await self._jobs.permissions.as_user(account).do(stand, question)
+        if any(check.code == STOPPED for check in stood.checks):
+            async with self._turn(job):  # the first worker that leaves holds all of its pool for a moment
+                stood = await self._jobs.permissions.as_user(account).do(stand, question)
         if stood.seen is None:
             raise UsageError(f"Process {pid} has ended.")
         checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]

@@ -233,7 +233,7 @@ class Balancing:
             found.append(
                 Candidate(
                     id=job,
-                    load=max(1.0, load) if known.hint == "cpu" else load,
+                    load=max(1.0, load) if known.hint == "cpu" else self._workers.load(job, load),
                     cpu_s=jobs.measuring.cpu_time_s(job),
                     rss_bytes=figures.rss_bytes or 0,
                     guest=record.authority != self._context.me,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -17,12 +18,13 @@ from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
 from omcore.parts.call_lines import Ends
 from omcore.parts.runner import PartRunner
+from omcore.pod.pod import Pod
 from omcore.protocol import requests
 from omcore.protocol.messages import Recall, Recalled
 from omcore.text import clean
 from omcore.types import BY_SHARING, JobId, NodeId, replace
 
-MOVE_S, AGAIN_S = 600.0, 3.0
+MOVE_S, LONGEST_PAUSE_S = 600.0, 30.0
 FIRST_REST_S, LONGEST_REST_S = 15.0, 3600.0
 """Balancing leaves it beside its job for so long, and four times as long after each further return."""
 TRIES = 3
@@ -44,6 +46,7 @@ class RecalledWorkers:
         self._jobs, self._context, self._runner, self._moving = jobs, jobs.context, runner, moving
         self._serving: set[JobId] = set()
         self._stays: dict[JobId, Stay] = {}
+        self._pauses: WeakKeyDictionary[Pod, float] = WeakKeyDictionary()
 
     # -- the worker's runner
 
@@ -73,6 +76,7 @@ class RecalledWorkers:
             return
         path, vital = await pod.need()
         if not path:
+            self._pauses.pop(pod, None)
             return
         question = Recall(ends.worker, path, vital)
         if ends.other == self._context.me:
@@ -84,7 +88,8 @@ class RecalledWorkers:
         except OmError:
             waits = vital
         if self._jobs.running_pod(ends.worker) is pod:
-            await (asyncio.sleep(AGAIN_S) if waits else pod.waive(vital))
+            pause_s = self._pauses[pod] = min(LONGEST_PAUSE_S, 2 * self._pauses.get(pod, 0.5))
+            await (asyncio.sleep(pause_s) if waits else pod.waive(vital))
 
     async def _lend(self, ends: Ends, path: str) -> str:
         """Return the reason if that has failed several times."""

@@ -7,6 +7,7 @@ import logging
 import msgspec
 
 from omcore.adoption.unasked import CALL_S, RETURNS_ABOVE
+from omcore.balance.rules import LEAST_LOAD
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.parts.call_lines import CallLines
@@ -41,6 +42,10 @@ class TalkingWorkers:
     def why_stays(self, job: JobId) -> str:
         """What keeps the balancer from sending this worker to an idle node."""
         return WHY if job in self._rest_until else ""
+
+    def load(self, job: JobId, measured: float) -> float:
+        """A busy worker counts in full.  While it waits for a crowded job, its node only seems to have room."""
+        return max(1.0, measured) if job in self._counts and measured >= LEAST_LOAD else measured
 
     def tick(self, now: float) -> None:
         """Once a second, while this node balances."""

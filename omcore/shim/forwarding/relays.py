@@ -144,8 +144,8 @@ class Relay:
             try:
                 while data := theirs.recv(_PIECE, _socket.MSG_DONTWAIT):
                     self._taken_back += data
-            except BlockingIOError:
-                continue
+            except OSError:
+                continue  # it is empty
         return settled
 
     def saved(self) -> list[Any] | None:

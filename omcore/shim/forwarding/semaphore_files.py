@@ -33,7 +33,7 @@ def _mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
     found = {}
     for pid in pids:
         try:
-            found[pid] = list(filter(is_semaphore, procfs.maps(pid)))
+            found[pid] = list(filter(is_semaphore, procfs.shared_for_writing(pid)))
         except (FileNotFoundError, ProcessLookupError):
             continue
     return found

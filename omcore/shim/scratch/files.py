@@ -26,6 +26,7 @@ CALLS = "/run/omview-calls"
 SERVED = "/run/omview/shared"
 """The mount of a worker's server.  Each file there but one is named after a descriptor of the deputy."""
 SEMAPHORES = f"{SERVED}/semaphores"
+_ALL_PLACES = (*PLACES, RUN)
 _NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
 """How names begin of what no program must take to another machine unless it uses it: keys, and doors of this one."""
@@ -100,7 +101,9 @@ def check(path: str) -> None:
 
 def place_of(path: str) -> str:
     """The place in which a path lies; "" if it is in none."""
-    return next((place for place in (*PLACES, RUN) if path == place or path.startswith(place + "/")), "")
+    if not path.startswith(_ALL_PLACES):  # asked for each mapping of each process
+        return ""
+    return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
 
 
 def reach(path: str) -> int:
