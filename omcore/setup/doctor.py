@@ -130,7 +130,7 @@ def fuse_lines() -> Lines:
     if fuse.may_mount():
         yield _ok("/dev/fuse", "workers of a pool can leave this node and come to it")
     else:
-        text = "missing or closed: processes that share pipes or semaphores stay together"
+        text = "missing or closed: workers stay in their job, and parts get only a copy of its /tmp"
         yield _warn("/dev/fuse", text, "as root: modprobe fuse; chmod 666 /dev/fuse")
 
 

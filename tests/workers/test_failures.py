@@ -12,12 +12,13 @@ from omcore.linux.proc import tree
 from omcore.pod.part import Departure
 from omcore.pod.pod import Pod
 from omcore.transfer.ways import Way
-from omcore.types import JobState, Pace
+from omcore.types import JobState, Leaving, Pace
 from tests.io.enginekit import meet, seen, until
 from tests.workers.kit import MARKS, again_in_a_moment, job
 
 pytestmark = MARKS
 BROKEN_POOL = "concurrent.futures.process.BrokenProcessPool"
+OVER_SOCKETS = [pytest.param(f"connected.py {kind} echo", marks=pytest.mark.long) for kind in ("unix", "tcp")]
 
 
 def lines(engine):
@@ -29,11 +30,12 @@ def pod_of(engine, job):
     return engine.node.jobs.held[job].pod
 
 
-async def test_lines_that_break_lose_no_call_and_repeat_none(root, ash, birch):
+@pytest.mark.parametrize("command", ["pools.py queue fork", *OVER_SOCKETS])
+async def test_lines_that_break_lose_no_call_and_repeat_none(root, ash, birch, command):
     await meet(ash, birch)
     chance = Random(36)
-    async with job(ash, root, "pools.py", "queue", "fork") as made:
-        workers = await made.workers(2)
+    async with job(ash, root, *command.split()) as made:
+        workers = await made.workers(2 if "pools" in command else 1)
         for pid in workers:
             await made.send(pid, "birch")
         for _ in range(60):
@@ -117,7 +119,8 @@ async def test_a_job_names_the_silent_node_for_which_it_waits(root, ash, birch):
     "step",
     [pytest.param("restore", marks=pytest.mark.long), "replace", pytest.param("rehearse", marks=pytest.mark.long)],
 )
-async def test_a_departure_that_fails_leaves_a_worker_that_works(root, ash, birch, monkeypatch, step):
+@pytest.mark.parametrize("command", ["pools.py pool fork", *OVER_SOCKETS])
+async def test_a_departure_that_fails_leaves_a_worker_that_works(root, ash, birch, monkeypatch, step, command):
     await meet(ash, birch)
     owner = Departure if step == "replace" else Pod
     real = getattr(owner, step)
@@ -129,8 +132,8 @@ async def test_a_departure_that_fails_leaves_a_worker_that_works(root, ash, birc
             raise CheckpointFailed("made to fail")
         return await real(self, *arguments)
 
-    async with job(ash, root, "pools.py", "pool", "fork") as made:
-        pid, _ = await made.workers(2)
+    async with job(ash, root, *command.split()) as made:
+        pid, *_ = await made.workers(2 if "pools" in command else 1)
         outer = next(one for one in tree(pod_of(ash, made.id).root_pid) if procfs.inner_pid(one) == pid)
         before = sorted(procfs.descriptors([outer]))
         with monkeypatch.context() as patch:
@@ -147,21 +150,51 @@ async def test_a_departure_that_fails_leaves_a_worker_that_works(root, ash, birc
 
 
 @pytest.mark.long
-async def test_a_later_move_is_verified_or_rolled_back(root, ash, birch, cedar, monkeypatch):
+@pytest.mark.parametrize("command", ["pools.py pool fork", *OVER_SOCKETS])
+async def test_a_later_move_is_verified_or_rolled_back(root, ash, birch, cedar, monkeypatch, command):
     await meet(ash, birch, cedar)
 
     async def failing(*_):
         raise CheckpointFailed("made to fail")
 
-    async with job(ash, root, "pools.py", "pool", "fork") as made:
-        workers = await made.workers(2)
-        _, part = [await made.send(pid, "birch") for pid in workers]
-        await made.works_away(workers[1])
+    async with job(ash, root, *command.split()) as made:
+        workers = await made.workers(2 if "pools" in command else 1)
+        *_, part = [await made.send(pid, "birch") for pid in workers]
+        await made.works_away(workers[-1])
         with monkeypatch.context() as patch:
             patch.setattr(Pod, "restore", failing)
             with pytest.raises(OmError, match="made to fail"):
                 await again_in_a_moment(lambda: ash.client.migrate(part, "cedar"))
-        await made.works_away(workers[1])
+        await made.works_away(workers[-1])
         await again_in_a_moment(lambda: ash.client.migrate(part, "cedar", pace=Pace(verify=True)))
-        await made.works_away(workers[1])
+        await made.works_away(workers[-1])
         assert await made.end() == (0, ["exact"])
+
+
+@pytest.mark.long
+async def test_a_drain_moves_workers_and_their_job(root, ash, birch, cedar):
+    await meet(ash, birch, cedar)
+    async with job(ash, root, "pools.py", "pool", "fork") as made:
+        workers = await made.workers(2)
+        parts = [await made.send(pid, "birch") for pid in workers]
+        for node in ("birch", "ash"):
+            *_, last = [view async for view in ash.client.drain_node(node, "drain", 0.0)]
+            assert {row.state for row in last.rows} == {Leaving.LEFT}, last.rows
+            for pid in workers:
+                await made.works_away(pid)
+        assert {ash.node.jobs.homes[one].owner for one in (made.id, *parts)} == {cedar.node.me}
+        assert await made.end() == (0, ["exact"])
+
+
+@pytest.mark.long
+async def test_the_last_bytes_of_a_worker_wait_for_a_restarted_engine(root, ash, birch):
+    await meet(ash, birch)
+    async with job(ash, root, "connected.py", "unix", "told_to_end") as made:
+        worker = pod_of(birch, await made.send(*await made.workers(), "birch")).root_pid
+        await until(lambda: "waits" in made.rest)
+        await birch.client.close()
+        await birch.node.close()
+        os.kill(worker, signal.SIGUSR1)
+        await until(lambda: not os.path.exists(f"/proc/{worker}"))
+        await birch.reopen()
+        assert await made.end() == (0, ["waits", "exact"])

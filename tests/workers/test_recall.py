@@ -73,3 +73,21 @@ async def test_a_locked_worker_uses_files_from_afar_but_waits_for_memory(root, a
         await ash.client.lock(made.id, False)
         assert await made.end() == (0, plainly(scenes))
         assert made.returns() == 1
+
+
+@pytest.mark.long
+async def test_a_new_engine_knows_that_a_worker_has_its_jobs_files(root, ash, birch, cedar):
+    await meet(ash, birch, cedar)
+    scenes = ["pause", "calls_parent", "pause", "ends"]
+    async with job(ash, root, "scenes.py", *scenes) as made:
+        (pid,) = await made.workers()
+        await made.send(pid, "birch")
+        await again_in_a_moment(lambda: ash.client.migrate(made.id, "cedar"))
+        await go_on(made, pid)
+        await until(made.returns)
+        await made.works_away(pid)
+        await cedar.revive()
+        await made.works_away(pid)
+        await again_in_a_moment(lambda: ash.client.migrate(made.id, "ash"))
+        await go_on(made, pid)
+        assert await made.end() == (0, plainly(scenes))

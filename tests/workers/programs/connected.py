@@ -3,6 +3,7 @@
 import os
 import random
 import select
+import signal
 import socket
 import sys
 import threading
@@ -25,7 +26,6 @@ def leave():
 def echo(child, sock):
     """Both directions have unread bytes nearly all the time."""
     if child:
-        edges = select.epoll()
         edges.register(sock, select.EPOLLIN | select.EPOLLET)
         while edges.poll():
             try:
@@ -75,6 +75,17 @@ def ended_first(child, sock):
         assert sock.recv(9, socket.MSG_DONTWAIT) == b"result"
 
 
+def told_to_end(child, sock):
+    if child:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        leave()
+        sock.sendall(b"w")
+        signal.sigwait([signal.SIGUSR1])
+    elif sock.recv(1):
+        print("waits")
+    ended_first(child, sock)
+
+
 def child_closes(child, sock, closer=True):
     if child:
         leave()
@@ -101,8 +112,12 @@ def parent_closes(child, sock):
 ends = pair(sys.argv[1])
 pid = os.fork()
 ends[bool(pid)].close()
+edges = select.epoll()
 if pid:
+    ends[0].recv(1)  # by now each has only its own end
     os.write(1, b"worker %d\n" % pid)
+else:
+    ends[1].sendall(b"r")
 globals()[sys.argv[2]](not pid, ends[not pid])
 if not pid:
     os._exit(7)
