@@ -173,10 +173,9 @@ class Dumping(JobCopy):
             vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])
 
     def _with_settled_worker(self, step: Callable[[list[int]], None]) -> None:
-        pids = [task.pid for task in processes.tasks() if not task.ended]
         try:
-            self.forwarder.settle(pids)
-            step(pids)
+            self.forwarder.settle()
+            step([task.pid for task in processes.tasks() if not task.ended])
         except ValueError as error:
             raise Refused(str(error), "Try again in a moment.") from error
 

@@ -1,14 +1,28 @@
 """A worker goes to its job's node for what cannot be forwarded, and notices nothing."""
 
+import asyncio
+import contextlib
+import os
+
 import pytest
 
 from omcore.errors import OmError
+from omcore.linux import ptrace
 from tests.io.enginekit import meet, until
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, again_in_a_moment, job, plainly
 
 pytestmark = MARKS
-SCENES = ("memory", "logged_database", "calls_parent", "is_called", "makes_pipe", "named_semaphore", "relative")
+SCENES = (
+    "memory",
+    "logged_database",
+    "calls_parent",
+    "is_called",
+    "makes_pipe",
+    "named_semaphore",
+    "tmpfile",
+    "relative",
+)
 
 
 async def go_on(made, pid):
@@ -91,3 +105,19 @@ async def test_a_new_engine_knows_that_a_worker_has_its_jobs_files(root, ash, bi
         await again_in_a_moment(lambda: ash.client.migrate(made.id, "ash"))
         await go_on(made, pid)
         assert await made.end() == (0, plainly(scenes))
+
+
+@pytest.mark.long
+async def test_a_worker_that_escapes_a_stop_is_still_served(root, ash, birch):
+    await meet(ash, birch)
+    async with job(ash, root, "scenes.py", "pause") as made:
+        (pid,) = await made.workers()
+        pod = birch.node.jobs.held[await made.send(pid, "birch")].pod
+        await made.works_away(pid)
+        ptrace.hold(pod.root_pid)
+        os.waitpid(pod.root_pid, 0)
+        asyncio.get_running_loop().call_later(0.5, ptrace.let_go, pod.root_pid)
+        with contextlib.suppress(OmError):
+            await pod.give_back()
+        await go_on(made, pid)
+        assert await made.end() == (0, plainly(["pause"]))

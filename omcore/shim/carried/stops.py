@@ -94,12 +94,19 @@ def stand_still() -> None:
     until = time.monotonic() + _STANDS_S
     told: set[int] = set()
     while time.monotonic() < until:
-        fresh = {task.pid: task.ppid for task in processes.tasks() if task.state not in "ZXTt" and task.pid not in told}
+        fresh = {task.pid: task.ppid for task in processes.tasks() if task.pid not in told and _runs(task)}
         if not fresh:
             return
         first = [pid for pid, parent in fresh.items() if parent not in fresh]
         stop_and_wait(first, until)
         told.update(first)
+
+
+def _runs(task: processes.Task) -> bool:
+    """A worker's server holds a thread only for the moment in which it restarts a call."""
+    if task.state == "t" and processes.OURS:
+        return int(procfs.status_or_empty(task.pid).get("TracerPid", "0")) in (0, *processes.OURS)
+    return task.state not in "ZXTt"
 
 
 def stop_and_wait(pids: list[int], until: float = 0.0) -> None:

@@ -6,6 +6,7 @@ for reading are cached, so that they can be mapped.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import struct
@@ -67,6 +68,7 @@ class Files:
             fuse.OPEN: self._open, fuse.OPENDIR: self._open, fuse.CREATE: self._create, fuse.READ: self._read,
             fuse.WRITE: self._write, fuse.READDIR: self._list, fuse.FSYNC: self._sync, fuse.FSYNCDIR: self._sync,
             fuse.FALLOCATE: self._allocate, fuse.FLUSH: self._flush, **dict.fromkeys(_COMMANDS, self._lock),
+            fuse.TMPFILE: self._create_nameless,
         }  # fmt: skip
 
     def _handle(self, request: fuse.Request) -> Handle:
@@ -88,6 +90,11 @@ class Files:
         _, data = yield Call("fstatat", HERE, b"/proc/self/fd/%d" % fd, OUT, 0, back=STAT.size)
         node = self._tree.found(parent, name, data)
         return node.entry() + open_reply(self._tree.open(fd, node, flags))
+
+    def _create_nameless(self, request: fuse.Request, parent: Node) -> Steps:
+        yield Call("faccessat", HERE, parent.path(), os.W_OK)
+        self._recall.require(request, parent.shown(), vital=False)
+        raise OSError(errno.EOPNOTSUPP, "O_TMPFILE")
 
     def _read(self, request: fuse.Request, _: Node) -> Steps:
         offset, size = fuse.TRANSFER.unpack_from(request.body)[1:3]

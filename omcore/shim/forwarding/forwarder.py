@@ -11,7 +11,6 @@ from omcore.linux.ptrace import SeizeError
 from omcore.protocol import frames
 from omcore.shim import images as podimages
 from omcore.shim import processes
-from omcore.shim.carried import stops
 from omcore.shim.forwarding import fuse, holdings, images, semaphores, server, sockets
 from omcore.shim.forwarding.nodes import top_name
 from omcore.shim.forwarding.places import Borrowed
@@ -122,18 +121,14 @@ class Forwarder:
             os.close(theirs)
         return ours
 
-    def settle(self, pids: list[int]) -> None:
-        """Have the server become still, once these processes are stopped.
+    def settle(self) -> None:
+        """Have the server become still, once the worker is stopped.
 
         A stop ends each forwarded call as made or as not made, but only the deputy can say which.
         """
         self._open = self.ask(server.STILL)
         if why := self._open.get("refused"):
             raise ValueError(why)
-        for pid in pids:
-            stops.stands(pid)
-        if any(procfs.state(thread) != "T" for pid in pids for thread in procfs.threads(pid)):
-            raise ValueError("it waits for an answer from its job")
 
     def prepare_dump(self, pids: list[int]) -> None:
         """Make sure that the settled worker has only what another server can stand for."""

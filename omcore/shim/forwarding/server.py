@@ -175,11 +175,11 @@ class Server:
                 self._close(handle)
 
     def _settle(self) -> None:
-        """The worker stands.  Become still once its last calls are answered, and tell the shim what it has open."""
+        """Become still once the worker is stopped and its last calls are answered; say what it has open."""
         line, said = self._line, dict[str, object]()
         if self._files.lockers:
             said["refused"] = "it has locked a file in its job's /tmp"
-        elif line.idle and not self._restarts.coming and not self._recall.held and self._relays.empty():
+        elif line.idle and not self._restarts.coming and _all_stopped() and self._relays.empty():
             line.paused = True
             line.hang_up()
             for path in holdings.working_directories(processes.pids()).values():
@@ -319,6 +319,12 @@ class Server:
         self._closing.add(handle)
         self._line.ask(Call("close", handle.fd), lambda *_: None)
         self._cancel()
+
+
+def _all_stopped() -> bool:
+    """A thread that still ran would get wrong answers from a still server.  See `_root_ends` for why not `stat`."""
+    threads = (thread for pid in processes.pids() if pid != os.getpid() for thread in procfs.threads(pid))
+    return all(procfs.status_or_empty(thread).get("State", "X")[0] in "TZX" for thread in threads)
 
 
 def _kill_the_rest() -> None:

@@ -378,6 +378,11 @@ def named_semaphore(child):
     libc.sem_close(semaphore)
 
 
+def tmpfile(child):
+    with open(os.open("/dev/shm", os.O_TMPFILE | os.O_WRONLY), "wb") as file:
+        yield file.write(b"x"), os.fstat(file.fileno()).st_nlink
+
+
 def relative(child):
     """Its working directory is one of the server's, and its other thread sleeps in a call."""
     before, sleeper = os.getcwd(), threading.Thread(target=counted.acquire)
