@@ -62,12 +62,24 @@ class Doors:
         """Have the job's door open if it runs here with deputies, and shut if it does not run."""
         pod = self._jobs.running_pod(job)
         if pod is None:
-            self.shut(job)
+            # Before its dump, `PartRunner.clear` still needs their calls, and then shuts the door itself.
+            if job not in self._doors or not self.borrowers(job):
+                self.shut(job)
         elif pod.has_deputies:
             try:
                 self.open(job, pod)
             except OSError as error:  # it has just ended; else the next tick tries again
                 log.info("no door for deputies job=%s error=%s", job[:8], error)
+
+    def borrowers(self, job: JobId) -> dict[JobId, Pod]:
+        """The workers here that have mounted this job's /tmp."""
+        pods = {worker: self._jobs.running_pod(worker) for worker in self._jobs.held}
+        return {one: pod for one, pod in pods.items() if pod and pod.lender == job and self.same_owner(job, one)}
+
+    def same_owner(self, *jobs: JobId) -> bool:
+        """Whether these jobs here have one home and one user."""
+        held, owner = self._jobs.held, self._jobs.records.owner
+        return len({(job in held and held[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
 
     def _accept(self, job: JobId, door: socket.socket, user: int | None) -> None:
         loop = asyncio.get_running_loop()

@@ -12,7 +12,7 @@ from omcore.adoption.steps import Stood, stand
 from omcore.checkpoint.needs import NO_FUSE
 from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.steps import Look
-from omcore.errors import NotMovable, OmError, PodError, Refused, UsageError
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.handoff.records import FIRST, first_record
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
@@ -194,29 +194,28 @@ class PartRunner:
             leaving = [part for part, leaver in self._leavers.items() if leaver.whole == job]
         for part in leaving:
             await self._finish(part)
-        for worker in tuple(self._jobs.held):
-            pod = self._jobs.running_pod(worker)
-            if pod is not None and pod.lender == job and self._same_owner(job, worker):
-                with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
-                    async with asyncio.timeout(PLACES_S * self._context.patience()):
-                        await pod.give_back()
+        await asyncio.gather(*(self._take_back(*one) for one in self.doors.borrowers(job).items()))
         self.doors.shut(job)
+
+    async def _take_back(self, worker: JobId, pod: Pod) -> None:
+        """A worker can be stopped only while its calls are answered; raises CheckpointFailed if they are not."""
+        if not any(ends.worker == worker for ends in self.doors.calls.workers.values()):
+            raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT)
+        with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
+            async with asyncio.timeout(PLACES_S * self._context.patience()):
+                await pod.give_back()
 
     async def lend_places(self, job: JobId, worker: JobId) -> None:
         """Give a worker the /tmp of its job; raises Refused unless both run here, or another OmError."""
         async with self._turn(job):
             lender, pod = self._jobs.running_pod(job), self._jobs.running_pod(worker)
-            if lender is None or pod is None or not self._same_owner(job, worker):
+            if lender is None or pod is None or not self.doors.same_owner(job, worker):
                 raise Refused("The job is moving, or has ended.")
             try:
                 async with asyncio.timeout(PLACES_S * self._context.patience()):
                     await pod.borrow(job, lender)
             except OSError as error:
                 raise PodError(f"Its job's /tmp cannot be mounted: {error.strerror or 'no answer'}.") from error
-
-    def _same_owner(self, *jobs: JobId) -> bool:
-        held, owner = self._jobs.held, self._jobs.records.owner
-        return len({(job in held and held[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
 
     def _turn(self, job: JobId) -> asyncio.Lock:
         """A pod takes one line at a time; one that its owner has stopped holds up no other."""

@@ -115,7 +115,7 @@ async def test_a_worker_that_escapes_a_stop_is_still_served(root, ash, birch):
         pod = birch.node.jobs.held[await made.send(pid, "birch")].pod
         await made.works_away(pid)
         ptrace.hold(pod.root_pid)
-        os.waitpid(pod.root_pid, 0)
+        await asyncio.to_thread(os.waitpid, pod.root_pid, 0)
         asyncio.get_running_loop().call_later(0.5, ptrace.let_go, pod.root_pid)
         with contextlib.suppress(OmError):
             await pod.give_back()
