@@ -22,6 +22,7 @@ from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.migration.ahead import PLAIN, Outlook, outlook
+from omcore.migration.family_turns import wait_for_family
 from omcore.migration.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.migration.forecast import Target, crowding, forecast, plan_targets
 from omcore.migration.home_files import HomeFiles
@@ -313,6 +314,7 @@ class Migrator:
                 if lazy and policy == "home":
                     raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
                 examined, answer, parcel, taken = await self._checked(home, dest, terms, policy, track, allow_unknown)
+                await wait_for_family(self._jobs, home, examined, track)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not track.running:  # cancelled
                     track.done.result()

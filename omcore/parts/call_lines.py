@@ -21,6 +21,7 @@ from omcore.files.home_channel import TO_GUEST, TO_HOME, Line
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
 from omcore.parts.call_relay import CallRelay
+from omcore.pod.pod import Pod
 from omcore.protocol.messages import MOST_PARTS, CallsJoined, JoinCalls
 from omcore.transfer.callers import caller_with, read_exactly
 from omcore.transfer.listen import listen_first
@@ -139,8 +140,22 @@ class CallLines:
 
     # -- the worker's runner
 
+    def _calling(self, worker: JobId) -> Pod | None:
+        """Its pod, also when a move has begun: it makes calls until it is frozen."""
+        pod = self._jobs.held[worker].pod if worker in self._jobs.held else None
+        return pod if pod is not None and pod.phase == "running" else None
+
+    async def connected(self, worker: JobId) -> bool:
+        """Wait a little for this worker's deputy to dial; False if it has not."""
+        until = self._context.now() + ASK_S * self._context.patience()
+        while not any(ends.worker == worker for ends in self.workers.values()):
+            if self._context.now() > until:
+                return False
+            await asyncio.sleep(4 * PAUSE_S)
+        return True
+
     async def _admit(self, home: NodeId, caller: NodeId, question: JoinCalls) -> CallsJoined:
-        if self._jobs.running_pod(question.part) is None or self._jobs.held[question.part].home() != home:
+        if self._calling(question.part) is None or self._jobs.held[question.part].home() != home:
             raise Refused("That worker is moving, or has ended.")
         try:
             if question.address:
@@ -165,7 +180,7 @@ class CallLines:
 
     async def _serve_worker(self, question: JoinCalls, caller: NodeId, far: socket.socket) -> None:
         with far:
-            if (pod := self._jobs.running_pod(question.part)) is not None:
+            if (pod := self._calling(question.part)) is not None:
                 self._relay(question, caller, await pod.calls(), far.dup(), TO_HOME)
 
     # -- both runners

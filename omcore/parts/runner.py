@@ -196,10 +196,12 @@ class PartRunner:
             await self._finish(part)
         await asyncio.gather(*(self._take_back(*one) for one in self.doors.borrowers(job).items()))
         self.doors.shut(job)
+        if (held := self._jobs.held.get(job)) and held.pod and held.pod.is_worker:
+            await self.doors.calls.connected(job)  # its job may just have moved
 
     async def _take_back(self, worker: JobId, pod: Pod) -> None:
         """A worker can be stopped only while its calls are answered; raises CheckpointFailed if they are not."""
-        if not any(ends.worker == worker for ends in self.doors.calls.workers.values()):
+        if not await self.doors.calls.connected(worker):
             raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT)
         with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
             async with asyncio.timeout(PLACES_S * self._context.patience()):

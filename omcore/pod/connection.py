@@ -115,6 +115,7 @@ class PodConnection:
         self.copies_ahead = False  # the shim of an older omview does not
         self.has_deputies = False  # a process has left its job
         self.knows_workers = False  # the shim of an older omview does not
+        self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
         self.history = ""  # of the job's processors; the shim of an older omview keeps none
@@ -359,7 +360,7 @@ class PodConnection:
         self.copies_ahead = state.get("ahead", False)
         self.has_deputies = state.get("deputies", False)
         self.knows_workers = state.get("workers", False)
-        self.lender = state.get("lender", "")
+        self.is_worker, self.lender = state.get("is_worker", False), state.get("lender", "")
         self._learn_history(state.get("processor", ""))
         self.tty = tuple(state["tty"])
         for name, (made, acked, _) in state["streams"].items():

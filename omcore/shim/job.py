@@ -146,6 +146,7 @@ class JobCopy:
             "fetching": self.pages.fetching,
             "lost": self.pages.lost,
             "processor": self.history(),
+            "is_worker": bool(self.forwarder.pid),
             "lender": self.forwarder.places.lender,
             **counters,
         }
