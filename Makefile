@@ -78,7 +78,7 @@ bench-balance: venv ## Simulate the balancer at full size, beside reference figu
 	@$(BIN)/python -m tools.bench_balance
 
 bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves in a lab of four hosts, beside the ideal: PARTS="pool task"
-	@bash tools/apt.sh parallel python3-distributed
+	@bash tools/apt.sh parallel python3-distributed python3-numpy
 	@$(BIN)/python -m tools.bench_spread $(PARTS)
 
 bench-checkpoint: venv apt criu ## What checkpoints cost: freeze, CPU, and the time to go on after a reboot

@@ -6,7 +6,7 @@ same minute), and beside no balancing at all (computed: all on one host).  Then 
 drained, and one whose jobs want more memory than its control group allows must send some away before the kernel
 kills one.  First of all: what balancing itself costs a node.
 
-bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [pool] [task] [tiny]
+bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [pool] [task] [tiny] [matrix]
     [--cpu CORES] [--work SECONDS]
 """
 
@@ -18,12 +18,12 @@ import subprocess
 import sys
 import time
 
-from tools import bench_parts, bench_pools
+from tools import bench_parts, bench_pools, bench_shared_memory
 from tools.balancer_cost import own_cost
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 LAB = "bench-spread"
-PARTS = "cost eight nine drain usher twelve leaving short pool task tiny"
+PARTS = "cost eight nine drain usher twelve leaving short pool task tiny matrix"
 HOSTS = 4
 BURN = "import sys\nfor n in range(int(sys.argv[1])): pass"
 CALIBRATE = 3_000_000
@@ -181,6 +181,8 @@ def main() -> int:
                 found = bench_parts.leaving()
             case "short":
                 found = bench_parts.short()
+            case "matrix":
+                found = bench_shared_memory.product(asked.cpu)
             case "pool":
                 found = bench_pools.pool(asked.cpu, 180.0)
             case "task":

@@ -19,7 +19,18 @@ from collections import Counter, deque
 from omcore.errors import LabError
 from tests.chaos.heirs import run_seed
 from tests.chaos.hosts import ChaosLab, end_on_sigterm
-from tests.chaos.plan import AHEAD, AHEAD_FROM, PARTING, PARTS_FROM, POINTS, TAIL, TAKEOVER, WORKERS_FROM, draw
+from tests.chaos.plan import (
+    AHEAD,
+    AHEAD_FROM,
+    PARTING,
+    PARTS_FROM,
+    POINTS,
+    SHARERS_FROM,
+    TAIL,
+    TAKEOVER,
+    WORKERS_FROM,
+    draw,
+)
 from tests.chaos.run import Result
 
 LINE_BYTES = 1 << 24
@@ -127,9 +138,8 @@ async def main() -> int:
         return 0
     seeds = [int(seed) for seed in asked.seeds.split(",") if seed] or list(range(asked.first, asked.first + asked.runs))
     if not asked.seeds and asked.first < PARTS_FROM:
-        seeds += range(PARTS_FROM + asked.first, PARTS_FROM + asked.first + asked.runs // 5)
-        seeds += range(AHEAD_FROM + asked.first, AHEAD_FROM + asked.first + asked.runs // 5)
-        seeds += range(WORKERS_FROM + asked.first, WORKERS_FROM + asked.first + asked.runs // 5)
+        for start in (PARTS_FROM, AHEAD_FROM, WORKERS_FROM, SHARERS_FROM):
+            seeds += range(start + asked.first, start + asked.first + asked.runs // 5)
     started = time.monotonic()
     return report(await chaos(seeds, asked.labs, asked.verbose), time.monotonic() - started)
 

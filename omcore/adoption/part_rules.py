@@ -12,6 +12,7 @@ from omcore.checkpoint.job_facts import Findings
 from omcore.checkpoint.preflight import DEPUTY
 from omcore.checkpoint.surroundings import Standing
 from omcore.checkpoint.table import UNKNOWN
+from omcore.checkpoint.workers import SHARE_OR_STAY
 from omcore.linux.ptrace import MACHINES
 from omcore.shim.forwarding.holdings import is_forwarded
 from omcore.text import clean
@@ -44,7 +45,7 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
         yield _no("parts_away", text, "Move all of the job, or wait until they have ended.")
     for held in findings.sharers[:1]:
         text = f"{who} shares memory with {clean(held.owner, 40)}: {clean(held.thing, 80)}"
-        yield _no("shared_memory", text, "Those that share memory stay together: move all of the job.")
+        yield _no("shared_memory", text, "Move all of the job." if standing.may_share_memory else SHARE_OR_STAY)
     for held in findings.locks[:1]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 120)}"
         yield _no("lock", text, "Try again when it has released it.")
@@ -71,7 +72,7 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
 
 def needs_forwarding(standing: Standing, shares_semaphores: bool) -> bool:
     """Test if a process can leave only as a worker.  Other parts need no /dev/fuse, and have a /tmp of their own."""
-    return shares_semaphores or bool(standing.relayed or _outside_pipes(standing))
+    return shares_semaphores or bool(standing.relayed or standing.regions or _outside_pipes(standing))
 
 
 def _outside_pipes(standing: Standing) -> list[int]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption import image, shared_ports
+from omcore.adoption import image, paged_memory, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.checkpoint import live_tmp, relayed_sockets, workers
@@ -59,6 +59,8 @@ def stand(question: Look) -> Stood:
         return Stood(standing)
     if question.workers and standing.sockets:
         standing.relayed = relayed_sockets.find(standing.pids, neighbours(question.pid, True))
+    if question.paging:
+        paged_memory.note(standing)
     standing.worker = question.workers and needs_forwarding(standing, workers.shares_semaphores(standing.pids))
     if standing.worker or not question.part or not (why := live_tmp.reason(standing)):
         return _stood(standing, question)
@@ -72,7 +74,7 @@ def stand(question: Look) -> Stood:
 
 
 def _stood(standing: Standing, question: Look) -> Stood:
-    findings = examine(question.pid, worker=standing.worker, relayed=standing.relayed)
+    findings = examine(question.pid, worker=standing.worker, relayed=standing.relayed, regions=standing.regions)
     forwards_streams = standing.worker and not standing.for_files
     if forwards_streams:
         links = {f"socket:[{inode}]" for inode in standing.relayed}
@@ -97,7 +99,8 @@ def _stood(standing: Standing, question: Look) -> Stood:
     if standing.worker and findings.alive:
         checks += (
             *workers.obstacles(findings, away=False),
-            *workers.in_its_job(findings),
+            *workers.in_its_job(findings, standing.may_share_memory),
+            *paged_memory.obstacles(standing),
         )
     waits = () if question.part else interrupted_calls.before_freeze(standing.pids)
     return Stood(standing, checks, judged(findings, question), waits)

@@ -139,6 +139,8 @@ class Descriptors:
     def _file(self, pid: int, who: str, fd: int, path: str) -> None:
         found, entry = self._found, f"/proc/{pid}/fd/{fd}"
         s = os.stat(entry)
+        if found.pages(path, s.st_ino):
+            return
         key = self._key(path, s)
         if path == "/dev/tty" and key == "fd terminal":
             reads = int(procfs.fdinfo(pid, fd).get("flags", "0"), 8) & os.O_ACCMODE != os.O_WRONLY

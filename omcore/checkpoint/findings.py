@@ -29,6 +29,7 @@ from omcore.linux.proc import stat as read_stat
 from omcore.linux.procfs import DELETED
 from omcore.linux.sockets import Sock, SocketReader
 from omcore.shim.forwarding.holdings import SERVER, is_worker
+from omcore.shim.forwarding.memory.regions import is_mounted
 from omcore.shim.processes import MOUNTS_NOTE
 from omcore.types import replace
 
@@ -40,19 +41,23 @@ _OF_A_PROCESS = re.compile(r"/proc/(\d+)")
 _SIGKILL = 1 << 8
 _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 _GLANCE_BYTES = 256 << 20
+Regions = tuple[tuple[str, int], ...]
 
 
-def examine(root_pid: int, glance: bool = False, worker: bool = False, relayed: tuple[int, ...] = ()) -> Findings:
+def examine(
+    root_pid: int, glance: bool = False, worker: bool = False, relayed: tuple[int, ...] = (), regions: Regions = ()
+) -> Findings:
     """List what the tree of `root_pid` holds: blocking, about 4 ms for a small program and 2 ms per further process.
 
     To show the flags of mappings the kernel walks all page tables, some ms for each GiB.  A `glance` leaves those of
     large processes out, and must not decide a move.  Never raises for a process that ends meanwhile: then `alive` is
-    False, or it is just not in the list.  `worker`: it is to leave its job as one, with these sockets `relayed`.
+    False, or it is just not in the list.  `worker`: it is to leave its job as one, with these sockets `relayed`
+    and these `regions` of shared memory paged.
     """
-    found = _Examination(root_pid, glance, worker).run()
+    found = _Examination(root_pid, glance, worker, regions).run()
     # A program that changes its descriptors between two readings can seem to have an obstacle.
     refused = any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds)
-    found = _Examination(root_pid, glance, worker).run() if refused else found
+    found = _Examination(root_pid, glance, worker, regions).run() if refused else found
     if found.worker:
         found.sockets = relayed_sockets.marked(found.sockets, relayed)
     return found
@@ -68,8 +73,8 @@ def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:
 class _Examination:
     """State of one look at a tree."""
 
-    def __init__(self, root_pid: int, glance: bool = False, worker: bool = False) -> None:
-        self.found = Findings(root_pid, arch=os.uname().machine, worker=worker)
+    def __init__(self, root_pid: int, glance: bool = False, worker: bool = False, regions: Regions = ()) -> None:
+        self.found = Findings(root_pid, arch=os.uname().machine, worker=worker, regions=regions)
         self._glance = glance
         self._pids: set[int] = set()
         self._numbers: set[int] = set()  # the same, as they know themselves
@@ -200,6 +205,7 @@ class _Examination:
                 self._root_dir = os.readlink(f"/proc/{stat.ppid}/root")
         mounts = procfs.read(root, "mountinfo")
         found.worker |= is_worker(mounts)
+        found.paging = is_mounted(mounts)
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
         self._cgroup = read_bytes(f"/proc/{root}/cgroup", 1 << 16)
         if found.in_pod:

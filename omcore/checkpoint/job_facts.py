@@ -8,6 +8,7 @@ import msgspec
 
 from omcore.checkpoint.priorities import Asked
 from omcore.linux.sockets import Sock
+from omcore.shim.forwarding.memory.regions import is_paged, region
 
 
 class Task(msgspec.Struct, frozen=True):
@@ -89,6 +90,12 @@ class Findings(msgspec.Struct):
     asked: list[Asked] = []  # of its machine
     private: list[Held] = []  # files in the pod's own /run, which stays behind
     worker: bool = False  # its calls on what it shares are forwarded, or would be: see `shim/forwarding`
+    regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `shim/forwarding/memory`
+    paging: bool = False  # its pod has a pager
+
+    def pages(self, path: str, inode: int) -> bool:
+        """Whether this file is shared memory that stays with the job."""
+        return is_paged(path) or region(path, inode) in self.regions
 
     def hold(self, key: str, owner: str, thing: str = "") -> None:
         """Note that a process holds what the table knows by `key`, or does not know."""

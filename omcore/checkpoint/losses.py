@@ -17,6 +17,7 @@ from pathlib import Path
 from omcore.linux import procfs, syscalls
 from omcore.linux.proc import read_bytes
 from omcore.shim.processes import MOUNTS_NOTE, borrow
+from omcore.shim.scratch.files import PAGED
 
 _MCAST_MSFILTER = 48
 _GROUP_FILTER = struct.Struct("I4x128s8x")  # interface, group; the kernel fills in the mode and the number of sources
@@ -57,7 +58,8 @@ def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
     kinds, known = {mount.id: mount.kind for mount in mounts}, {int(word) for word in given if word.isdigit()}
     added = [mount for mount in mounts if mount.id not in known and kinds.get(mount.parent) not in _SELF_MOUNTING]
     of_node = {(mount.device, mount.root, mount.point) for mount in procfs.mounts()} if added else set()
-    return [mount.point for mount in added if (mount.device, mount.root, mount.point) not in of_node]
+    points = (mount.point for mount in added if (mount.device, mount.root, mount.point) not in of_node)
+    return [point for point in points if point != PAGED]
 
 
 def multicast_groups(pid: int, fd: int) -> list[str]:

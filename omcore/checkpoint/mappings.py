@@ -55,6 +55,8 @@ class Mappings:
         found, path = self._found, one.path
         if not path:
             return "anonymous"
+        if found.pages(path, one.inode):
+            return "file"
         if path.startswith("["):
             return "named" if path.startswith(("[anon:", "[anon_shmem:")) else path
         if "\n" in path and found.rootless:

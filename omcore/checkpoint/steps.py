@@ -34,6 +34,7 @@ class Look(msgspec.Struct, frozen=True):
     workers: bool = False  # the job's home and its pod know them
     unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
     no_live_tmp: str = ""  # why no process can leave this job as a worker
+    paging: bool = False  # its pod can share memory with workers
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -69,7 +70,7 @@ def look(question: Look) -> Seen:
 def judged(findings: Findings, question: Look) -> Seen:
     """Judge the findings about a tree, and check that this node has room for its image."""
     movable, checks = judge(findings, question.tcp)
-    if findings.worker and not question.part and (held := tuple(workers.obstacles(findings, away=True))):
+    if not question.part and (held := tuple(workers.of_pod(findings))):
         movable, checks = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable, (*held, *checks)
     if findings.worker and question.part and (lost := tuple(workers.losses(findings))):
         movable, checks = Movable.LOSS if movable is Movable.YES else movable, (*lost, *checks)

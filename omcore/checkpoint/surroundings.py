@@ -104,6 +104,8 @@ class Standing(msgspec.Struct):
     worker: bool = False  # its calls on pipes, semaphores and files in /tmp are to be forwarded
     for_files: bool = False  # it is a worker only to see /tmp live, and its deputy carries its standard streams
     relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
+    may_share_memory: bool = False  # its user has allowed that
+    regions: tuple[tuple[str, int], ...] = ()  # of the memory that it would share from afar
     io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
     like_parent: bool = False  # it runs the same program
     unrest: float = 0.0  # of a worker's semaphores: see `workers.py`

@@ -26,6 +26,8 @@ from omcore.types import Check
 
 OBSTACLES = ("worker_holds", "shared_memory", "job_listens")
 _WHOLE = "Move all of the job."
+SHARE_OR_STAY = "Move all of the job, or start it with: omview run --share-memory"
+_OURS = (holdings.SERVER, "omview-part")
 _LOOKS, _BETWEEN_S = 50, 0.001
 
 
@@ -58,13 +60,21 @@ def unrest(pid: int) -> float:
 def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
     """What the tree itself holds.  `away`: it is a worker already, and may be done with that soon."""
     with contextlib.suppress(OSError):  # the findings say what cannot be read
-        for pid, text in holdings.obstacles([task.pid for task in findings.tasks], away):
+        for pid, text in holdings.obstacles([task.pid for task in findings.tasks], away, dict(findings.regions)):
             yield _no(
                 "worker_holds",
                 f"{_who(pid)} {text}; a worker on another node cannot have that",
                 IN_A_MOMENT if away else _WHOLE,
             )
             return
+
+
+def of_pod(findings: Findings) -> Iterator[Check]:
+    """What keeps a worker that has left, or the job that it has left, from moving."""
+    if findings.worker:
+        yield from obstacles(findings, away=True)
+    elif findings.paging:
+        yield _no("memory_paged", "it shares memory with workers that have left it", "Try again when those have ended.")
 
 
 def losses(findings: Findings) -> Iterator[Check]:
@@ -79,23 +89,29 @@ def losses(findings: Findings) -> Iterator[Check]:
             return
 
 
-def in_its_job(findings: Findings) -> Iterator[Check]:
+def job_of(pid: int) -> list[int]:
+    """The processes of this one's job, without those of omview in its pod."""
+    found = procfs.stats(neighbours(pid, True))
+    return [one.pid for one in found if one.name not in _OURS and procfs.inner_pid(one.pid) != 1]
+
+
+def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
     """What a tree that is about to leave has in common with its job, or may come to have."""
-    own = [task.pid for task in findings.tasks]
-    job = [pid for pid in neighbours(findings.root_pid, True) if procfs.inner_pid(pid) != 1]
-    for found in (_semaphores_outside(own, job), _shared_memory(job), _listeners(job)):
+    own, job = [task.pid for task in findings.tasks], job_of(findings.root_pid)
+    nameless = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
+    memory = _shared_memory([] if may_share_memory else job)
+    for found in (outsiders("a semaphore", nameless, own[0], job), memory, _listeners(job)):
         yield from islice(found, 1)
     yield Check(
         True, False, "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"
     )
 
 
-def _semaphores_outside(own: list[int], job: list[int]) -> Iterator[Check]:
-    """One without a name is replaced in all processes of the job, and so in no other."""
-    semaphores = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
-    for pid, _ in find_sharers(semaphores, set(job)) if semaphores else ():
-        if procfs.state(pid) not in "ZX" and not _is_in_pod_of(own[0], pid):
-            yield _no("shared_memory", f"{_who(own[0])} shares a semaphore with {_who(pid)}, outside its job", _WHOLE)
+def outsiders(what: str, shared: dict[Key, Shared], member: int, job: list[int]) -> Iterator[Check]:
+    """Who else maps something that is to be replaced in all processes of the job, and so in no other."""
+    for pid, _ in find_sharers(shared, set(job)) if shared else ():
+        if procfs.state(pid) not in "ZX" and not _is_in_pod_of(member, pid):
+            yield _no("shared_memory", f"{_who(member)} shares {what} with {_who(pid)}, outside its job", _WHOLE)
 
 
 def _is_in_pod_of(member: int, pid: int) -> bool:
@@ -112,7 +128,7 @@ def _shared_memory(job: list[int]) -> Iterator[Check]:
             if holdings.is_in_view(one.path) and not holdings.is_semaphore(one):
                 path = one.path.removesuffix(procfs.DELETED)
                 text = f"{_who(pid)} shares memory with its workers, or may: {path}"
-                yield _no("shared_memory", text, "Those that share memory stay together: move all of the job.")
+                yield _no("shared_memory", text, SHARE_OR_STAY)
 
 
 def _listeners(job: list[int]) -> Iterator[Check]:

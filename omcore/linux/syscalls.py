@@ -159,10 +159,10 @@ def inotify_watch(fd: int, path: str, events: int) -> int:
     return _check(_libc.inotify_add_watch(fd, os.fsencode(path), events), path)
 
 
-def socketpair() -> tuple[int, int]:
-    """A pair of connected stream sockets, close-on-exec."""
+def socketpair(packets: bool = False) -> tuple[int, int]:
+    """A pair of connected sockets, close-on-exec; for a stream, or for `packets` in order."""
     pair = (ctypes.c_int * 2)()
-    _check(_libc.socketpair(1, 1 | _SOCK_CLOEXEC, 0, pair), "socketpair")
+    _check(_libc.socketpair(1, (5 if packets else 1) | _SOCK_CLOEXEC, 0, pair), "socketpair")
     return pair[0], pair[1]
 
 

@@ -135,7 +135,8 @@ class Leaver:
 
 
 def _ties(standing: Standing) -> tuple[object, ...]:
-    return standing.start, standing.ends, standing.worker, standing.for_files, standing.relayed, shares_input(standing)
+    as_worker = standing.worker, standing.for_files, standing.relayed, bool(standing.regions)
+    return standing.start, standing.ends, as_worker, shares_input(standing)
 
 
 def recovered(records: RecordStore, record: Record) -> Record:

@@ -107,7 +107,8 @@ class PartRunner:
         workers = workers and pod is not None and pod.knows_workers and os.uname().machine == MACHINE
         history = pod.history if pod else ""
         question = replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
-        return replace(question, no_live_tmp=self._why_no_worker(workers, history))
+        paging = workers and pod is not None and pod.knows_paging
+        return replace(question, paging=paging, no_live_tmp=self._why_no_worker(workers, history))
 
     def _why_no_worker(self, known: bool, history: str) -> str:
         if not known:
@@ -149,7 +150,7 @@ class PartRunner:
             for other in self._leavers.values():
                 if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
                     raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
-            line = await Departure.begin(pod, pid, self._jobs.context.patience(), standing.worker)
+            line = await Departure.begin(pod, pid, self._context.patience(), standing.worker, bool(standing.regions))
             try:
                 self.doors.open(order.job, pod)  # or nobody would hear its deputy
                 self._hold(sender, order, Leaver(self._jobs, order, question, stood, line))

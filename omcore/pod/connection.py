@@ -114,7 +114,7 @@ class PodConnection:
         self.fetching = False  # it was restored lazily, and its memory is not all here
         self.copies_ahead = False  # the shim of an older omview does not
         self.has_deputies = False  # a process has left its job
-        self.knows_workers = False  # the shim of an older omview does not
+        self.knows_workers = self.knows_paging = False  # the shim of an older omview does not
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
@@ -359,7 +359,7 @@ class PodConnection:
         self.stopped = state["stopped"]
         self.copies_ahead = state.get("ahead", False)
         self.has_deputies = state.get("deputies", False)
-        self.knows_workers = state.get("workers", False)
+        self.knows_workers, self.knows_paging = state.get("workers", False), state.get("paging", False)
         self.is_worker, self.lender = state.get("is_worker", False), state.get("lender", "")
         self._learn_history(state.get("processor", ""))
         self.tty = tuple(state["tty"])

@@ -44,7 +44,9 @@ class Departure:
         self._patience = patience  # so many times as long may each step take on this machine
 
     @classmethod
-    async def begin(cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False) -> Departure:
+    async def begin(
+        cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False, memory: bool = False
+    ) -> Departure:
         """Have the pod's shim make that process, for the part whose root has this PID here.  Raises PodError."""
         if pod.fetching:
             raise PodError("its job's memory is still arriving here", "Try again in a moment.")
@@ -54,7 +56,7 @@ class Departure:
             try:
                 sock.connect(f"{place}/{PAGES}")
                 sock.setblocking(False)
-                await pod.part(inner, worker)
+                await pod.part(inner, worker, memory)
             except (OSError, PodError) as error:
                 sock.close()
                 raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error

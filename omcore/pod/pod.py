@@ -251,10 +251,10 @@ class Pod(PodConnection):
             raise PodError("its pod has handed no socket over")
         return socket.socket(fileno=handed[0])
 
-    async def need(self) -> tuple[str, bool]:
-        """The path for which this worker needs its job's node, or ""; and whether it would fail without that."""
+    async def need(self) -> tuple[str, bool, bool]:
+        """For what this worker needs its job's node, or ""; whether it would fail without; whether that is memory."""
         answer = await self._simple("need")
-        return clean(str(answer.get("path", "")), 200), answer.get("vital") is True
+        return clean(str(answer.get("path", "")), 200), answer.get("vital") is True, answer.get("memory") is True
 
     async def waive(self, vital: bool) -> None:
         """Let this worker make such calls where it is; raises OmError."""
@@ -275,9 +275,9 @@ class Pod(PodConnection):
         """Undo `borrow`; raises OmError while the worker holds something there."""
         await self._simple("give_back")
 
-    async def part(self, inner: int, worker: bool = False) -> None:
+    async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
         """Have one process of the running job sent off alone, on a line that has come already; see `pod/part.py`."""
-        answer = await self._call("part", root=inner, worker=worker)
+        answer = await self._call("part", root=inner, worker=worker, memory=memory)
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
 

@@ -74,11 +74,11 @@ class RecalledWorkers:
         pod = self._jobs.running_pod(ends.worker)
         if pod is None or pod.lender or (home := self._jobs.held[ends.worker].home()) is None:
             return
-        path, vital = await pod.need()
+        path, vital, memory = await pod.need()
         if not path:
             self._pauses.pop(pod, None)
             return
-        question = Recall(ends.worker, path, vital)
+        question = Recall(ends.worker, path, vital, memory=memory)
         if ends.other == self._context.me:
             question = replace(question, obstacle=await self._lend(ends, path))
             if not question.obstacle:
@@ -89,7 +89,7 @@ class RecalledWorkers:
             waits = vital
         if self._jobs.running_pod(ends.worker) is pod:
             pause_s = self._pauses[pod] = min(LONGEST_PAUSE_S, 2 * self._pauses.get(pod, 0.5))
-            await (asyncio.sleep(pause_s) if waits else pod.waive(vital))
+            await (asyncio.sleep(pause_s) if waits or memory else pod.waive(vital))
 
     async def _lend(self, ends: Ends, path: str) -> str:
         """Return the reason if that has failed several times."""
@@ -126,7 +126,11 @@ class RecalledWorkers:
                 self._note(worker, f"it went to its job's node for {path}")
                 return Recalled(waits=True)
         waits = passing and question.vital
-        if waits:
+        if question.memory:
+            self._note(
+                worker, f"it is slow or waits, because it needs its job's node for {path}. {obstacle}", aloud=True
+            )
+        elif waits:
             self._note(worker, f"it waits, because it needs its job's node for {path}. {obstacle}", aloud=True)
         else:
             risk = f"its use of {path} may fail" if question.vital else "it cannot map files in /tmp for writing"

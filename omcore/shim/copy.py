@@ -31,6 +31,9 @@ from omcore.shim.carried.memory import criu_calls
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.dump import Dumping
 from omcore.shim.forwarding import places, server
+from omcore.shim.forwarding.departure import Shared
+from omcore.shim.forwarding.memory import worker_memory
+from omcore.shim.forwarding.memory.job_memory import MemoryLost
 from omcore.shim.forwarding.semaphore_files import SemaphoreFiles
 from omcore.shim.job import KDAT, KILL, CriuRun, Refused
 from omcore.shim.namespaces import note_mounts
@@ -45,9 +48,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from omcore.shim.carried.memory.nameless import Key
-
 _AT_A_TIME = 256  # wait statuses; a traced job can make them without end
+_TEND_MS = 100
 _NEEDED = {
     "start": "empty",
     "system_v": "running",
@@ -79,7 +81,7 @@ class Copy(Dumping, Restoring):
 
     senders: frozenset[int] = frozenset()  # the forks that send parts off
     unreaped = False  # `reap` has made way for other work
-    last_status: int | None = None  # of a worker whose server still delivers what it wrote
+    last_status: int | None = None  # of a worker whose server still delivers, or of a job that has lost memory
     semaphore_files = SemaphoreFiles()
 
     def call(self, call: dict[str, Any]) -> None:
@@ -173,30 +175,39 @@ class Copy(Dumping, Restoring):
             raise Refused("it belongs to a worker that has left its own job", "Move all of that worker.")
         if call.get("worker") and self.tracer.wanted:
             raise Refused(*TRACED_WORKER)
+        if self.shared_memory.leases.files and not call.get("worker"):
+            raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
         self._fetch_kdat()
         self._watch_directories()
         line = self.pages.stream()
         try:
-            semaphores = self._semaphores_of(call["root"]) if call.get("worker") else None
+            shared = self._shared_by(call["root"], call.get("memory", False)) if call.get("worker") else None
             self._pause_tracer()
         except Refused:
             os.close(line)
             raise
         watch, history = self.watch.copy(), self.history()
-        sender = part.send_off(call["root"], line, self.host, self.hardening, self.usual, watch, history, semaphores)
+        sender = part.send_off(call["root"], line, self.host, self.hardening, self.usual, watch, history, shared)
+        if shared and shared.keeper >= 0:
+            os.close(shared.keeper)
         self.senders |= {sender}
         self.semaphore_files.close_named()
         self._answer(call, ok=True)
 
-    def _semaphores_of(self, root: int) -> dict[Key, int]:
+    def _shared_by(self, root: int, memory: bool) -> Shared:
         tree = [root]
         for pid in tree:  # grows
             tree += procfs.children(pid)
+        what = "semaphores"
         try:
             self.semaphore_files.find(tree, self._clock())
+            what = "memory"
+            return Shared(self.semaphore_files.open, self.shared_memory.admit(tree, self._clock()) if memory else -1)
         except (OSError, ValueError, ptrace.SeizeError) as error:
-            raise Refused(f"its semaphores cannot be shared: {error}", "Try again in a moment.") from error
-        return self.semaphore_files.open
+            raise Refused(f"its {what} cannot be shared: {error}", "Try again in a moment.") from error
+        except MemoryLost as lost:
+            self._lose_memory(lost)
+            raise Refused(str(lost)) from lost
 
     def _calls(self, call: dict[str, Any]) -> None:
         """Give the engine the socket on which this worker's calls come from now on."""
@@ -224,7 +235,9 @@ class Copy(Dumping, Restoring):
             handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
         try:
             if not self.forwarder.places.lender:
-                self._change_places(lambda pids: self.forwarder.places.take(call["lender"], handed, pids))
+                self._change_worker(lambda pids: self.forwarder.places.take(call["lender"], handed, pids))
+                if self.forwarder.pages:
+                    worker_memory.say(self.forwarder.places.link, worker_memory.HERE)
         finally:
             for fd in handed:
                 os.close(fd)
@@ -233,20 +246,67 @@ class Copy(Dumping, Restoring):
         self._answer(call, ok=True)
 
     def _give_back(self, call: dict[str, Any]) -> None:
-        self._change_places(self.forwarder.places.give_back)
+        self._change_worker(self.forwarder.places.give_back)
         self._answer(call, ok=True)
 
-    def _change_places(self, change: Callable[[list[int]], None]) -> None:
-        """Stop the worker as for a dump, and resume it as after one that was refused."""
+    def _change_worker(self, change: Callable[[list[int]], None]) -> None:
+        self._while_stopped(lambda: self._with_settled_worker(change))
+
+    def _while_stopped(self, work: Callable[[], None]) -> None:
+        """Stop the job as for a dump, and resume it as after one that was refused."""
         waits = Waits(processes.pids(), self._clock())
         self.carried, self.stood = CarriedState(self.root, self.hardening.userns), True
         self.carried.collect(processes.tasks(), waits, self.usual)
         self._stand_still(waits)
         try:
-            self._with_settled_worker(change)
+            work()
         finally:
             self.forwarder.go()
             self._take_back_stops()
+
+    def tend_memory(self) -> int | None:
+        """End the paging of shared memory when that is due; return the milliseconds until the next look."""
+        link = self.forwarder.places.link if self.forwarder.pages and self.last_status is None else -1
+        if link < 0 and not self.shared_memory.paged:
+            return None
+        try:
+            if link >= 0 and worker_memory.is_called(link):
+                self._change_worker(self.forwarder.join_memory)
+            elif link < 0 and self.shared_memory.watch() and not self.senders:
+                self.shared_memory.reunite(self._while_stopped)
+        except (Refused, OSError):  # the job tries again
+            worker_memory.say(link, worker_memory.BUSY)
+        except MemoryLost as lost:
+            self._lose_memory(lost)
+        return _TEND_MS
+
+    def _lose_memory(self, lost: MemoryLost) -> None:
+        self._kill_all()
+        if not self.killed:
+            self.last_status = -KILL
+            self._tell_user(
+                f"the job was ended, because {lost}. Start it again; with --together it needs no other node."
+            )
+        self._end_paging(whole=False)
+
+    def _end_paging(self, whole: bool) -> None:
+        for name in () if whole else self.shared_memory.leases.names():
+            self._tell_user(f"{name} may lack the last changes that the job has made to it.")
+        self.shared_memory.end()
+
+    def _last_look_at_memory(self) -> None:
+        """The root has ended, perhaps over the loss of the keeper.  A file in /dev/shm outlives it."""
+        try:
+            away = self.shared_memory.ask()["workers"]
+            if named := not away and self.shared_memory.leases.names():
+                processes.kill_job()
+            self._end_paging(whole=bool(named) and self.shared_memory.collect())
+        except MemoryLost as lost:
+            self._lose_memory(lost)
+
+    def _tell_user(self, text: str) -> None:
+        if self.relay:
+            self.relay.add_error(f"omview: {text}")
 
     def _pause_tracer(self) -> None:
         """Let the sender of a part trace it; `reap` ends the pause."""
@@ -278,7 +338,8 @@ class Copy(Dumping, Restoring):
             os.close(images)
 
     def state(self) -> dict[str, Any]:
-        return {**super().state(), "deputies": os.path.exists(DEPUTY), "ahead": True, "workers": True}
+        knows = {"ahead": True, "workers": True, "paging": True}
+        return {**super().state(), "deputies": os.path.exists(DEPUTY), **knows}
 
     def pages_ready(self) -> None:
         """The criu that sends pages has written the images; or the one that fetches them can be asked for some."""
@@ -337,6 +398,9 @@ class Copy(Dumping, Restoring):
             elif pid == self.forwarder.pid:
                 if not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status)):
                     self._server_ended(status)
+            elif pid in processes.OURS:
+                if not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status)):
+                    processes.OURS.remove(pid)
             elif pid in self.senders and not os.WIFSTOPPED(status) and not os.WIFCONTINUED(status):
                 self.senders -= {pid}
                 if self.tracer.wanted and self.phase == "running" and not self.senders:
@@ -366,11 +430,13 @@ class Copy(Dumping, Restoring):
                 self.stopped = 0
         elif self.phase in ("running", "dumping"):
             served = not self.forwarder.pid or self.forwarder.lives()  # else it may have ended over an error of ours
-            if served and self.forwarder.relays and self.phase == "running":
+            if served and (self.forwarder.relays or self.forwarder.pages) and self.phase == "running":
                 self.last_status = os.waitstatus_to_exitcode(status)
                 self.forwarder.finish()
                 return
-            self.status = os.waitstatus_to_exitcode(status) if served else -KILL
+            if self.shared_memory.paged:
+                self._last_look_at_memory()
+            self.status = os.waitstatus_to_exitcode(status) if served and self.last_status is None else -KILL
             self._end()
         elif self.phase in ("frozen", "restored"):
             os._exit(3)  # a stopped copy was killed: that is no end of the job, only of this pod

@@ -69,8 +69,10 @@ class Dumping(JobCopy):
             raise Refused("it has just come from another pod", "Try again.")
         if self.pages.fetching:
             raise Refused("its memory is still arriving here", "Try again in a moment.")
+        if self.shared_memory.paged:
+            raise Refused("it shares memory with workers that have left it", "Try again when those have ended.")
         if self.loans.outstanding():
-            text = "one of its workers uses a file in /tmp or /dev/shm together with it"
+            text = "one of its workers uses memory, or a file in /tmp or /dev/shm, together with it"
             raise Refused(text, "Try again when that worker has closed the file, or has ended.")
         if self.scratch.apart and not call["scratch"]:
             text = f"its files in {' and '.join(self.scratch.apart)} would stay behind: an engine is too old for them"

@@ -33,7 +33,7 @@ def read_relay(images: int) -> dict[str, Any]:
     """Read the relay state from the images; raises OSError or ValueError."""
     data = read(images, RELAY)
     state = unpack(data)
-    if not isinstance(state, dict) or state.get("version") not in (1, 2, 3, 4, 5, 6):
+    if not isinstance(state, dict) or state.get("version") not in (1, 2, 3, 4, 5, 6, 7):
         raise ValueError("relay.img is of another version")
     return state
 

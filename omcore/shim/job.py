@@ -33,6 +33,7 @@ from omcore.shim.carried.interrupted_calls import Waits
 from omcore.shim.carried.memory.criu_calls import CriuCalls
 from omcore.shim.carried.state import CarriedState
 from omcore.shim.forwarding.forwarder import Forwarder
+from omcore.shim.forwarding.memory.job_memory import JobMemory
 from omcore.shim.forwarding.places import Loans
 from omcore.shim.hold import Hold
 from omcore.shim.lazy_pages import Pages
@@ -112,6 +113,7 @@ class JobCopy:
         self.scratch = Scratch(hardening.apart)
         self.forwarder = Forwarder()
         self.loans = Loans(hardening.userns)
+        self.shared_memory = JobMemory(self.loans.outstanding, self.loans.sharers)
         self.watch = Watch()
         self.named: list[str] = []  # paths on network file systems that it is known to have used here
         self.made_at = time.time()

@@ -56,6 +56,7 @@ class Pod(Copy):
             look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
             channels_ms = self._look_at_channels()
             tracer_ms = self.tracer.tick() if self.phase == "running" else None
+            memory_ms = self.tend_memory() if self.phase == "running" else None
             self._push()
             if self.phase == "running":
                 self.store.close()
@@ -64,7 +65,9 @@ class Pod(Copy):
             alone = self.link is None and self.phase == "empty"
             stands = self.phase == "restored" and not self.hold.threads
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
-            timeout = min((one for one in (timeout, channels_ms, tracer_ms) if one is not None), default=None)
+            timeout = min(
+                (one for one in (timeout, channels_ms, tracer_ms, memory_ms) if one is not None), default=None
+            )
             if self.phase == "running" and self.watch.busy:
                 timeout = 0
             if self.criu:

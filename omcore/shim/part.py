@@ -47,8 +47,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from omcore.shim.carried.memory.nameless import Key
-
 _CHLD, _CONT, _KILL = 17, 18, 9
 _SAID, _TOLD = 27, 28  # descriptors in criu: by the one its script says that all is read, by the other it may go on
 _SCRIPT = f"""#!/bin/sh
@@ -80,11 +78,11 @@ def send_off(
     usual: settings.Settings,
     watch: Watch,
     history: str,
-    semaphore_files: dict[Key, int] | None,
+    shared: Shared | None,
 ) -> int:
     """Let a fork of this process do what an engine asks on `line` for the process `root`; returns its PID.
 
-    `semaphore_files`: those of a worker; None for another part.
+    `shared`: of a worker; None for another part.
     """
     child = -1
     try:
@@ -96,9 +94,8 @@ def send_off(
     if child:
         return child
     try:
-        processes.keep_only(line, host.root, watch.fd, *(semaphore_files or {}).values())
+        processes.keep_only(line, host.root, watch.fd, *(shared.descriptors() if shared else ()))
         syscalls.set_name(_NAME.encode())
-        shared = None if semaphore_files is None else Shared(semaphore_files)
         Departure(root, line, host, hardening, usual, watch, history, shared).serve()
     finally:
         os._exit(0)
@@ -264,6 +261,8 @@ class Departure:
             more = {_SAID: theirs_said, _TOLD: theirs_told}
             argv = [*call["argv"], *criu_words(found, self.root), "--action-script", script]
             argv += sockets.criu_words([task.pid for task in found], call.get("relayed", []))
+            if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
+                argv.append("--file-validation=filesize")
             criu = self.criu_calls.start(
                 lambda first: exec.start_criu(argv, images, None, more=more, first=first),
                 None,

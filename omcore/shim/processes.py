@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 import os
+import sys
 import time
 
 from omcore.linux import procfs, syscalls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
 SIGCHLD = 17
 SIGCONT = 18
@@ -24,7 +25,7 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 Task = procfs.Stat
 OURS = {1}
-"""The processes of this pod that are not the job's: PID 1, and the server of a worker."""
+"""The processes of this pod that are not the job's: PID 1, and those of `start_own`."""
 
 
 def tasks() -> list[Task]:
@@ -261,6 +262,40 @@ def keep_only(*wanted: int) -> None:
                 os.close(int(name))
             except OSError:
                 continue  # the one that was listed with
+
+
+def start_own(name: str, given: list[int], work: Callable[[], None]) -> int:
+    """Let a fork of PID 1 do some work, and return its PID.  These descriptors become its own."""
+    if pid := os.fork():
+        for fd in given:
+            os.close(fd)
+        OURS.add(pid)
+        return pid
+    try:
+        keep_only(*given)
+        syscalls.set_name(name.encode())
+        OURS.add(os.getpid())
+        work()
+        os._exit(0)
+    except BaseException:
+        sys.excepthook(*sys.exc_info())
+    finally:
+        os._exit(1)
+
+
+def all_stopped() -> bool:
+    """Whether no thread of the job can run.  /proc/PID/stat would wait for an execve(), which may wait for us."""
+    threads = (thread for pid in pids() for thread in procfs.threads(pid))
+    return all(procfs.status_or_empty(thread).get("State", "X")[0] in "TZX" for thread in threads)
+
+
+def kill_job() -> None:
+    """Kill all in the pod but `OURS`.  One that forks just now may leave a child."""
+    for pid in pids():
+        try:
+            os.kill(pid, 9)
+        except ProcessLookupError:
+            continue
 
 
 def borrow(pid: int, fd: int) -> int:

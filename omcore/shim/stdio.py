@@ -233,6 +233,11 @@ class Relay:
         if self.pty:
             self.pty.close_slave()
 
+    def add_error(self, text: str) -> None:
+        """Add a line to what the job has written on its standard error, unless that has ended."""
+        if (stream := self.streams.get("err") or self.streams.get("tty")) and not stream.eof_sent:
+            stream.kept += os.fsencode(text + ("\r\n" if stream.name == "tty" else "\n"))
+
     def drain(self) -> None:
         """Read all that the stopped job has written, window or not."""
         for stream in self.streams.values():

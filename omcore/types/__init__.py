@@ -23,6 +23,7 @@ from omcore.types.checkpoints import CheckpointPolicy, CheckpointView, Protectio
 from omcore.types.cluster import ClusterView
 from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
 from omcore.types.jobs import (
+    SHARE_MEMORY,
     Choice,
     Descriptor,
     DoubtView,
@@ -88,6 +89,7 @@ from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 __all__ = [
     "BY_PROCESSOR",
     "BY_SHARING",
+    "SHARE_MEMORY",
     "Account",
     "Actor",
     "AlertView",

@@ -10,6 +10,9 @@ import msgspec
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
 
+SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
+"""With this variable set to 1, a process may leave its job although they share memory."""
+
 
 class JobState(StrEnum):
     """Where a job stands, as its home says."""

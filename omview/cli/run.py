@@ -16,7 +16,7 @@ from omcore.language.ports import parse_ports
 from omcore.launch import connect_or_start
 from omcore.protocol import requests
 from omcore.text import clean, lines_of
-from omcore.types import FILES, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
+from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
 from omview import net_consent
 from omview.cli.find import find_job
@@ -39,6 +39,7 @@ from omview.terminal.delivery import DIFFERS, Deliveries
 @click.option("--max-moves", type=int, metavar="N", help="So often an hour it may be moved by itself.")
 @click.option("--hint", type=click.Choice(["cpu", "io"]), help="It will always compute, or it stays near its files.")
 @click.option("--together", is_flag=True, help="Balancing moves it whole, not process by process.")
+@click.option("--share-memory", is_flag=True, help="Processes that share memory may leave too; a lost node ends it.")
 @click.option("--mem", callback=size, metavar="SIZE", help="Memory it will need (2G): --on best looks for it.")
 @click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), on the best node each.")
 @click.option("-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: N at a time.")
@@ -135,6 +136,7 @@ def run(
     max_moves: int | None,
     hint: str | None,
     together: bool,
+    share_memory: bool,
     mem: int,
     each: str | None,
     at_once: int | None,
@@ -163,6 +165,9 @@ def run(
     def with_all(spec: RunSpec) -> RunSpec:
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
         spec = replace(spec, processor=processor or "")
+        if share_memory:
+            others = (one for one in spec.env if not one.startswith(f"{SHARE_MEMORY}="))
+            spec = replace(spec, env=(*others, f"{SHARE_MEMORY}=1"))
         return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
 
     if each is not None:

@@ -43,5 +43,5 @@ def asked_by(move: MoveView) -> str:
     if move.by == BY_PROCESSOR:
         return "because the job needed an instruction that its node lacked"
     if move.by == BY_SHARING:
-        return "because the worker needed its job's node for a file or socket"
+        return "because the worker needed its job's node"
     return {"you": "by a person", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")

@@ -10,7 +10,7 @@ import time
 from omcore.errors import OmError
 from omcore.types import JobState
 from tests.chaos.hosts import IN_MEMORY
-from tests.chaos.plan import WORKERS_FROM, Fault
+from tests.chaos.plan import SHARERS_FROM, WORKERS_FROM, Fault
 from tests.chaos.run import MOVE_S, SETTLE_S, Run
 
 CHILD = """
@@ -22,6 +22,26 @@ while not os.path.exists(stop):
         print(number, os.uname().nodename, file=file)
     os.write(int(out), b"%d\\n" % number)
     number += 1
+    time.sleep(0.004)
+sys.exit(int(status))
+"""
+SHARER = """
+import mmap, os, sys, time
+shared, stop, status, out, pid_file = sys.argv[1:]
+number, seen = memoryview(mmap.mmap(-1, 8)).cast("q"), 0
+if child := os.fork():
+    with open(pid_file, "w") as file:
+        print(child, file=file)
+    while not (ended := os.waitpid(child, os.WNOHANG))[0]:
+        with open(shared) as file:
+            assert max(seen, len(file.readlines()) - 1) <= (seen := number[0])
+        time.sleep(0.1)
+    sys.exit(os.waitstatus_to_exitcode(ended[1]))
+while not os.path.exists(stop):
+    with open(shared, "a") as file:
+        print(number[0], os.uname().nodename, file=file)
+    os.write(int(out), b"%d\\n" % number[0])
+    number[0] += 1
     time.sleep(0.004)
 sys.exit(int(status))
 """
@@ -37,8 +57,11 @@ class PartRun(Run):
         os.mknod(self.file("shared"))
         files = self.file("shared"), self.file("stop"), str(self.plan.status), self.file("pid"), self.file("out0")
         script = SCRIPT.replace("OUT", "3 3>&1 >/dev/null" if self.plan.seed >= WORKERS_FROM else "1")
-        words = ["omview", "run", "--detach", "--name", self.name, "--on", self.plan.source, "--", "sh", "-c", script]
-        await self.home.do("call", [*words, CHILD, *files])
+        command = ["--", "sh", "-c", script, CHILD]
+        if self.plan.seed >= SHARERS_FROM:
+            command = ["--share-memory", "--", "sh", "-c", script.replace('& echo $! >"$4";', '"$4" &'), SHARER]
+        words = ["omview", "run", "--detach", "--name", self.name, "--on", self.plan.source]
+        await self.home.do("call", [*words, *command, *files])
         await self._until(lambda: self._counted() > 10, 30, "the job did not start")
         view = await self._view()
         assert view is not None

@@ -48,6 +48,8 @@ AHEAD_FROM = 2_000_000
 
 WORKERS_FROM = 3_000_000
 """From this seed on the child writes into a further pipe, and so is a worker whose calls are forwarded."""
+SHARERS_FROM = 4_000_000
+"""From this seed on it also counts in memory that its parent reads.  A reboot would end the job, so there is none."""
 
 AHEAD = ("source.ahead.held", "source.ahead.round", "source.ahead.done", "dest.ahead.first", "dest.ahead.fill")
 
@@ -171,11 +173,14 @@ def _part(seed: int) -> Plan:
     a, b, c = dice.sample(("node1", "node2", "node3"), 3)
     home, source, dest, third = dice.choice(((a, b, c, a), (a, a, b, c), (a, b, a, c)))
     points = [point for point in POINTS if not point.startswith(("home.start", "source.reclaim"))]
+    of_pods = ("source.dump", "source.drain", "source.undo.half")
+    if shares := seed >= SHARERS_FROM:  # the rest of its job cannot move
+        points = [point for point in points if not point.startswith(of_pods)]
     point = PARTING[seed // 3 % 3] if seed % 3 == 0 else points[seed % len(points)]
-    of_pod = point.startswith(("source.dump", "source.drain", "source.undo.half"))
-    when = "rest" if of_pod or (point not in PARTING and dice.random() < 0.3) else "child"
+    of_pod = point.startswith(of_pods)
+    when = "rest" if of_pod or (point not in PARTING and not shares and dice.random() < 0.3) else "child"
     actions = ["engine", "engine", "engine", "cut", "split", "worker"]
-    actions += ["departure"] * (point in PARTING) + ["reboot"] * (dest != home and when == "child")
+    actions += ["departure"] * (point in PARTING) + ["reboot"] * (dest != home and when == "child" and not shares)
     action = dice.choice(actions)
     role = {"reboot": "dest", "departure": "source"}.get(action) or dice.choice(
         (point.partition(".")[0],) * 3 + ("home", "source", "dest")

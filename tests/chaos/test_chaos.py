@@ -33,6 +33,7 @@ every kind: terminals, lazy moves with faults in their tail, homes that reboot."
 
 PARTS = (1000000, 1000002, 1000003, 1000006, 1000011)
 WORKERS = (3000000, 3000002, 3000003, 3000006, 3000011)
+SHARERS = (4000000, 4000002, 4000005, 4000008)
 
 
 def test_the_seeds_have_jobs_of_every_kind() -> None:
@@ -42,7 +43,7 @@ def test_the_seeds_have_jobs_of_every_kind() -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", long_except([*SEEDS, PARTS, WORKERS], SEEDS[0]), ids=lambda seeds: "-".join(map(str, seeds))
+    "seeds", long_except([*SEEDS, PARTS, WORKERS, SHARERS], SEEDS[0]), ids=lambda seeds: "-".join(map(str, seeds))
 )
 async def test_nothing_is_lost_or_done_twice(seeds: tuple[int, ...]) -> None:
     try:

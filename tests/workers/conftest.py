@@ -1,5 +1,30 @@
-"""Three engines on this machine."""
+"""Three engines on this machine, and a program in C."""
 
+import os
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from omcore.shim.scratch.files import place_of
 from tests.io.enginekit import ash, birch, cedar, root
+from tests.workers.kit import PROGRAMS
 
 __all__ = ["ash", "birch", "cedar", "root"]
+
+
+@pytest.fixture
+def sharers():
+    """Builds it outside of /tmp and /dev/shm, from where a worker cannot run a program."""
+    places = [Path.home(), PROGRAMS.parents[2]]
+    place = next((one for one in places if os.access(one, os.W_OK) and not place_of(str(one))), None)
+    if place is None:
+        pytest.skip("this user can write only to temporary directories")
+
+    def built(*options):
+        subprocess.run(["gcc", "-pthread", *options, "-o", f"{directory}/sharers", PROGRAMS / "sharers.c"], check=True)
+        return f"{directory}/sharers"
+
+    with tempfile.TemporaryDirectory(prefix="sharers", dir=place) as directory:
+        yield built

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -9,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
+import omcore
 from omcore.errors import IN_A_MOMENT, OmError
 from omcore.protocol import requests
 from omcore.shim.forwarding import fuse
-from omcore.types import BY_SHARING, Step, replace
+from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
 from tests.io.enginekit import attached, spec, until
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -84,10 +86,35 @@ class Job:
         return self.status, self.rest
 
 
+def lines(engine):
+    calls = engine.node.jobs.part_runner.doors.calls
+    return [*calls.workers, *calls._deputies]
+
+
+def pod_of(engine, job):
+    return engine.node.jobs.held[job].pod
+
+
+def build_in(root, monkeypatch, name, right, wrong):
+    """Let new pods run a copy of omcore with a fault in one file."""
+    if not (source := root / "faulty" / "omcore").exists():
+        shutil.copytree(Path(omcore.__file__).parent, source)
+    assert right in (text := (source / name).read_text())
+    (source / name).write_text(text.replace(right, wrong))
+    monkeypatch.setattr("omcore.pod.spawn.STANDALONE", source / "standalone.py")
+    monkeypatch.setattr("omcore.pod.spawn.SHIM", ("-I", "-S", str(source / "standalone.py"), "shim.main"))
+
+
 def plainly(scenes):
     """What scenes.py prints on one machine."""
     command = [sys.executable, PROGRAMS / "scenes.py", "--plain", *scenes]
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=100).stdout.splitlines()[1:]
+
+
+def sharing_job(engine, place, program, *words):
+    """The same as `job`, with what `omview run --share-memory` adds."""
+    command = (sys.executable, "-u", str(PROGRAMS / program)) if program.endswith(".py") else (program,)
+    return job(engine, place, "env", f"{SHARE_MEMORY}=1", *command, *words)
 
 
 async def again_in_a_moment(move):
@@ -99,6 +126,7 @@ async def again_in_a_moment(move):
             except OmError as error:
                 if not error.hint.endswith(IN_A_MOMENT):
                     raise
+                print("tried again:", error.text)
 
 
 @asynccontextmanager

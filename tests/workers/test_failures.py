@@ -14,20 +14,11 @@ from omcore.pod.pod import Pod
 from omcore.transfer.ways import Way
 from omcore.types import JobState, Leaving, Pace
 from tests.io.enginekit import meet, seen, until
-from tests.workers.kit import MARKS, again_in_a_moment, job
+from tests.workers.kit import MARKS, again_in_a_moment, job, lines, pod_of
 
 pytestmark = MARKS
 BROKEN_POOL = "concurrent.futures.process.BrokenProcessPool"
 OVER_SOCKETS = [pytest.param(f"connected.py {kind} echo", marks=pytest.mark.long) for kind in ("unix", "tcp")]
-
-
-def lines(engine):
-    calls = engine.node.jobs.part_runner.doors.calls
-    return [*calls.workers, *calls._deputies]
-
-
-def pod_of(engine, job):
-    return engine.node.jobs.held[job].pod
 
 
 @pytest.mark.parametrize("command", ["pools.py queue fork", *OVER_SOCKETS])

@@ -1,13 +1,9 @@
 """A worker and its job see each other's calls in the order of one machine.  With a fault built in, they do not."""
 
-import shutil
-from pathlib import Path
-
 import pytest
 
-import omcore
 from tests.io.enginekit import meet
-from tests.workers.kit import MARKS, job
+from tests.workers.kit import MARKS, build_in, job
 
 pytestmark = [*MARKS, pytest.mark.long]
 
@@ -57,11 +53,6 @@ async def test_nothing_forbidden_is_seen(root, ash, birch, test):
 
 @pytest.mark.parametrize("test", FAULTS)
 async def test_a_fault_is_seen(root, ash, birch, test, monkeypatch):
-    source = Path(shutil.copytree(Path(omcore.__file__).parent, root / "faulty" / "omcore"))
-    line = source / "shim/forwarding/line.py"
-    assert _ASKS in line.read_text()
-    line.write_text(line.read_text().replace(_ASKS, _ASKS + FAULTS[test]))
-    monkeypatch.setattr("omcore.pod.spawn.STANDALONE", source / "standalone.py")
-    monkeypatch.setattr("omcore.pod.spawn.SHIM", ("-I", "-S", str(source / "standalone.py"), "shim.main"))
+    build_in(root, monkeypatch, "shim/forwarding/line.py", _ASKS, _ASKS + FAULTS[test])
     forbidden, _ = await counted(root, ash, birch, test)
     assert forbidden > 0

@@ -95,12 +95,14 @@ class Recall(msgspec.Struct, frozen=True):
     """From a worker's runner to its home: the worker needs its job's node for this path.
 
     `vital`: it would fail without.  `obstacle`: it is there already, and cannot have the job's files for this reason.
+    `memory`: `path` describes shared memory instead.
     """
 
     worker: JobId
     path: str
     vital: bool
     obstacle: str = ""
+    memory: bool = False
 
 
 class Recalled(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ from omcore.shim.carried.agent import Door
 from omcore.shim.carried.memory import nameless
 from omcore.shim.carried.memory.calls import Inside
 from omcore.shim.forwarding import holdings, images, nodes, semaphores, sockets
+from omcore.shim.forwarding.memory import regions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,14 +27,21 @@ class InCall(ValueError):
 
 
 class Shared:
-    """Our descriptors of these things, in the order in which the deputy gets them.  Raises OSError or ValueError."""
+    """Our descriptors of these things, in the order in which the deputy gets them.  Raises OSError or ValueError.
 
-    def __init__(self, semaphore_files: dict[nameless.Key, int]) -> None:
-        self._semaphore_files = semaphore_files
+    `keeper`: a socket to the keeper of the job's shared memory; -1 if the worker shares none.
+    """
+
+    def __init__(self, semaphore_files: dict[nameless.Key, int], keeper: int) -> None:
+        self._semaphore_files, self.keeper = semaphore_files, keeper
         self._numbers: dict[Hashable, int] = {}
         self._kept: list[int] = []
         self._files: list[list[Any]] = []
         self._given: list[int] = []  # to the original, until it is replaced
+
+    def descriptors(self) -> list[int]:
+        """Those that this was made with."""
+        return [*self._semaphore_files.values(), self.keeper]
 
     def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
         """Correct the finished images of the held tree, and add what its server and its wrappers begin with.
@@ -41,6 +49,7 @@ class Shared:
         `carried`: CRIU's names of the standard streams that the deputy writes itself.  `code`: of the wrappers.
         `relayed`: the inodes of its sockets to its job.
         """
+        memory = self._memory(pids)
         for _, text in holdings.obstacles(pids, away=False):
             raise ValueError(f"it {text}")
         if any(map(semaphores.is_in_call, pids)):
@@ -60,8 +69,17 @@ class Shared:
         for inode, place in sockets.find(pids, relayed).items():
             self._keep(("socket", inode), processes.borrow(*place))
         ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
-        state = {"files": self._files, "directories": directories, "semaphores": far, "code": code}
+        state = {"files": self._files, "directories": directories, "semaphores": far, "code": code, "memory": memory}
         images.add_state(directory, state | {"sockets": sockets.disconnect(directory, pids, ends)})
+
+    def _memory(self, pids: list[int]) -> dict[str, Any] | None:
+        if self.keeper < 0:
+            return None
+        if regions.unpaged(pids, [pid for pid in processes.pids() if pid != os.getpid()]):
+            raise InCall("it has just begun to share more memory")
+        self._keep("keeper", os.dup(self.keeper))
+        sizes = [[number, os.stat(path).st_size] for (path, _), number in regions.paged(pids).items()]
+        return {"socket": self._numbers["keeper"], "regions": sizes}
 
     def _keep(self, key: Hashable, fd: int) -> None:
         if fd < 0 or len(self._kept) >= holdings.MOST_KEPT:

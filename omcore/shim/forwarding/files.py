@@ -78,7 +78,11 @@ class Files:
         flags = struct.unpack_from("<I", request.body)[0] & _PASSED
         if not node.pipe:
             self._recall.opens(request, node.shown(), flags)
-        fd, _ = yield Call("openat", HERE, node.path(), flags if node.pipe else flags | _AT_ONCE, blocks=node.pipe)
+        try:
+            fd, _ = yield Call("openat", HERE, node.path(), flags if node.pipe else flags | _AT_ONCE, blocks=node.pipe)
+        except BlockingIOError:  # the file has a lease, for which the deputy does not wait
+            self._recall.require(request, node.shown())
+            raise
         reply = open_reply(self._tree.open(fd, node, flags))
         return reply if request.operation == fuse.OPEN else reply[:8] + bytes(8)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import sys
 
 from omcore.linux import procfs, syscalls
 from omcore.linux.ptrace import SeizeError
@@ -12,9 +11,10 @@ from omcore.protocol import frames
 from omcore.shim import images as podimages
 from omcore.shim import processes
 from omcore.shim.forwarding import fuse, holdings, images, semaphores, server, sockets
+from omcore.shim.forwarding.memory import direct_reads, pager, worker_memory
 from omcore.shim.forwarding.nodes import top_name
 from omcore.shim.forwarding.places import Borrowed
-from omcore.shim.scratch.files import PLACES, SERVED
+from omcore.shim.scratch.files import PAGED, PLACES, SERVED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,6 +33,12 @@ class Forwarder:
         self._orders = -1
         self._mounted: list[str] = []
         self._open: dict[str, Any] = {}
+        self._memory: dict[str, Any] | None = None
+
+    @property
+    def pages(self) -> bool:
+        """Whether the server is a pager of shared memory."""
+        return bool(self.pid and self._memory)
 
     def begin(self, saved: dict[str, Any], root: int) -> None:
         """Start the server and mount its files, before CRIU restores the worker."""
@@ -40,20 +46,11 @@ class Forwarder:
         device = fuse.mount(holdings.SERVER, SERVED)
         self._mounted = [SERVED]
         self._orders, theirs = syscalls.socketpair()
-        self.pid = os.fork()
-        if self.pid == 0:
-            try:
-                processes.keep_only(device, theirs)
-                syscalls.set_name(holdings.SERVER.encode())
-                server.Server(device, theirs, saved, root).serve()
-                os._exit(0)
-            except BaseException:
-                sys.excepthook(*sys.exc_info())
-            finally:
-                os._exit(1)
-        os.close(device)
-        os.close(theirs)
-        processes.OURS.add(self.pid)
+        given, self._memory = [device, theirs], saved.get("memory")
+        if self._memory:
+            given += [*pager.mount(), direct_reads.start()]
+            self._mounted.append(PAGED)
+        self.pid = processes.start_own(holdings.SERVER, given, lambda: server.Server(saved, root, *given).serve())
         for place in filter(os.path.isdir, PLACES):
             syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
             self._mounted.append(place)
@@ -67,7 +64,7 @@ class Forwarder:
             self.relays = True
 
     def finish(self) -> None:
-        """The worker's first process has ended.  Have the server deliver what is in its sockets, and end too."""
+        """The worker's first process has ended.  Have the server deliver what is in its sockets and memory, and end."""
         self.ask(server.FINISH)
 
     def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
@@ -79,6 +76,13 @@ class Forwarder:
                 semaphores.wrap(int(pid), bytes(saved["code"]), podimages.rows(far, 2))
             except SeizeError as error:
                 raise ValueError(f"its semaphores cannot be forwarded: {error}") from error
+
+    def join_memory(self, pids: list[int]) -> None:
+        """Give the settled worker its job's real shared memory, if the job hands that over."""
+        if worker_memory.take_real_files(self.places.link, pids):
+            self._memory, self.places.for_good = None, True
+            self.ask(server.JOINED)  # first: a pager takes the end of its mount for a failure
+            syscalls.unmount(PAGED)
 
     def end(self) -> None:
         """Take all of it away, after a restore that has failed."""
@@ -148,7 +152,8 @@ class Forwarder:
         inodes = dict(self._open["inodes"])
         directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
         ends = sockets.disconnect(directory, pids, self._open["sockets"])
-        images.add_state(directory, {"files": self._open["files"], "directories": directories, "sockets": ends})
+        state = {"files": self._open["files"], "directories": directories, "sockets": ends, "memory": self._memory}
+        images.add_state(directory, state)
 
 
 def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:

@@ -28,6 +28,7 @@ _ASYNC_READ, _POSIX_LOCKS, _TRUNCATING_OPEN, _BIG_WRITES = 1, 2, 8, 32
 _FLOCK, _CHECK_CACHE, _PARALLEL_LOOKUPS, _MAX_PAGES = 1 << 10, 1 << 12, 1 << 18, 1 << 22
 _WANTED = _ASYNC_READ | _POSIX_LOCKS | _TRUNCATING_OPEN | _BIG_WRITES | _FLOCK | _CHECK_CACHE | _PARALLEL_LOOKUPS
 _NOTIFY_POLL = 1
+_HAS_OWNER = 2  # among the flags of a READ
 
 
 class Request:
@@ -38,6 +39,11 @@ class Request:
     def __init__(self, data: memoryview) -> None:
         _, self.operation, self.unique, self.node, self.thread = _REQUEST.unpack_from(data)
         self.body = bytes(data[_REQUEST.size :])
+
+    @property
+    def reads_directly(self) -> bool:
+        """Whether this is a READ into the caller's memory, and not into the kernel's cache."""
+        return self.operation == READ and bool(self.body[20] & _HAS_OWNER)
 
     def names(self, start: int = 0) -> list[bytes]:
         """The names that follow so many bytes of the body."""
@@ -66,10 +72,12 @@ class Device:
         except FileNotFoundError:
             return  # nobody waits for it any more
 
-    def greet(self, request: Request) -> None:
-        """Answer INIT."""
+    def greet(self, request: Request, caches_for_ever: bool = False) -> None:
+        """Answer INIT.  `caches_for_ever`: the kernel neither reads ahead nor drops pages for a file's new time."""
         ahead, offered = struct.unpack_from("<8xII", request.body)
         flags, pages = offered & (_WANTED | _MAX_PAGES), MOST_BYTES // 4096 + 1
+        if caches_for_ever:
+            ahead, flags = 0, flags & ~(_CHECK_CACHE | _TRUNCATING_OPEN)
         self.reply(request.unique, struct.pack("<4I2H2IH34x", 7, 31, ahead, flags, 64, 64, MOST_BYTES, 1, pages))
 
     def wake(self, poller: int) -> None:
@@ -86,10 +94,10 @@ def may_mount() -> bool:
     return True
 
 
-def mount(name: str, place: str) -> int:
+def mount(name: str, place: str, most_read: int = MOST_BYTES) -> int:
     """Mount an empty file system, and return the descriptor on which its requests come; raises OSError."""
     fd = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC)
-    options = f"fd={fd},rootmode=40000,user_id={os.getuid()},group_id={os.getgid()},max_read={MOST_BYTES}"
+    options = f"fd={fd},rootmode=40000,user_id={os.getuid()},group_id={os.getgid()},max_read={most_read}"
     try:
         syscalls.mount(name, place, "fuse", syscalls.MS_NOSUID | syscalls.MS_NODEV, options)
     except OSError:

@@ -9,11 +9,11 @@ import stat
 
 from omcore.linux import procfs, syscalls
 from omcore.shim import processes
-from omcore.shim.scratch.files import PLACES, SEMAPHORES, SERVED, place_of
+from omcore.shim.scratch.files import PAGED, PLACES, SEMAPHORES, SERVED, place_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Container, Iterable, Iterator
 
 FIRST_KEPT, MOST_KEPT = 16, 256
 """The numbers that a deputy gives to the descriptors that it begins with; as in `parts/calls.c`."""
@@ -44,16 +44,17 @@ def is_worker(mountinfo: bytes) -> bool:
     return f" {SERVED} ".encode() in mountinfo
 
 
-def obstacles(pids: list[int], away: bool) -> Iterator[tuple[int, str]]:
+def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterator[tuple[int, str]]:
     """A process, and the end of a sentence about what no server can stand for; raises OSError.
 
     `away`: the tree is a worker already.  Before, a deleted file is its own and is copied; then it is the deputy's.
+    `paged`: the paths of the shared memory that will be paged.
     """
     if away:
         yield from of_borrowed_places(pids)
     for pid in pids:
         try:
-            yield from ((pid, text) for text in (*_of_mappings(pid, away), *_of_descriptors(pid, away)))
+            yield from ((pid, text) for text in (*_of_mappings(pid, away, paged), *_of_descriptors(pid, away)))
             if is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")) and cwd.endswith(procfs.DELETED):
                 yield pid, f"works in {cwd}"
         except (FileNotFoundError, ProcessLookupError):
@@ -94,13 +95,15 @@ def _borrowed(pid: int) -> Iterator[str]:
             yield path
 
 
-def _of_mappings(pid: int, away: bool) -> Iterator[str]:
-    mappings = procfs.maps(pid)
+def _of_mappings(pid: int, away: bool, paged: Container[str]) -> Iterator[str]:
+    mappings = [one for one in procfs.maps(pid) if one.path not in paged or not is_in_view(one.path)]
     if not away and any(map(is_semaphore, mappings)) and not any("/libc.so.6" in one.path for one in mappings):
         yield "uses semaphores without glibc's shared library"
     if not away and any(one.path.endswith("/libshm.so") for one in mappings):
         yield "has loaded PyTorch, whose tensors travel in shared memory"
     for one in mappings:
+        if one.path.startswith(PAGED) and (not one.shared or "x" in one.permissions):  # CRIU would read it
+            yield "has mapped shared memory privately or as code"
         if not is_in_view(one.path) or one.path == SEMAPHORES or (not away and (one.deleted or is_semaphore(one))):
             continue
         if one.deleted:

@@ -54,7 +54,8 @@ def redirect(
 
 def add_state(images: int, state: dict[str, Any]) -> None:
     """Add a worker's entry to relay.img.  Its version keeps an older pod from trying to restore it."""
-    podimages.write_relay(images, podimages.read_relay(images) | {"version": 6, "worker": state})
+    version = 7 if state["memory"] else 6
+    podimages.write_relay(images, podimages.read_relay(images) | {"version": version, "worker": state})
 
 
 def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> Entry:

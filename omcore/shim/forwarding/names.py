@@ -84,7 +84,7 @@ class Names:
             yield (
                 Call("ftruncate", self._tree.handle(handle).fd, size)
                 if by_handle
-                else Call("truncate", node.path(), size)
+                else Call("truncate", node.path(), size, blocks=True)
             )
         if valid & (_ATIME | _MTIME):
             atime_ns = _NOW if valid & _ATIME_NOW else atime_ns if valid & _ATIME else _OMIT

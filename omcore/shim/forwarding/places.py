@@ -1,7 +1,7 @@
 """A job lends its /tmp, /var/tmp and /dev/shm to a worker on the same node, which mounts them over its server's.
 
 Both then use one kernel's files, so shared memory, futexes and sockets need no help.  The job must not move meanwhile.
-A pipe tells it so: the worker's pod keeps one end until it has given the places back, or has ended.
+A socket tells it so: the worker's pod keeps one end until it has given the places back, or has ended.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from omcore.linux import procfs, syscalls
 from omcore.linux.ptrace import SeizeError
 from omcore.shim.carried.memory.calls import Inside
 from omcore.shim.forwarding import holdings
+from omcore.shim.forwarding.memory import worker_memory
 from omcore.shim.namespaces import allow_mount_copies
 from omcore.shim.scratch.files import PLACES
 
@@ -28,13 +29,13 @@ class Loans:
 
     def __init__(self, userns: bool) -> None:
         self._userns = userns
-        self._pipes: list[int] = []
+        self._links: dict[int, bool] = {}  # whether that worker shares memory
 
     def lend(self, stream: int) -> None:
-        """Send the end of a new pipe and a copy of each place's mounts on this socket; raises OSError."""
+        """Send the end of a new link and a copy of each place's mounts on this socket; raises OSError."""
         self.outstanding()
-        ours, theirs = os.pipe2(os.O_CLOEXEC)
-        self._pipes.append(ours)
+        ours, theirs = syscalls.socketpair()
+        self._links[ours] = False
         handed = [theirs]
         try:
             self._allow_copies(True)
@@ -53,12 +54,20 @@ class Loans:
     def outstanding(self) -> bool:
         """Whether a worker still has the places."""
         poll = select.poll()
-        for fd in self._pipes:
+        for fd in self._links:
             poll.register(fd, 0)
         for fd, _ in poll.poll(0):
-            self._pipes.remove(fd)
+            del self._links[fd]
             os.close(fd)
-        return bool(self._pipes)
+        return bool(self._links)
+
+    def sharers(self) -> list[int]:
+        """The links to the workers that wait for their job's real shared memory.  Late answers on them are dropped."""
+        self.outstanding()
+        for link in self._links:
+            while worker_memory.hear(link, 0):
+                self._links[link] = True
+        return [link for link, shares in self._links.items() if shares]
 
 
 class Borrowed:
@@ -66,18 +75,19 @@ class Borrowed:
 
     def __init__(self) -> None:
         self.lender = ""  # the job's id
-        self._pipe = -1
+        self.link = -1
+        self.for_good = False  # the worker maps its job's real shared memory
         self._mounted: list[str] = []
 
     def take(self, lender: str, handed: list[int], pids: list[int]) -> None:
         """Mount what `Loans.lend` has sent.  The caller closes the descriptors."""
-        pipe, *mounts = handed
+        link, *mounts = handed
         directories = holdings.working_directories(pids)
         try:
             for place, mount in zip(_places(), mounts, strict=True):
                 syscalls.attach_mounts(mount, place)
                 self._mounted.append(place)
-            self.lender, self._pipe = lender, os.dup(pipe)
+            self.lender, self.link = lender, os.dup(link)
         except (OSError, ValueError):
             self.drop()
             raise
@@ -89,6 +99,8 @@ class Borrowed:
 
     def give_back(self, pids: list[int]) -> None:
         """Let the server show the places again, unless the processes hold something in them."""
+        if self.for_good:
+            raise ValueError("it has returned to its job for their shared memory")
         for _, text in holdings.of_borrowed_places(pids):
             raise ValueError(f"it {text}")
         directories = holdings.working_directories(pids)
@@ -108,9 +120,9 @@ class Borrowed:
     def drop(self) -> None:
         """End the loan, whatever the processes hold."""
         self._unmount()
-        if self._pipe >= 0:
-            os.close(self._pipe)
-        self.lender, self._pipe = "", -1
+        if self.link >= 0:
+            os.close(self.link)
+        self.lender, self.link = "", -1
 
 
 def _change_directory(pid: int, path: str) -> None:

@@ -7,11 +7,13 @@ just before the reply until it is about to take its signal, and gets the kernel'
 from __future__ import annotations
 
 import errno
+import os
 
-from omcore.linux import ptrace
+from omcore.linux import ptrace, syscalls
 from omcore.shim.forwarding.holdings import MACHINE
 
 _X86 = ptrace.MACHINES[MACHINE]
+_ALL = 0x40000000  # of waitpid(): threads too
 _INTERRUPTED = 2**64 - errno.EINTR
 RESTART, ALWAYS, UNLESS_HANDLED = 2**64 - 512, 2**64 - 513, 2**64 - 514  # ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND
 
@@ -30,8 +32,16 @@ class Restarts:
             return
         self.coming[thread] = code
 
-    def finish(self, thread: int, status: int) -> None:
-        """Serve a wait status of such a thread."""
+    def hear(self, children: int) -> None:
+        """Call when the descriptor of `syscalls.watch_children` is ready."""
+        syscalls.heard(children)
+        try:
+            while (seen := os.waitpid(-1, os.WNOHANG | _ALL))[0]:
+                self._finish(*seen)
+        except ChildProcessError:
+            return
+
+    def _finish(self, thread: int, status: int) -> None:
         code = self.coming.pop(thread, RESTART)
         try:
             registers = ptrace.registers(thread, _X86)

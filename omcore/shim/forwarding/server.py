@@ -20,6 +20,8 @@ from omcore.shim import processes
 from omcore.shim.forwarding import fuse, holdings, restarts, semaphores
 from omcore.shim.forwarding.files import Files, open_reply
 from omcore.shim.forwarding.line import Call, Line
+from omcore.shim.forwarding.memory import direct_reads
+from omcore.shim.forwarding.memory.guest import Guest
 from omcore.shim.forwarding.names import Names, attributes_reply
 from omcore.shim.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.shim.forwarding.pipes import Pipes
@@ -33,17 +35,16 @@ if TYPE_CHECKING:
 
     from omcore.shim.forwarding.nodes import Steps
 
-GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH = (bytes([letter]) for letter in b"gbsconwaf")
+GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH, JOINED = (bytes([one]) for one in b"gbsconwafj")
 """The shim's orders.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
 
-`BESIDE` is `GO` for a worker that has mounted its job's places.
+`BESIDE` is `GO` for a worker that has mounted its job's places.  `JOINED`: it has its real shared memory again.
 """
 WHICH_HANDLE = 0x6F6D
 """An ioctl() that returns the deputy's descriptor for an open file."""
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
 _SETTLE_S = 3.0
 _KILLED = 1 << 8  # SIGKILL among the pending signals
-_ALL = 0x40000000  # of waitpid(): threads too
 _READY = select.POLLIN | select.POLLOUT
 _OF_THE_KERNEL = (fuse.WRITE, fuse.FLUSH)  # these may come without a thread
 
@@ -60,12 +61,16 @@ class Work:
 
 
 class Server:
-    """`saved`: what `departure.py` or the last server has written down; `root`: the worker's first process."""
+    """`saved`: what `departure.py` or the last server has written down; `root`: the worker's first process.
 
-    def __init__(self, device: int, orders: int, saved: dict[str, Any], root: int) -> None:
+    `paging`: the descriptors for a pager, if the worker shares memory.
+    """
+
+    def __init__(self, saved: dict[str, Any], root: int, device: int, orders: int, *paging: int) -> None:
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = Line(), Tree(), restarts.Restarts()
         self._recall, self._relays, self._finishing = Recall(), Relays(self._line, saved.get("sockets", [])), False
+        self._memory = Guest(self._line, self._restarts, saved["memory"], *paging) if paging else None
         self._files = Files(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
         self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
@@ -88,31 +93,44 @@ class Server:
         poll, watched = select.poll(), dict[int, int]()
         for fd in (self._device.fd, self._orders, children):
             poll.register(fd, select.POLLIN)
-        while not (self._finishing and relays.delivered()):
+        while not (self._finishing and self._delivered()):
+            pause_s = self._memory.advance() if self._memory else None
+            line.flush()
             wanted = {line.fd: _READY if line.outgoing else select.POLLIN} if line.fd >= 0 else {}
             if relays.running:
                 wanted |= relays.events()
+            if self._memory:
+                wanted |= dict.fromkeys(self._memory.descriptors, select.POLLIN)
             if wanted != watched:
                 for fd in watched:
                     poll.unregister(fd)
                 for fd, events in (watched := wanted).items():
                     poll.register(fd, events)
-            ready = poll.poll(_AGAIN_MS if self._cancel_at or self._recall.held else None)
+            ticks = self._cancel_at or self._recall.held or self._finishing
+            ready = poll.poll(min(1000 * (pause_s or 1), _AGAIN_MS) if ticks or pause_s else None)
+            if self._memory:
+                self._serve_memory(self._memory, dict(ready))
             for fd, _ in ready:
                 if fd == self._device.fd:
-                    if request := self._device.take():
+                    if (
+                        (request := self._device.take())
+                        and self._memory
+                        and request.thread > 1
+                        and request.reads_directly
+                    ):
+                        self._memory.reads.ask(request)
+                    elif request:
                         self._take(request)
                 elif fd == children:
-                    self._hear_threads(children)
+                    self._restarts.hear(children)
                 elif fd == line.fd:
                     line.receive()
                 elif fd == self._orders and not self._obey():
                     return
             if relays.running and relays.advance(dict(ready)):
                 self._cancel_at = self._cancel_at or time.monotonic()
-            if self._cancel_at or self._recall.held:
+            if self._cancel_at or self._recall.held or self._finishing:
                 self._tick()
-            line.flush()
 
     def _tick(self) -> None:
         if self._cancel_at and time.monotonic() >= self._cancel_at:
@@ -120,16 +138,26 @@ class Server:
         for request in self._recall.due():
             self._restarts.begin(request.thread, restarts.ALWAYS)
             self._device.reply(request.unique, error=errno.EINTR)
+        if self._finishing:
+            processes.kill_job()  # a child may still have the worker's sockets or memory
+        if self._memory and (self._settle_by or self._finishing) and not self._memory.pager.closed:
+            self._memory.pager.closed = processes.all_stopped()
         if self._settle_by:
             self._settle()
 
-    def _hear_threads(self, children: int) -> None:
-        syscalls.heard(children)
-        try:
-            while (seen := os.waitpid(-1, os.WNOHANG | _ALL))[0]:
-                self._restarts.finish(*seen)
-        except ChildProcessError:
-            return
+    def _serve_memory(self, memory: Guest, ready: dict[int, int]) -> None:
+        memory.pager.serve(ready)
+        if memory.reads.fd in ready:
+            request, into_shared, interrupted = memory.reads.answer()
+            if into_shared:
+                memory.pager.hold(self._device, request, direct_reads.WHY)
+                return
+            self._take(request)
+            if interrupted:
+                self._interrupt(request.unique)
+
+    def _delivered(self) -> bool:
+        return self._relays.delivered() and (self._memory is None or self._memory.delivered)
 
     # -- the shim
 
@@ -145,7 +173,10 @@ class Server:
             self._relays.add(*syscalls.receive_fds(self._orders, 1))
         elif order == FINISH:
             self._finishing = True
-            _kill_the_rest()
+            self._say({})
+        elif order == JOINED and self._memory:
+            self._memory.close()
+            self._memory = None
             self._say({})
         elif order == STILL:
             self._relays.running = False
@@ -156,7 +187,8 @@ class Server:
             self._go()
             self._say({})
         elif order == NEED:
-            self._say(self._recall.need())
+            why = self._memory.pager.gathers if self._memory else ""
+            self._say(self._recall.need() or {"path": why, "memory": True})
         elif order in (WAIVE, WAIVE_ALL):
             self._recall.waive(vital=order == WAIVE_ALL)
             self._say({})
@@ -167,6 +199,8 @@ class Server:
 
     def _go(self) -> None:
         self._line.paused, self._pipes.watching = False, True
+        if self._memory:
+            self._memory.pager.closed = False
         self._line.start()
         self._relays.resume()
         for handle in list(self._tree.handles.values()):
@@ -176,10 +210,13 @@ class Server:
 
     def _settle(self) -> None:
         """Become still once the worker is stopped and its last calls are answered; say what it has open."""
-        line, said = self._line, dict[str, object]()
+        line, memory, said = self._line, self._memory, dict[str, object]()
+        if memory and memory.pager.closed:  # giving back takes as long as there are blocks
+            self._settle_by = max(self._settle_by, memory.sent_at + _SETTLE_S)
+        quiet = line.idle and not self._restarts.coming and (memory is None or memory.delivered)
         if self._files.lockers:
             said["refused"] = "it has locked a file in its job's /tmp"
-        elif line.idle and not self._restarts.coming and _all_stopped() and self._relays.empty():
+        elif quiet and processes.all_stopped() and self._relays.empty():  # a running thread would get wrong answers
             line.paused = True
             line.hang_up()
             for path in holdings.working_directories(processes.pids()).values():
@@ -220,9 +257,15 @@ class Server:
         elif request.operation == fuse.BATCH_FORGET:
             for number, count in struct.iter_unpack("<QQ", request.body[8:]):
                 self._tree.forget(number, count)
-        elif work := self._works.get(struct.unpack("<Q", request.body)[0]):
+        else:
+            self._interrupt(*struct.unpack("<Q", request.body))
+
+    def _interrupt(self, unique: int) -> None:
+        if work := self._works.get(unique):
             work.interrupted = True
             self._cancel()
+        elif self._memory:
+            self._memory.reads.interrupt(unique)
 
     def _steps(self, request: fuse.Request, node: Node) -> Steps | None:
         """How a request is forwarded; None for one that is not."""
@@ -292,6 +335,7 @@ class Server:
         self._closing = {handle for handle in self._closing if handle.watched}
         handles = [*self._closing, *(() if self._pipes.watching else self._tree.handles.values())]
         calls = [call for handle in handles for call in handle.watched.values()] + self._relays.unwanted()
+        calls += self._memory.unwanted() if self._memory else []
         for work in interrupted:
             if not work.replied and int(procfs.status_or_empty(work.request.thread).get("SigPnd", "100"), 16) & _KILLED:
                 work.replied = True  # it must be able to die while the line is down
@@ -319,17 +363,3 @@ class Server:
         self._closing.add(handle)
         self._line.ask(Call("close", handle.fd), lambda *_: None)
         self._cancel()
-
-
-def _all_stopped() -> bool:
-    """A thread that still ran would get wrong answers from a still server.  See `_root_ends` for why not `stat`."""
-    threads = (thread for pid in processes.pids() if pid != os.getpid() for thread in procfs.threads(pid))
-    return all(procfs.status_or_empty(thread).get("State", "X")[0] in "TZX" for thread in threads)
-
-
-def _kill_the_rest() -> None:
-    """All in the pod but its PID 1 and us: a child may still have the worker's sockets."""
-    try:
-        os.kill(-1, 9)
-    except ProcessLookupError:
-        return

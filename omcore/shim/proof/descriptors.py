@@ -13,6 +13,7 @@ import termios
 from omcore.linux import io_uring, procfs, syscalls
 from omcore.shim import pipe_ends, processes, socket_options, terminal
 from omcore.shim.proof import databases, messages
+from omcore.shim.scratch.files import PAGED
 from omcore.shim.scratch.state import ACLS, attributes_of
 
 Facts = dict[str, str]
@@ -156,7 +157,7 @@ def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reade
 
 def _of_database(pid: int, fd: int, facts: Facts, of_copy: bool) -> Facts:
     """The one inode number that must not change.  The copy shows it for every file, and so need not be read."""
-    if facts.get("type") != "-" or is_nameless(facts["file"]):
+    if facts.get("type") != "-" or is_nameless(facts["file"]) or facts["file"].startswith(PAGED):
         return {}
     about = os.stat(f"/proc/{pid}/fd/{fd}")
     if of_copy or databases.journal(pid, fd, facts["file"], about.st_size, facts["locks"]) == databases.ROLLBACK:

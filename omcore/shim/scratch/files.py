@@ -26,6 +26,8 @@ CALLS = "/run/omview-calls"
 SERVED = "/run/omview/shared"
 """The mount of a worker's server.  Each file there but one is named after a descriptor of the deputy."""
 SEMAPHORES = f"{SERVED}/semaphores"
+PAGED = "/run/omview/memory"
+"""Has a file for each paged region of shared memory, named after its number."""
 _ALL_PLACES = (*PLACES, RUN)
 _NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")

@@ -1,0 +1,35 @@
+"""For `make bench-spread`: a matrix product whose three matrices are in shared memory, on one host and on two."""
+
+from __future__ import annotations
+
+from tools.bench_parts import BALANCE, moves, timed
+from tools.bench_pools import DEBIANS
+from tools.benchlab import OMVIEW, Number, hosts
+
+LAB, SIDE = "bench-memory", 2048
+PRODUCT = """
+import multiprocessing, numpy, sys
+side = int(sys.argv[1])
+a, b, c = numpy.frombuffer(multiprocessing.RawArray("q", 3 * side * side), "q").reshape(3, side, side)
+a[:], b[:] = numpy.random.default_rng(1).integers(-99, 99, (2, side, side))
+def multiply(rows):
+    c[rows] = a[rows] @ b.copy()  # two nodes cannot read a block at the same time
+halves = slice(side // 2), slice(side // 2, side)
+workers = [multiprocessing.get_context("fork").Process(target=multiply, args=(rows,)) for rows in halves]
+for step in "start", "join":
+    for worker in workers:
+        getattr(worker, step)()
+probe = numpy.arange(1, side + 1)
+assert (c @ probe == a @ (b @ probe)).all()
+"""
+
+
+def product(cpu: float) -> list[Number]:
+    """Integers, so that the result is exact.  The balancer must find and move a worker within that time."""
+    command = OMVIEW, "run", "--no-tty", "--share-memory", "--", DEBIANS, "-c", PRODUCT, str(SIDE)
+    with hosts(LAB, 2, cpu) as made:
+        one = timed(made.words("node1", *command))
+    with hosts(LAB, 2, cpu, BALANCE) as made:
+        two, moved = timed(made.words("node1", *command)), moves(made)
+    why = f"{two:.1f} s on two hosts, {moved} moves; {one:.1f} s on one"
+    return [Number(f"product of shared matrices of {SIDE} x {SIDE}", two / one, 1 / 1.5, "x one host", why)]
