@@ -272,8 +272,10 @@ def _pipes(found: Standing, part: bool) -> None:
     for pid, fd, path in ((owner, *one) for owner in found.pids for one in _descriptors(owner)):
         with _unless_gone(pid):
             if path.startswith("pipe:["):
-                inode = int(path[6:-1])
-                own.setdefault(inode, set()).add(_reads(pid, fd))
+                inode, reads = int(path[6:-1]), _reads(pid, fd)
+                if os.readlink(f"/proc/{pid}/fd/{fd}") != path:
+                    continue  # it was closed meanwhile, so that says nothing of this pipe
+                own.setdefault(inode, set()).add(reads)
                 ends[inode] = f"/proc/{pid}/fd/{fd}"
                 found.places.setdefault(inode, f"Descriptor {fd} of {_name(pid)} {pid}")
             elif path.startswith("socket:["):

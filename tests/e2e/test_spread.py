@@ -164,8 +164,8 @@ async def test_a_sub_make_stays_with_its_tokens(cluster: Cluster, place: Path) -
 
 
 @pytest.mark.long
-async def test_a_file_in_tmp_that_two_write_keeps_them_together(cluster: Cluster, place: Path) -> None:
-    job = start(cluster, place, "exec 5>>/tmp/both.$$; ./work a; rm /tmp/both.$$")
+async def test_no_part_gets_a_copy_of_a_file_that_two_write(cluster: Cluster, place: Path) -> None:
+    job = start(cluster, place, "exec 5>>/tmp/both.$$; OMVIEW_TMP=copy ./work a; rm /tmp/both.$$")
     assert "both have /tmp/both." in cluster.omview("node1", "migrate", await child(place, "a"), "node2").stderr
     (place / "go").touch()
     assert finish(job)[::2] == (0, b"")

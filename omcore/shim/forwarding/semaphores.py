@@ -96,9 +96,12 @@ def _elsewhere(registers: bytes, pages: set[int]) -> bool:
 
 def waits_for_one(pid: int) -> bool:
     """Whether a thread of a running process sleeps on a semaphore; raises OSError."""
-    pages = {b"%#x" % one.start for one in procfs.shared_for_writing(pid) if is_semaphore(one)}
-    calls = (procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid) if pages)
-    return any(pages.intersection(words[1:2]) for words in calls)
+    try:
+        pages = {b"%#x" % one.start for one in procfs.shared_for_writing(pid) if is_semaphore(one)}
+        calls = (procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid) if pages)
+        return any(pages.intersection(words[1:2]) for words in calls)
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
