@@ -75,6 +75,13 @@ def of_pod(findings: Findings) -> Iterator[Check]:
         yield from obstacles(findings, away=True)
     elif findings.paging:
         yield _no("memory_paged", "it shares memory with workers that have left it", "Try again when those have ended.")
+    elif any(_is_worker(held.owner) for held in findings.sharers):
+        text = "it uses memory together with a worker that has returned to it"
+        yield _no("memory_joined", text, "Try again when that worker has ended.")
+
+
+def _is_worker(who: str) -> bool:
+    return holdings.is_worker(read_bytes(f"/proc/{who.rpartition(' ')[2]}/mountinfo", 1 << 20) or b"")
 
 
 def losses(findings: Findings) -> Iterator[Check]:

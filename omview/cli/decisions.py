@@ -122,13 +122,15 @@ def why(job: str, until: str, as_json: bool) -> None:
     Moves that a person or a drain asked for are named, too. The job may have ended up to 30 days ago.
     """
     age_s = _age_s(until)
-    view, found, name = with_client(lambda client: _about(client, job, age_s))
+    view, found, name, note = with_client(lambda client: _about(client, job, age_s))
     view = replace(view, moves=found.moves + view.moves)
     went = [one for one in found.decisions if one.dest is not None][:SHOWN]
     lately = [one for at, one in enumerate(found.decisions) if at < SHOWN or one in went]
     if as_json:
         print_json([decision_fields(view, one, _move(view, one)) for one in lately])
         return
+    if note:
+        click.echo(f"{name}: {clean(note, 1000).rstrip('.')}.\n")
     if not lately:
         click.echo(f"No balancer decided anything about {name} lately; `omview decisions` shows the others.")
     story: list[tuple[float, DecisionView | MoveView]] = [(one.age_s, one) for one in lately]
@@ -139,8 +141,8 @@ def why(job: str, until: str, as_json: bool) -> None:
         _explain(view, one) if isinstance(one, DecisionView) else click.echo(_ordered(view, one))
 
 
-async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str]:
-    """Return what is known about a job, and its name.  One that no list has any more is looked for in the log."""
+async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str, str]:
+    """Return what is known about a job, its name, and a part's note.  One that is in no list is sought in the log."""
     view = await view_with(client, word)
     try:
         job = find_job(view, word)
@@ -148,10 +150,10 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
         found = await client.decisions(job=clean(word, 200), age_s=age_s)
         if not word or not found.moves or any(one.name == word for one in view.jobs):
             raise
-        return view, found, found.moves[0].name
+        return view, found, found.moves[0].name, ""
     found = await client.decisions(job=job.id, age_s=age_s)
     own = tuple(one for one in found.decisions if one.job == job.id)  # an older engine tells all
-    return view, replace(found, decisions=own), job.name
+    return view, replace(found, decisions=own), job.name, job.note if job.part_of else ""
 
 
 def _ago(age_s: float) -> str:

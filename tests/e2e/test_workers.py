@@ -109,5 +109,20 @@ async def test_the_child_of_a_script_sees_tmp_live(cluster, sign):
     (place / "script").write_text(f"cd {place}; d=$(mktemp -d -p /tmp)\n{IN_TMP[sign]}\n")
     job = cluster.start("node1", "--name", place.name, "--", "bash", str(place / "script"))
     await until(lambda: (place / "child").exists() and (place / "child").read_text())
-    cluster.omview("node1", "migrate", f"{place.name}/{(place / 'child').read_text().strip()}", "node2")
+    cluster.migrate(f"{place.name}/{(place / 'child').read_text().strip()}", "node2")
     assert finish(job)[:2] == (0, b"good\n")
+
+
+@pytest.mark.long
+async def test_why_says_what_has_gathered_a_sharer(cluster):
+    (place := cluster.shared / "sharers").mkdir()
+    script, log = f"cd {place}; exec {sys.executable} {PROGRAMS}/memory.py named >>log", place / "log"
+    job = cluster.start("node1", "--name", "sharers", "--share-memory", "--", "sh", "-c", script)
+    await until(lambda: log.exists() and "worker" in log.read_text())
+    cluster.migrate(part := f"sharers/{log.read_text().split()[1]}", "node2")
+    (place / "parent").symlink_to("by_name")
+    await until(lambda: "done" in log.read_text())
+    assert "opened by its name" in cluster.omview("node1", "why", part).stdout
+    assert "a worker that has returned" in cluster.omview("node1", "migrate", "sharers", "node3").stderr
+    (place / "stop").touch()
+    assert (finish(job)[0], log.read_text().split()[-1]) == (0, "exact")
