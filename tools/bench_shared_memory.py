@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from tools.bench_parts import BALANCE, moves, timed
 from tools.bench_pools import DEBIANS
-from tools.benchlab import OMVIEW, Number, hosts
+from tools.benchlab import OMVIEW, Number, hosts, wait_for
 
-LAB, SIDE = "bench-memory", 2048
+LAB, SIDE = "bench-memory", 2600
 PRODUCT = """
 import multiprocessing, numpy, sys
 side = int(sys.argv[1])
 a, b, c = numpy.frombuffer(multiprocessing.RawArray("q", 3 * side * side), "q").reshape(3, side, side)
 a[:], b[:] = numpy.random.default_rng(1).integers(-99, 99, (2, side, side))
 def multiply(rows):
-    c[rows] = a[rows] @ b.copy()  # two nodes cannot read a block at the same time
+    c[rows] = a[rows] @ b.copy("F")  # two nodes cannot read a block at the same time
 halves = slice(side // 2), slice(side // 2, side)
 workers = [multiprocessing.get_context("fork").Process(target=multiply, args=(rows,)) for rows in halves]
 for step in "start", "join":
@@ -22,6 +22,35 @@ for step in "start", "join":
 probe = numpy.arange(1, side + 1)
 assert (c @ probe == a @ (b @ probe)).all()
 """
+SWEEP = """
+import mmap, os, time
+BLOCKS = 500
+memory, data = mmap.mmap(-1, BLOCKS << 16), os.urandom(BLOCKS << 16)
+memory[:] = data
+if os.fork():
+    os.wait()
+else:
+    print("WORKER", os.getpid(), flush=True)
+    while os.getppid() != 1:
+        time.sleep(0.1)
+    time.sleep(1)
+    began = time.monotonic()
+    assert memory[:] == data
+    print("EACH", (time.monotonic() - began) / BLOCKS, flush=True)
+"""
+
+
+def block_ms() -> float:
+    """How long a worker takes to read one block from its job, without a limit on CPU."""
+    with hosts(LAB, 2) as made:
+
+        def said(word: str) -> str:
+            wait_for(lambda: word in made.on("node1", OMVIEW, "logs", "sweep"))
+            return made.on("node1", OMVIEW, "logs", "sweep").partition(word)[2].split()[0]
+
+        made.on("node1", OMVIEW, "run", "--name", "sweep", "--detach", "--share-memory", "--", DEBIANS, "-c", SWEEP)
+        made.on("node1", OMVIEW, "migrate", f"sweep/{said('WORKER')}", "node2")
+        return float(said("EACH")) * 1e3
 
 
 def product(cpu: float) -> list[Number]:
@@ -31,5 +60,5 @@ def product(cpu: float) -> list[Number]:
         one = timed(made.words("node1", *command))
     with hosts(LAB, 2, cpu, BALANCE) as made:
         two, moved = timed(made.words("node1", *command)), moves(made)
-    why = f"{two:.1f} s on two hosts, {moved} moves; {one:.1f} s on one"
+    why = f"{two:.1f} s on two hosts, {moved} moves; {one:.1f} s on one; {block_ms():.1f} ms for a block"
     return [Number(f"product of shared matrices of {SIDE} x {SIDE}", two / one, 1 / 1.5, "x one host", why)]
