@@ -24,7 +24,7 @@ from omcore.trust.state import State
 from omcore.types import Actor, JobId, NodeId
 from omcore.users.accounts import actor_of, person_of
 
-_ROUTINE = (messages.AskDeputies,)  # asked each second, and refused whenever the job moves
+_ROUTINE = (messages.AskDeputies, messages.JoinCalls)  # asked again and again, and refused during each move
 RIGHTS = ("share", "invites", "guests", "homes", "root_peers", "remote_pull", "may_host", "views", "users")
 """The settings that say who may do what."""
 
