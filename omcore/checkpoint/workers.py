@@ -75,8 +75,8 @@ def of_pod(findings: Findings) -> Iterator[Check]:
         yield from obstacles(findings, away=True)
     elif findings.paging:
         yield _no("memory_paged", "it shares memory with workers that have left it", "Try again when those have ended.")
-    elif any(_is_worker(held.owner) for held in findings.sharers):
-        text = "it uses memory together with a worker that has returned to it"
+    elif names := [held.thing for held in findings.sharers if _is_worker(held.owner)]:
+        text = f"it shares memory with a worker that has returned to it: {names[0]}"
         yield _no("memory_joined", text, "Try again when that worker has ended.")
 
 
