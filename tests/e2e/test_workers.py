@@ -31,7 +31,7 @@ print("exact")
 
 
 async def test_a_worker_sees_the_tmp_of_its_job_wherever_both_are(cluster):
-    (place := cluster.shared / "pool").mkdir()
+    (place := cluster.shared / "of-workers" / "pool").mkdir(parents=True)
     job = cluster.start("node1", "--name", "pool", "--", sys.executable, "-c", POOL, str(place))
     await until(lambda: (place / "worker").exists() and (place / "worker").read_text())
     worker = f"pool/{(place / 'worker').read_text()}"
@@ -66,7 +66,7 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
 
 @pytest.mark.long
 async def test_a_worker_gets_the_memory_of_a_job_that_is_a_guest(cluster):
-    (place := cluster.shared / "late").mkdir()
+    (place := cluster.shared / "of-workers" / "late").mkdir(parents=True)
     job = cluster.start("node1", "--name", "late", "--", sys.executable, "-c", LATE_MEMORY, str(place))
     await until(lambda: (place / "worker").exists() and (place / "worker").read_text())
     cluster.migrate(f"late/{(place / 'worker').read_text()}", "node2")
@@ -76,7 +76,7 @@ async def test_a_worker_gets_the_memory_of_a_job_that_is_a_guest(cluster):
 
 @pytest.mark.long
 async def test_a_job_moves_with_its_connection_to_a_worker(cluster):
-    (place := cluster.shared / "connected").mkdir()
+    (place := cluster.shared / "of-workers" / "connected").mkdir(parents=True)
     (log := place / "log").touch()
     script = f"cd {place}; {sys.executable} {PROGRAMS}/connected.py tcp echo | cat >>log"
     job = cluster.start("node1", "--name", "connected", "--", "sh", "-c", script)
@@ -105,7 +105,7 @@ IN_TMP = {
 
 @pytest.mark.parametrize("sign", long_except(IN_TMP, "lock"))
 async def test_the_child_of_a_script_sees_tmp_live(cluster, sign):
-    (place := cluster.shared / sign.replace(" ", "-")).mkdir()
+    (place := cluster.shared / "of-workers" / sign.replace(" ", "-")).mkdir(parents=True)
     (place / "script").write_text(f"cd {place}; d=$(mktemp -d -p /tmp)\n{IN_TMP[sign]}\n")
     job = cluster.start("node1", "--name", place.name, "--", "bash", str(place / "script"))
     await until(lambda: (place / "child").exists() and (place / "child").read_text())
@@ -115,7 +115,7 @@ async def test_the_child_of_a_script_sees_tmp_live(cluster, sign):
 
 @pytest.mark.long
 async def test_why_says_what_has_gathered_a_sharer(cluster):
-    (place := cluster.shared / "sharers").mkdir()
+    (place := cluster.shared / "of-workers" / "sharers").mkdir(parents=True)
     script, log = f"cd {place}; exec {sys.executable} {PROGRAMS}/memory.py named >>log", place / "log"
     job = cluster.start("node1", "--name", "sharers", "--share-memory", "--", "sh", "-c", script)
     await until(lambda: log.exists() and "worker" in log.read_text())
