@@ -181,10 +181,13 @@ async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monk
         (bin_place / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {server.config} "$@"\n')
         (bin_place / "ssh").chmod(0o755)
         client = await asyncio.create_subprocess_exec(
-            *server.words("sleep", "1006.7"), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
+            *server.words("echo logged-in; exec sleep 1006.7"), stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         monkeypatch.setenv("PATH", f"{bin_place}:{os.environ['PATH']}")
         try:
+            # A login that completes after the first reading would be reported as an event too.
+            async with asyncio.timeout(60):
+                await client.stdout.readuntil(b"logged-in")
             async with looking(monkeypatch, "there") as face:
                 await until(face, lambda view: states(view)["there"] is NodeState.UP)
                 async with asyncio.timeout(60):
