@@ -95,6 +95,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Memberships that this keyholder signs expire after so many days, unless it renews them."""
     balance: bool = False
     """Jobs leave by themselves for nodes with more room, until `omview node` says otherwise."""
+    suspend_for_memory: bool = False
+    """When memory runs out, suspend a job of this node; resume it when it fits again."""
     adopt: Annotated[str, Meta(pattern="^(manual|auto)$")] = "manual"
     """With `auto`, root's engine also balances programs that nobody started as jobs."""
     adopt_users: Users = ()
@@ -176,6 +178,7 @@ ALLOWED = {
     "invites": '"members" or "keyholders"',
     "pass_days": "a whole number of days from 0 (never) to 3650",
     "balance": "true or false",
+    "suspend_for_memory": "true or false",
     "adopt": '"manual" or "auto"',
     "adopt_users": 'a list of user names, e.g. ["ana", "ben"]; none named: all ordinary users',
     "adopt_programs": 'a list of names of programs, e.g. ["blender"]; none named: all',

@@ -319,13 +319,19 @@ async def engine() -> AsyncIterator[str]:
     else:
         yield "user"
         return
-    places, config = settings()
+    async with engine_inside(*settings(), "embedded"):
+        yield "embedded"
+
+
+@contextlib.asynccontextmanager
+async def engine_inside(places: paths.Paths, config: Config, kind: str = "user") -> AsyncIterator[None]:
+    """Run an engine in this process while the block runs."""
     log_to(places.engine_log, config.log_level)
-    lives = _Lives(places, config, "embedded")
+    lives = _Lives(places, config, kind)
     await lives.start()
     living = asyncio.create_task(lives.run())
     try:
-        yield "embedded"
+        yield
     finally:
         living.cancel()
         await asyncio.gather(living, return_exceptions=True)

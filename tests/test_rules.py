@@ -34,7 +34,7 @@ OWNERS = {
 FRONT_END_MAY = {
     f"omcore.{name}"
     for name in "agentless audit client config errors language lab launch linux paths protocol remote requests setup"
-    " processor remedies replace_engine sim ssh startup stored text types users".split()
+    " allocation_engine processor remedies replace_engine sim ssh startup stored text types users".split()
 }
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
 BANNED_CALLS = {"eval", "exec", "recv_pyobj", "send_pyobj", "system", "popen", "getoutput", "getstatusoutput"}

@@ -36,6 +36,7 @@ from omcore.types import (
     RestorePlan,
     RuleView,
     RunSpec,
+    SavedView,
     SecurityView,
     Series,
     StoppedView,
@@ -158,6 +159,26 @@ class Client:
     async def restore(self, wish: requests.Restore) -> RestorePlan:
         """Let a lost job go on from a checkpoint; answers when it runs.  With `wish.dry` it only tells the cost."""
         return await self._one(wish, RestorePlan)
+
+    async def save(self, wish: requests.Save) -> SavedView:
+        """Save a job of this home in a file; answers when the file is on the disk."""
+        return await self._one(wish, SavedView)
+
+    async def inspect_saved(self, path: str) -> SavedView:
+        """What the file of a saved job holds."""
+        return await self._one(requests.InspectSaved(path), SavedView)
+
+    async def resume_file(self, wish: requests.ResumeFile) -> SavedView:
+        """Resume the job in a file; answers when it runs.  With `wish.dry` it only tells whether it could."""
+        return await self._one(wish, SavedView)
+
+    async def suspend(self, wish: requests.Suspend) -> str:
+        """Write a job to the disk of its home and free its memory; answers a sentence."""
+        return (await self._one(wish, requests.Text)).text
+
+    async def resume(self, wish: requests.Resume) -> str:
+        """Resume a suspended job; answers a sentence when it runs."""
+        return (await self._one(wish, requests.Text)).text
 
     async def set_job(self, job: JobId, words: tuple[str, ...]) -> str:
         """Change what its owner wants of a job (words of `omview job`); answers a sentence with all of it."""

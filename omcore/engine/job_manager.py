@@ -61,6 +61,12 @@ from omcore.recovery.orders import Orders
 from omcore.recovery.supervisor import Supervisor
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Part
+from omcore.saved import workspace
+from omcore.saved.from_file import SavedJobs
+from omcore.saved.memory_guard import MemoryGuard
+from omcore.saved.restoring import FileRestorer
+from omcore.saved.saving import FileSaver
+from omcore.saved.suspension import Suspensions
 from omcore.sensors.host import HostSensor
 from omcore.sensors.job_trees import FEW_JOBS
 from omcore.types import Account, Actor, HomeDoor, JobId, JobWishes, NodeId
@@ -121,8 +127,19 @@ class JobManager:
         self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
         self.parting = Parts(jobs, self.moving)
         self.part_runner = PartRunner(jobs, self.examining)
+        saver, restorer = FileSaver(jobs, self.examining, self.moving), FileRestorer(jobs, self.examining)
+        self.saved = SavedJobs(jobs, self.job_settings, saver, restorer)
+        self.suspensions = Suspensions(jobs, saver, restorer, self.moving, place)
+        self.memory_guard = MemoryGuard(jobs, self.suspensions)
         self.at_home = AtHome(
-            jobs, self.job_settings, self.networks, self.moving, self.deciding, self.heirs, self.parting
+            jobs,
+            self.job_settings,
+            self.networks,
+            self.moving,
+            self.deciding,
+            self.heirs,
+            self.parting,
+            self.suspensions,
         )
 
     # -- life
@@ -131,6 +148,7 @@ class JobManager:
         """Find the jobs that went on without an engine, and finish or undo what was open."""
         await self.deputies.recover()
         await self.recovery.start()
+        await asyncio.to_thread(workspace.sweep, self._context.paths.state)
         records = await asyncio.to_thread(lambda: [leaver.recovered(self.records, one) for one in self.records.load()])
         self.jobs.grants.sweep()
         limits.sweep()
@@ -154,6 +172,7 @@ class JobManager:
                 if home.end and not home.hopeful:
                     self.ended(home.id)
         self.deputies.recovered()
+        self.suspensions.rescue()
         self._forget_old()
 
     def _journal(self, meta: Meta) -> Journal | None:
@@ -220,6 +239,7 @@ class JobManager:
         self._stranded.tick(now)
         self.examining.tick(now)
         self.recovery.tick(now)
+        self.memory_guard.tick(now)
         self.jobs.pod_fork_server.reap()
         self._forget_old()
         for spent in self._spent.surplus(now):
@@ -313,6 +333,7 @@ class JobManager:
             self.recovery.saver,
             self.recovery.restorer,
             Orders(self.jobs, self.recovery),
+            self.saved,
         )
 
     # -- what jobs report, see `JobEvents`

@@ -25,7 +25,7 @@ NEED_FILES = frozenset((
     requests.Carry, requests.Checkpoint, requests.ExportKey, requests.Forget, requests.ImportKey, requests.Invite,
     requests.Join, requests.Leave, requests.Lock, requests.Migrate, requests.MovePart, requests.Resolve,
     requests.Restore, requests.RevokeInvitations, requests.RotateKey, requests.Run, requests.SetJob, requests.SetMap,
-    requests.ShareKey, requests.TakeSeat,
+    requests.ShareKey, requests.TakeSeat, requests.Save, requests.Suspend, requests.Resume, requests.ResumeFile,
     messages.AskAdmit, messages.AskForget, messages.BeginPart, messages.BringFiles, messages.CheckNeeds,
     messages.KeepCheckpoint, messages.Launch, messages.OfferHome, messages.ParkImages, messages.PrepareRestart,
     messages.SendCheckpoint, messages.SendFiles, messages.SumFiles, messages.TakeCheckpoint, messages.TakeFiles,

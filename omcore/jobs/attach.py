@@ -181,6 +181,9 @@ class Attach:
                             text = f"{here} goes down, and this terminal with it; {job.meta.name} goes on"
                             await line.send(requests.JobEnded(-heard.result().signum, text))
                             return
+                        if job.suspended and (signum := _interrupt(job, heard.result())):
+                            await line.send(requests.JobEnded(-signum, f"{job.meta.name} stays suspended"))
+                            return
                         _heard(job, seat, heard.result())
                 finally:
                     heard.cancel()
@@ -200,12 +203,20 @@ def _heard(job: HomeJob, seat: Seat, message: Any) -> None:
         case requests.Resize():
             job.streams.resize(message.rows, message.cols)
         case requests.SendSignal():
-            if job.end is None and 1 <= message.signum <= 64:
+            if (job.end is None or job.suspended) and 1 <= message.signum <= 64:
                 job.signal(message.signum)
         case requests.CloseOutput():
             job.streams.close_output(message.stream)
         case _:
             raise RemoteProtocolError("that does not belong to a terminal")
+
+
+def _interrupt(job: HomeJob, message: Any) -> int:
+    """Return the signal with which the user wants to end the terminal, or 0."""
+    if isinstance(message, requests.Input):
+        return int(signal.SIGINT) if 0 in job.meta.tty and b"\x03" in message.data else 0
+    ending = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+    return message.signum if isinstance(message, requests.SendSignal) and message.signum in ending else 0
 
 
 async def _with_the_machine(message: Any) -> bool:

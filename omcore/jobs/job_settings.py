@@ -44,7 +44,7 @@ class JobSettings:
     def set(self, job: JobId, words: Sequence[str]) -> str:
         """An owner changes his mind; answers in words.  Where the job runs now it stays, whatever is wanted."""
         home = self._jobs.home_of(job)
-        if home.end is not None:
+        if home.end is not None and not home.suspended:
             raise UsageError(f"{home.meta.name} has ended.")
         wishes = changed(home.meta.wishes, words, self.names())
         meta = replace(home.meta, wishes=wishes)

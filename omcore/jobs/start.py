@@ -187,6 +187,8 @@ class JobStarter:
         held = self._jobs.held[job] = self._jobs.held.get(job) or LocalCopy(self._jobs, job)
         held.beginning = True
         try:
+            if spec.own_tmp and home == self._context.me:
+                self._jobs.records.write_files(job, PodFiles(apart=("/tmp",)))
             pid = await held.start(spec, home, token, account)
         except (OmError, OSError) as error:
             self._jobs.events.dropped(held.id)

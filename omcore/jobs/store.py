@@ -75,6 +75,7 @@ class Meta(msgspec.Struct, frozen=True):
     deputy: int = 0  # of a part: that PID
     checkpoints: CheckpointPolicy | None = None
     batch: bool = False  # a line of `omview run --each`
+    lasting: bool = False  # it was suspended, so it must outlive a power failure
 
 
 class PodFiles(msgspec.Struct, frozen=True):
@@ -152,7 +153,8 @@ class HomeStore:
     @bounded
     def save(self, meta: Meta, sync: bool = False) -> None:
         """Write what the job is; wait for the disk with `sync`, and for a job that shall outlive a power failure."""
-        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync or meta.checkpoints is not None)
+        sync = sync or meta.lasting or meta.checkpoints is not None
+        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync)
 
     def meta(self, job: JobId) -> Meta | None:
         """What is written of a job, where it can be read."""

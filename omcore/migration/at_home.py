@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
-from omcore.jobs.home.home_job import signal_name
+from omcore.jobs.home.end_words import signal_name
 from omcore.jobs.home.stream_files import MOST_SIGNALS
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
@@ -35,6 +35,19 @@ class Parts(Protocol):
         """Bring them home."""
 
 
+class Suspensions(Protocol):
+    """Who writes jobs to the disk; see `saved/suspension.py`."""
+
+    async def suspend(self, wish: requests.Suspend) -> str:
+        """Suspend one."""
+
+    async def resume(self, wish: requests.Resume) -> str:
+        """Resume one."""
+
+    async def discard(self, job: JobId) -> None:
+        """End one that is suspended."""
+
+
 class AtHome:
     """Carries out what people wish of the jobs whose home is here."""
 
@@ -47,6 +60,7 @@ class AtHome:
         deciding: Resolver,
         heirs: Takeovers,
         parts: Parts,
+        suspensions: Suspensions,
     ) -> None:
         self._jobs = jobs
         self._settings = settings
@@ -55,6 +69,7 @@ class AtHome:
         self._deciding = deciding
         self._heirs = heirs
         self._parts = parts
+        self._suspensions = suspensions
 
     def check(self, message: Any, actor: Actor) -> None:
         """Return if the job is this user's; raises `Refused` or `UsageError`."""
@@ -98,6 +113,10 @@ class AtHome:
                 return requests.Text(await self._networks.change_ports(message.job, message.words))
             case requests.SetJob():
                 return requests.Text(self._settings.set(message.job, message.words))
+            case requests.Suspend():
+                return requests.Text(await self._suspensions.suspend(message))
+            case requests.Resume():
+                return requests.Text(await self._suspensions.resume(message))
             case requests.Lock():
                 self._jobs.lock(message.job, message.locked)
             case requests.Signal():
@@ -110,6 +129,12 @@ class AtHome:
     async def _signal(self, job: JobId, signum: int) -> str:
         """Signal a job wherever it runs; answers why it has not got it yet, or ""."""
         home = self._jobs.home_of(job)
+        if home.suspended:
+            if signum != signal.SIGKILL:
+                hint = f"omview resume {home.meta.name}; or, to discard it: omview kill -s KILL {home.meta.name}"
+                raise Refused(f"{home.meta.name} is suspended, and cannot take a signal.", hint)
+            await self._suspensions.discard(job)
+            return ""
         if home.end is not None:
             raise UsageError(f"{home.meta.name} has ended.")
         if not 1 <= signum <= 64:

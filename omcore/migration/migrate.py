@@ -105,8 +105,7 @@ class Migrator:
     async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
         """Where the job could go and what would happen; touches nothing."""
         home = self._jobs.home_of(job)
-        if home.end is not None:
-            raise NotMovable(f"{home.meta.name} has ended.")
+        _check_runs(home)
         ties = home.meta.ties
         lazy = ties.lazy if choice.lazy is None else choice.lazy
         if (unheard := home.hearing.view()) is not None:  # nobody there would answer
@@ -392,8 +391,7 @@ class Migrator:
 
     def _check_request(self, home: HomeJob, dest: NodeId, by: str) -> None:
         name = home.meta.name
-        if home.end is not None:
-            raise NotMovable(f"{name} has ended.")
+        _check_runs(home)
         if home.doubt is not None:
             raise Refused(f"{name} is in doubt: that must be settled first.", f"omview resolve {name} --help")
         if (unheard := home.hearing.view()) is not None:
@@ -476,6 +474,13 @@ class Migrator:
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
         return Taken(how, size, found.scratch_files)
+
+
+def _check_runs(home: HomeJob) -> None:
+    if home.suspended:
+        raise NotMovable(f"{home.meta.name} is suspended.", f"omview resume {home.meta.name}")
+    if home.end is not None:
+        raise NotMovable(f"{home.meta.name} has ended.")
 
 
 def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from omcore.errors import AFTER_ROUNDS, IN_A_MOMENT, OTHER_FILES, MigrationError, PeerUnreachable
 from omcore.protocol.messages import Examined
-from omcore.types import Files, MoveResult, Pace, replace
+from omcore.types import Files, Pace, replace
+
+T = TypeVar("T")
 
 MOST_TRIES = 4
 PAUSE_S = 0.15
 
 
-async def with_retries(
-    move: Callable[[Pace], Awaitable[MoveResult]], files: Files, pace: Pace, tries: int = MOST_TRIES
-) -> MoveResult:
+async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace: Pace, tries: int = MOST_TRIES) -> T:
     """Move, and try again where that may help; raises OmError."""
     failures: list[MigrationError] = []
     while True:

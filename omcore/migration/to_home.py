@@ -29,6 +29,8 @@ SAID_AT_HOME = (
     requests.Lock,
     requests.SetJob,
     requests.Signal,
+    requests.Suspend,
+    requests.Resume,
 )
 
 
@@ -75,7 +77,7 @@ class ToHome:
         if context.gossip.state(context.cluster.number(home), context.now()) is NodeState.LOST:
             name = context.cluster.name(home)
             raise PeerUnreachable(f"{name}, the home of that job, is not heard of.", "See: omview jobs")
-        moves = isinstance(request, requests.Migrate | requests.MovePart)
+        moves = isinstance(request, requests.Migrate | requests.MovePart | requests.Suspend | requests.Resume)
         watching = asyncio.create_task(self._known.watch_moves(home)) if moves else None
         question = messages.Forward(CONTROL.encode(request), actor)
         try:

@@ -188,6 +188,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "own_net": spec.own_net,
             "tap": msgspec.structs.asdict(spec.tap) if spec.tap else {},
             "apart": list(spec.apart),
+            "in_slurm": "SLURM_JOB_ID" in os.environ,
             "kept": [prefix_of(spec.criu)] if spec.criu else [],
             "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
             "home": root_of(spec.home, spec.criu, *spec.call_back) if spec.home else {},

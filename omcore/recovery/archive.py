@@ -118,7 +118,8 @@ def _used_up(images: Path, sizes: vault.Sizes) -> Iterator[bytes]:
             done = 0
             for chunk in vault.chunks_of(images, [(name, size)]):
                 if (done := done + len(chunk)) % _FREED == 0:
-                    syscalls.punch(image.fileno(), done - _FREED, _FREED)
+                    with contextlib.suppress(OSError):  # not every disk can
+                        syscalls.punch(image.fileno(), done - _FREED, _FREED)
                 yield chunk
 
 

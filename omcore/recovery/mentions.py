@@ -28,6 +28,8 @@ _NAME_BYTES = frozenset((string.ascii_letters + string.digits + "._-").encode())
 _DIGITS = re.compile(rb"\d+")
 _EXTENSION = re.compile(rb"\.[A-Za-z]+\Z")
 _DT_REG = 8
+LENGTH_SUFFIX = ".length"
+"""Of a file beside an image that has other data behind the memory; it says where the memory ends."""
 
 
 def mentioned(names: Sequence[str], sources: Sequence[Path], given: Collection[bytes] | None = ()) -> set[str]:
@@ -139,6 +141,8 @@ def _python_hash(chunk: bytes, at: int, name: bytes) -> int | None:
 
 def _size(path: Path) -> int:
     try:
+        if path.suffix == ".img" and path.with_suffix(LENGTH_SUFFIX).exists():
+            return int(path.with_suffix(LENGTH_SUFFIX).read_bytes())
         return path.stat().st_size
     except OSError:
         return 0
@@ -148,6 +152,7 @@ def _chunks(sources: Sequence[Path]) -> Iterator[tuple[bytes, int, int]]:
     """Yield pieces that overlap, each with the range that no other one has."""
     for path in sources:
         with contextlib.suppress(FileNotFoundError, PermissionError), open(path, "rb", buffering=0) as file:
-            for offset in range(0, os.fstat(file.fileno()).st_size, CHUNK):
+            for offset in range(0, size := _size(path), CHUNK):
                 start = min(offset, _MARGIN)
-                yield os.pread(file.fileno(), start + CHUNK + _MARGIN, offset - start), start, start + CHUNK
+                length = start + min(CHUNK + _MARGIN, size - offset)
+                yield os.pread(file.fileno(), length, offset - start), start, start + CHUNK

@@ -47,6 +47,7 @@ class Saving(msgspec.Struct, frozen=True):
     most_bytes: int
     own_root: bool  # it sees the files of this node, not those of its home
     since_ns: int = 1 << 62  # when it began, by this node's clock
+    unlimited: bool = False  # `most_bytes` bounds only the spare copies
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -222,10 +223,11 @@ class OpenFiles:
             text = f"it has a lease on {clean(path, 200)}, and copying the file would break that"
             raise CheckpointFailed(text, "It can have a checkpoint when it has given up the lease.")
         size, content, stamp = info.st_size, None, stamp_of(self._root + path, info, self.found.job.own_root)
-        if use == "writes" and size > self._room:
+        fits = size <= self._room or self.found.job.unlimited
+        if use == "writes" and not fits:
             text = f"it has more than {mib(self._most_bytes)} open for writing, {mib(size)} in {clean(path, 200)}"
             raise CheckpointFailed(text, "Let it append (>>), or raise checkpoint_files in config.toml.")
-        copied = use == "writes" or (fleeting and size <= self._room)
+        copied = use == "writes" or (fleeting and fits)
         if use == "reads" and not copied:
             self.found.read.add(path)
             if not self._as_in_a_move(read := Saved(path, use, size, stamp=stamp), info):
@@ -233,7 +235,7 @@ class OpenFiles:
             return
         with open(self._root + path, "rb") as file:
             if copied:
-                content, self._room = len(self._saved), self._room - size
+                content, self._room = len(self._saved), max(0, self._room - size)
                 with open(content_of(self._images, content), "xb") as to:
                     copy(file.fileno(), to.fileno(), 0, size)
             tail = tail_of(file.fileno(), size)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
+import shutil
 from pathlib import Path
 
 from omcore.errors import Refused
@@ -16,9 +17,14 @@ from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
 from omcore.recovery.inodes import bytes_below
 from omcore.trust.private_files import sync_path
-from omcore.types import Actor, NodeId
+from omcore.types import Actor, Check, NodeId
 from omcore.users.rules import ROOT, listed
 from omcore.users.run_as import Owner
+
+IN_MEMORY = ("no_memory", "no_room")
+"""The checks that count on images in memory."""
+ON_DISK = "checkpoint-images"
+_SPARE_BYTES = 64 << 20
 
 
 def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
@@ -49,10 +55,24 @@ def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
     return permissions.may_pull(node, number) or listed(context.config.homes, node, number)
 
 
-async def new_images(jobs: Jobs, owner: Owner) -> Path:
-    """Make a directory in memory; by its name a starting engine deletes it."""
+def needs_disk(jobs: Jobs, owner: Owner, size: int) -> bool:
+    """Test if images go to the disk, because the memory lacks so many bytes."""
+    room = min(jobs.room(), shutil.disk_usage(jobs.images).free)
+    return owner.account is None and size > 0 and size + size // 10 + _SPARE_BYTES > room
+
+
+def stops(check: Check, owner: Owner) -> bool:
+    """Test if a check is fatal for this owner's checkpoints.  Users of an engine for all cannot reach its disk."""
+    return check.fatal and not (owner.account is None and check.code in IN_MEMORY)
+
+
+async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:
+    """Make a directory, in memory unless `needs_disk`; a starting engine deletes it."""
     path = jobs.images / f"checkpoint-{secrets.token_hex(8)}"
-    if owner.account is None:
+    if needs_disk(jobs, owner, size):
+        path = await asyncio.to_thread((jobs.context.paths.state / ON_DISK / path.name).resolve)
+        await asyncio.to_thread(path.mkdir, 0o700, True)
+    elif owner.account is None:
         path.mkdir(mode=0o700)
     else:
         await asyncio.to_thread(jobs.permissions.directory, owner.account, str(path))

@@ -15,7 +15,7 @@ from omcore.protocol.messages import CheckNeeds, Look, Manifest, Serial
 from omcore.recovery import archive, open_files, rollback
 from omcore.recovery.calls import in_words
 from omcore.recovery.file_plan import Restart
-from omcore.recovery.owners import about_of, new_images
+from omcore.recovery.owners import about_of, new_images, stops
 from omcore.recovery.saved_files import Saved, SavedFiles, Stamp
 from omcore.recovery.spares import SYSTEM
 from omcore.recovery.store import Entry, Store, open_archives
@@ -83,7 +83,7 @@ class Prospects:
         if owner.account is not None:  # as whom it is checked is home's word, not the runner's
             needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
         for check in (await self._examining.check(CheckNeeds(pack(needs)), home)).checks:
-            if check.fatal and not (look.running and check.code in PASSING):
+            if stops(check, owner) and not (look.running and check.code in PASSING):
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint
                 raise Refused(f"{check.text}.", hint or _ELSEWHERE)

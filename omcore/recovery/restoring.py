@@ -28,7 +28,7 @@ from omcore.recovery import archive, rollback
 from omcore.recovery.calls import Once, in_words
 from omcore.recovery.file_plan import Restart
 from omcore.recovery.keeper import Keeper, holds_copy
-from omcore.recovery.owners import about_of, aside_of, check_whose, new_images, owner_of
+from omcore.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
 from omcore.recovery.store import open_archives
 from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch.files import PLACES
@@ -78,6 +78,7 @@ class Restorer:
 
     async def sweep(self) -> None:
         """Kill copies that an engine before had not finished: they never run, but hold the job's locks and ports."""
+        await asyncio.to_thread(shutil.rmtree, self._context.paths.state / ON_DISK, True)
         for mark in tuple(self._jobs.records.root.glob(f"*/{MARK}")):
             if not mark.with_name(RECORD).exists():
                 for place in mark.parent.glob("*.*/"):
@@ -95,7 +96,7 @@ class Restorer:
         owner = owner_of(jobs, home, manifest)
         self._keeper.obey(home, order.by)
         await self._check(home, manifest, owner, order.unasked)
-        images = await new_images(jobs, owner)
+        images = await new_images(jobs, owner, 2 * manifest.image_bytes)
         before = jobs.held.get(job)
         if holds_copy(before):
             shutil.rmtree(images, ignore_errors=True)
@@ -189,7 +190,7 @@ class Restorer:
             self._jobs.events.kept_both(by.job, pod.told)
         accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod and session.files.as_is else ""
         return Said(
-            (accepted + _report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
+            (accepted + report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
             tuple(clean(path, 1000) for path in outcome.changed[:MOST_NAMED]),
         )
 
@@ -213,7 +214,8 @@ class Restorer:
         await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, Ties)))
 
 
-def _report(outcome: rollback.Outcome, aside: str) -> str:
+def report(outcome: rollback.Outcome, aside: str) -> str:
+    """Say what was done to the files; `aside` says where the rest lies."""
     deeds = {step.deed for step, _ in outcome.done}
     back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
     back += [step.file.path for step, _ in outcome.done if step.closed and step.deed == "replace"]

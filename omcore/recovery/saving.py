@@ -24,13 +24,14 @@ from omcore.migration.preflight import Preflight
 from omcore.pod.pod import Pod, Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
-from omcore.protocol.messages import Base, Examine, Manifest, TakeCheckpoint
+from omcore.protocol.messages import Base, Examine, Examined, Manifest, TakeCheckpoint
 from omcore.recovery import archive, open_files
 from omcore.recovery.calls import Once
 from omcore.recovery.keeper import Keeper
 from omcore.recovery.open_files import Found, Saving
-from omcore.recovery.owners import about_of, check_whose, new_images
+from omcore.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
 from omcore.recovery.store import Entry, open_archives
+from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.shim.scratch.files import RUN, place_of
 from omcore.transfer import compression
@@ -41,6 +42,7 @@ from omcore.users.run_as import Owner
 
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
 AGE_SLACK_S = 1.0  # the order, which tells the age of the job, was on its way for a while
+SLOWEST_DISK = 2 << 20  # bytes a second
 WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
 
 
@@ -59,6 +61,7 @@ class Images(NamedTuple):
 
     fd: int
     path: Path | None  # None: see `Pod.quick_images`
+    disk_bytes: int = 0  # expected there, if it is not in memory
 
 
 class Saver:
@@ -88,8 +91,9 @@ class Saver:
             return entry.manifest
         async with self._turns[uid], self._keeper.filling(job, serial) as place:
             archive.need_room(place, 0, await self._keeper.room(owner))
-            async with self._images(self._running(job, home)[1], owner) as images:
-                manifest, at = await self._save(home, order, images, owner, since_ns)
+            examined = await self._examining.examine(Examine(job, "close"), home)
+            async with self._images(self._running(job, home)[1], owner, examined.rss_bytes) as images:
+                manifest, at = await self._save(home, order, examined, images, owner, since_ns)
                 about_of(manifest)
                 manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
                 packing = archive.Packing(manifest, await self._keeper.room(owner))
@@ -103,14 +107,15 @@ class Saver:
         return manifest
 
     @contextlib.asynccontextmanager
-    async def _images(self, pod: Pod, owner: Owner) -> AsyncIterator[Images]:
-        """A directory in memory for one dump; the pod's quick one, where kernel and pod have that."""
-        path, fd = None, await _quick_images(pod, owner)
+    async def _images(self, pod: Pod, owner: Owner, size: int) -> AsyncIterator[Images]:
+        """A directory for one dump: the pod's quick one if possible, or on the disk where memory is short."""
+        disk_bytes = size if needs_disk(self._jobs, owner, size) else 0
+        path, fd = None, -1 if disk_bytes else await _quick_images(pod, owner)
         try:
             if fd < 0:
-                path = await new_images(self._jobs, owner)
+                path = await new_images(self._jobs, owner, disk_bytes)
                 fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
-            yield Images(fd, path)
+            yield Images(fd, path, disk_bytes)
         finally:
             await asyncio.to_thread(_delete, Images(fd, path))
 
@@ -132,15 +137,14 @@ class Saver:
         return held, pod
 
     async def _save(
-        self, home: NodeId, order: TakeCheckpoint, images: Images, owner: Owner, since_ns: int
+        self, home: NodeId, order: TakeCheckpoint, examined: Examined, images: Images, owner: Owner, since_ns: int
     ) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
-        examined = await self._examining.examine(Examine(job, "close"), home)
         seen = records.files(job)
         copied = copied_databases(unpack(examined.needs, Needs), seen.apart, seen.home is not None)
-        if fatal := next((check for check in (*examined.checks, *copied) if check.fatal), None):
+        if fatal := next((check for check in (*examined.checks, *copied) if stops(check, owner)), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint)
-        if examined.rss_bytes > SMALL:
+        if examined.rss_bytes > SMALL and not images.disk_bytes:
             await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)
         fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)
         held, pod = self._running(job, home)
@@ -164,7 +168,7 @@ class Saver:
             freeze_s=cut.freeze_s,
             about=order.about,
             ties=pack(ties),
-            needs=pack(_lasting(scratch.elsewhere(unpack(examined.needs, Needs), (*seen.apart, RUN)), files)),
+            needs=pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*seen.apart, RUN)), files)),
             disk=home if seen.home else self._context.me,
             volumes=files.volumes | ({"/": ""} if seen.home else {}),
             working=files.working,
@@ -178,7 +182,7 @@ class Saver:
     async def _freeze(self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: Owner) -> Cut:
         record, at, began = held.machine.held, time.time(), self._context.now()
         try:
-            await pod.dump(images.path, DUMP_S * self._context.patience(), tcp, scratch=Scratch())
+            await pod.dump(images.path, disk_s(self._context, images.disk_bytes), tcp, scratch=Scratch())
             faults.point("checkpoint.frozen")
             taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
             await held.second_look.check(pod.root_pid)
@@ -219,7 +223,12 @@ def _warm_up(size: int, huge: bool) -> None:
     ballast.drop()
 
 
-def _lasting(needs: Needs, files: Found) -> Needs:
+def disk_s(context: Context, size: int) -> float:
+    """Return how long CRIU may take for images of this size on a disk."""
+    return DUMP_S * context.patience() + size / SLOWEST_DISK
+
+
+def lasting_needs(needs: Needs, files: Found) -> Needs:
     """Reduce needs from just before the cut to what the job had at the cut, and a restart does not put back."""
     needed = tuple(file for file in needs.files if file.path in files.read)
     directories = tuple(path for path in files.working if not place_of(path))

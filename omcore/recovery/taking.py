@@ -43,7 +43,7 @@ class Taker:
         """Return why no checkpoint can begin just now, or ""."""
         home = job.home
         if home.end is not None:
-            return "is lost" if job.lost else "has ended"
+            return "is lost" if job.lost else "is suspended" if home.suspended else "has ended"
         if home.moving or self._moving.running(home.id):
             return "is moving"
         # A dump overwrites where the streams of a restarted copy began; home must have heard that.

@@ -199,6 +199,14 @@ def _words(message: Any) -> dict[str, str | int] | None:
             return {"what": "checkpoint", "target": message.job}
         case requests.Restore(dry=False):
             return {"what": "restore", "target": message.job, "to": message.on}
+        case requests.Save():
+            return {"what": "save", "target": message.job}
+        case requests.Suspend():
+            return {"what": "suspend", "target": message.job}
+        case requests.Resume(dry=False):
+            return {"what": "resume", "target": message.job, "to": message.on}
+        case requests.ResumeFile(dry=False):
+            return {"what": "resume", "target": clean(message.path, 400)}
         case requests.Carry():
             return {"what": "resolve", "target": message.job, "choice": f"{message.word} here"}
         case requests.SetNode():

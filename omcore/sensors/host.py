@@ -216,9 +216,15 @@ class HostSensor:
         directory = self.limits.memory_dir
         current = self._read(os.path.join(directory, "memory.current"))
         current = current or self._read(os.path.join(directory, "memory.usage_in_bytes"))
-        figures = dict(line.split() for line in self._read(os.path.join(directory, "memory.stat")).splitlines())
-        cache = int(figures.get("total_inactive_file") or figures.get("inactive_file") or 0)
-        return max(0, int(current or 0) - cache)
+        return max(0, int(current or 0) - self._group_figure("inactive_file"))
+
+    def active_cache(self) -> int:
+        """Return the bytes of file pages that count as used, although the kernel drops them before it kills."""
+        return self._group_figure("active_file") if self.limits.memory == "cgroup" else 0
+
+    def _group_figure(self, name: str) -> int:
+        figures = dict(map(str.split, self._read(os.path.join(self.limits.memory_dir, "memory.stat")).splitlines()))
+        return int(figures.get(f"total_{name}") or figures.get(name) or 0)
 
     def _network(self, span: float) -> tuple[float, float]:
         """Return bytes per second in and out of this network namespace, without the loopback."""

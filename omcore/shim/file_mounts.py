@@ -53,17 +53,21 @@ def _cover(path: str, targets: set[str]) -> None:
     syscalls.mount("omview-files", path, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755,size=4m")
     for name, info in entries:
         here = os.path.join(path, name)
-        if here in targets:
-            continue
-        if stat.S_ISLNK(info.st_mode):
-            os.symlink(os.readlink(name, dir_fd=old), here)
-            continue
-        if stat.S_ISDIR(info.st_mode):
-            os.mkdir(here)
-        else:
-            _touch(here)
-        syscalls.mount(f"/proc/self/fd/{old}/{name}", here, flags=syscalls.MS_BIND | syscalls.MS_REC)
+        if here not in targets:
+            show_entry(f"/proc/self/fd/{old}/{name}", info, here)
     os.close(old)
+
+
+def show_entry(source: str, info: os.stat_result, here: str) -> None:
+    """Make a new name that shows a file, a directory with its mounts, or a symbolic link."""
+    if stat.S_ISLNK(info.st_mode):
+        os.symlink(os.readlink(source), here)
+        return
+    if stat.S_ISDIR(info.st_mode):
+        os.mkdir(here)
+    else:
+        _touch(here)
+    syscalls.mount(source, here, flags=syscalls.MS_BIND | syscalls.MS_REC)
 
 
 def _make_place(target: str, covers: list[str]) -> None:

@@ -16,6 +16,7 @@ from omcore.shim.file_mounts import Files, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
 from omcore.shim.processes import MOUNTS_NOTE
+from omcore.shim.scratch import own_root
 from omcore.shim.scratch import places as scratch
 
 TYPE_CHECKING = False
@@ -25,10 +26,11 @@ if TYPE_CHECKING:
 
 _RESOLVERS = ("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager")
 _ACCOUNTS = ("/run/nslcd", "/run/samba/winbindd", "/run/systemd/userdb")
-"""Names of hosts and users are looked up in these, and all else of /run is hidden.
+"""Names of hosts and users are looked up in these, and all else of /run is hidden, but for Slurm's.
 
 That includes nscd: the C library would map its cache, a file that CRIU may not open.
 """
+_SLURM = ("/run/munge", "/run/slurm")  # how srun, sbatch and squeue prove who calls them
 _NESTED = ("user", "mnt", "net", "pid", "uts", "ipc", "cgroup")
 
 
@@ -133,8 +135,12 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     os.setsid()
     os.chdir("/")
     os.umask(0o077)
+    # An automounter mounts in the node's namespace.  A slave gets those mounts, and passes none of its own back.
+    syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
+    if config.get("in_slurm") and "/tmp" in config["apart"]:
+        own_root.replace_tmp()
     files = Files(config["files"])
-    _mounts(config["masks"], uid, _ACCOUNTS if at_home else _ACCOUNTS + _RESOLVERS)
+    _mounts(config["masks"], uid, _ACCOUNTS if at_home else _ACCOUNTS + _RESOLVERS + _SLURM)
     scratch.give(config["apart"], config["kept"])
     files.mount()
     if home:
@@ -173,8 +179,6 @@ def _await_maps(said: int, heard: int) -> None:
 
 def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
     """Mount the pod's own /proc, a /run that is empty but for these services, and empty read-only masks."""
-    # An automounter mounts in the node's namespace.  A slave gets those mounts, and passes none of its own back.
-    syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
     kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in services if os.path.isdir(path)]
     hidden = [os.open(path, os.O_PATH | os.O_CLOEXEC) for path in masks if os.path.isdir(path)]
     for fd in hidden:

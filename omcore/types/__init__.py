@@ -83,6 +83,7 @@ from omcore.types.nodes import (
 )
 from omcore.types.past import EventView, NodeThen, PastEvent, PastProgram, PastSeries, PastView, Series
 from omcore.types.processes import JobOutput, ProcDelta, ProcSection, ProcView
+from omcore.types.saved import SAVED_STATUS, SUSPENDED, SavedView, SuspendReason
 from omcore.types.sessions import Connection, SessionEvent, SessionProc, SessionView
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 
@@ -180,6 +181,10 @@ __all__ = [
     "RunSpec",
     "SecurityView",
     "Series",
+    "SAVED_STATUS",
+    "SUSPENDED",
+    "SavedView",
+    "SuspendReason",
     "SessionEvent",
     "SessionProc",
     "SessionView",

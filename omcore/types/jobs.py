@@ -9,6 +9,7 @@ import msgspec
 
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
+from omcore.types.saved import SUSPENDED
 
 SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
 """With this variable set to 1, a process may leave its job although they share memory."""
@@ -131,6 +132,12 @@ class JobView(msgspec.Struct, frozen=True):
     ports: tuple[JobPort, ...] = ()
     home_ports: tuple[int, ...] = ()  # services of home's 127.0.0.1 that it may use
     checkpoints: Protection | None = None  # None: it was started without
+    suspended: str = ""  # a `SuspendReason`.  Its state is then STOPPED, which older engines know
+
+    @property
+    def state_word(self) -> str:
+        """Its state as the user sees it."""
+        return SUSPENDED if self.suspended else self.state.value
 
     @property
     def files_note(self) -> str:
@@ -204,3 +211,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     settings: tuple[tuple[str, str], ...] = ()  # priorities and processors, see `omcore.linux.thread_settings`
     descriptors: tuple[Descriptor, ...] = ()
     processor: str = ""  # "auto", "any", "common" or "own"; "": as the setting says
+    own_tmp: bool = False  # even at home it has an empty /tmp of its own, whose files reach the node's when it ends

@@ -20,7 +20,7 @@ from omcore.jobs.home.progress import Track
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.trust.vault import NEW
-from omcore.types import JobId, NodeId, Protection, replace
+from omcore.types import SAVED_STATUS, SUSPENDED, JobId, NodeId, Protection, replace
 
 log = logging.getLogger(__name__)
 
@@ -72,11 +72,12 @@ class HomeBook(ABC):
         self.epoch: Epoch = journal.epoch
         self.end: End | None = journal.end
         self.ended = asyncio.Event()
-        if self.end:
+        if self.end and not self.suspended:
             self.ended.set()
             if not meta.ended:  # the engine died between the two: it must not count as one that ended ages ago
                 self.write_down(replace(meta, ended=time.time()))
         self.launching = False
+        self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
         self._told_of_files = ""
         self.doubt: outputs.Doubt | None = None
@@ -106,6 +107,14 @@ class HomeBook(ABC):
         return not self.meta.part_of or (self.meta.deputy > 0 and self.terminal.awaited and self.end is None)
 
     @property
+    def suspended(self) -> str:
+        """Why the job is suspended, or ""; see `omcore.saved.suspension`."""
+        if self.end is None or (self.end.how, self.end.status) != (How.EXITED, SAVED_STATUS):
+            return ""
+        word, _, reason = self.end.text.partition(" ")
+        return reason if word == SUSPENDED else ""
+
+    @property
     def hopeful(self) -> bool:
         """True if a person declared the job lost, without proof."""
         return self.end is not None and self.end.attested and self.end.how is How.LOST
@@ -122,9 +131,9 @@ class HomeBook(ABC):
 
     @property
     def moving(self) -> bool:
-        """Whether a move is open."""
+        """Whether a move is open, or the job is being saved: nothing else may freeze it then."""
         open_move = self.machine.journal is not None and self.machine.journal.move is not None
-        return open_move or any(track.running for track in self._tracks.values())
+        return open_move or self.saving or any(track.running for track in self._tracks.values())
 
     def with_remark(self, text: str) -> str:
         """Add to a text about the job what there is to say of its checkpoints."""

@@ -13,7 +13,6 @@ from omcore import faults
 from omcore.errors import MigrationError, Refused
 from omcore.file_server import Stalled
 from omcore.handoff import inputs, outputs
-from omcore.handoff.home_end import ITS_NODE
 from omcore.handoff.home_move import can_cancel
 from omcore.handoff.home_state import HomeState
 from omcore.handoff.records import Duty, End, Epoch, How, Journal
@@ -21,6 +20,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.book import HomeBook
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
+from omcore.jobs.home.end_words import ending, farewell
 from omcore.jobs.home.lost_runner import RunnerWatch
 from omcore.jobs.home.progress import BY_ITSELF, Track
 from omcore.jobs.home.streams import HomeStreams
@@ -132,7 +132,9 @@ class HomeJob(HomeBook):
 
     @property
     def notice(self) -> str:
-        """One line for the job's terminal while it is in doubt."""
+        """One line for the job's terminal while it is in doubt, or suspended."""
+        if self.suspended:
+            return f"{self.meta.name} is suspended {self.suspended}. To resume it: omview resume {self.meta.name}"
         view = self.doubt_view()
         if view is None or view.waits:
             return self.hearing.notice
@@ -391,6 +393,11 @@ class HomeJob(HomeBook):
         why = f"{self.meta.name} is {self.farewell}." if end.how is How.LOST else "The job ended before it could move."
         for track in tuple(self._tracks.values()):
             track.ended(Step.BACK, self.context.now(), MigrationError(why))
+        if self.suspended:  # its terminal waits
+            self.terminal.tell(requests.Notice(self.notice, routine=True))
+            self.context.cluster.event("set", self.meta.name, end.text)
+            self.context.changed()
+            return
         (self.checkpoints.ended if self.checkpoints else self.ended.set)()
         if not self.hopeful:
             self._jobs.events.ended(self.id)
@@ -409,15 +416,7 @@ class HomeJob(HomeBook):
     @property
     def farewell(self) -> str:
         """Why nothing more of it comes here, in words; "" where it ended by itself."""
-        if self.end is None or self.end.how not in (How.LOST, How.DROPPED, How.SUPERSEDED):
-            return ""
-        if self.end.how is How.SUPERSEDED:
-            heir = self.context.cluster.name(self.owner)
-            return f"{heir} has taken it over while this node was away: there it goes on"
-        text = self.end.text.replace(ITS_NODE, self.context.cluster.name(self.owner))
-        if self.end.how is How.LOST:
-            return f"lost: {text}" if text else "lost"
-        return text or "given up"
+        return farewell(self.end, self.context.cluster.name(self.owner)) if self.end else ""
 
     def _epitaph(self) -> str:
         """Return `farewell` for a list, with what can still be done."""
@@ -427,10 +426,14 @@ class HomeJob(HomeBook):
     @property
     def status(self) -> int | None:
         """Exit code or minus the signal; None while it runs, when it is lost, or when another node is its home."""
-        return None if self.end is None or self.end.how in (How.LOST, How.SUPERSEDED) else self.end.status
+        if self.end is None or self.suspended or self.end.how in (How.LOST, How.SUPERSEDED):
+            return None
+        return self.end.status
 
     def state(self) -> JobState:
         """Where it stands, in one word."""
+        if self.suspended:
+            return JobState.STOPPED
         if self.end is not None:
             return JobState.LOST if self.end.how is How.LOST else JobState.ENDED
         if self.doubt is not None:
@@ -474,6 +477,7 @@ class HomeJob(HomeBook):
             net=meta.ties.net,
             ports=() if self.given_up else meta.ties.ports,
             home_ports=meta.ties.home_ports,
+            suspended=self.suspended,
         )
 
     def close(self) -> None:
@@ -481,18 +485,3 @@ class HomeJob(HomeBook):
         self._driver.close()
         self.terminal.close()
         self._file.close()
-
-
-def ending(end: End) -> str:
-    """How a job ended, in words."""
-    if end.status < 0:
-        return f"ended by {signal_name(-end.status)}"
-    return f"ended with status {end.status}" if end.status else "ended well"
-
-
-def signal_name(signum: int) -> str:
-    """What people call a signal."""
-    try:
-        return signal.Signals(signum).name
-    except ValueError:
-        return f"signal {signum}"

@@ -130,11 +130,18 @@ class LocalCopy(CopyPods):
         `replace_it` puts the deputy in its place: once it returns the program runs here or nowhere.  `as_is`: see
         `last_copy` of `Pod.restore`.
         """
-        pod = self.pods[record.pod]
-        await pod.restore(images, RESTORE_S * self._context.patience(), last_copy=as_is)
-        self.streams.begin(pod)
-        self._jobs.records.write(record)
+        await self.pods[record.pod].restore(images, RESTORE_S * self._context.patience(), last_copy=as_is)
+        self.take_restored(record)
         await replace_it()
+        await self.run_restored(record)
+
+    def take_restored(self, record: Record) -> None:
+        """Write down a restored copy, which a later engine would resume; raises OSError."""
+        self.streams.begin(self.pods[record.pod])
+        self._jobs.records.write(record)
+
+    async def run_restored(self, record: Record) -> None:
+        """Resume that copy."""
         self.beginning = False
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
         await self.let_go(record.pod, "restored")

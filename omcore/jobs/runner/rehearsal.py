@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from pathlib import Path
 
 from omcore.checkpoint.criu import failed_at_network
 from omcore.errors import CheckpointFailed, CopyDiffers, OmError, WrongProcessor
@@ -17,15 +18,23 @@ log = logging.getLogger(__name__)
 REHEARSAL_S = 120.0
 
 
-async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[str, ...]) -> None:
+async def rehearse(
+    held: CopyPods,
+    jobs: JobContext,
+    move: Epoch,
+    apart: tuple[str, ...],
+    images: Path | None = None,
+    rss_bytes: int = 0,
+) -> None:
     """Raise `CheckpointFailed` if the images of this move would not give the original back.
 
     `apart`: the places whose files travel in the images.  A rehearsal that cannot be set up, or that lacks the node's
     addresses, proves nothing and stops nothing: the destination still compares.  But a worker must pass one, because
     its images were edited, and only a restore shows that any node can use them.
+    `images` and `rss_bytes` are for a saved job, whose `move` only names the pod.
     """
     records, context, needed = jobs.records, jobs.context, held.part is not None and held.part.worker
-    if jobs.measuring.rss_bytes(held.id) > jobs.room():
+    if max(rss_bytes, jobs.measuring.rss_bytes(held.id)) > jobs.room():
         if needed:
             raise CheckpointFailed("there is too little memory here to try its images", "End something here.")
         log.info("no rehearsal job=%s reason=memory", held.id[:8])
@@ -38,7 +47,7 @@ async def rehearse(held: CopyPods, jobs: JobContext, move: Epoch, apart: tuple[s
         pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
         held.pod_options.tie_to_owner(pod)
         dest = context.cluster.infos.get(held.record.peer) if held.record and held.record.peer else None
-        images = records.images(held.id, move)
+        images = images or records.images(held.id, move)
         await pod.rehearse(images, REHEARSAL_S * context.patience(), dest.processor if dest else "")
     except (CopyDiffers, WrongProcessor):
         raise

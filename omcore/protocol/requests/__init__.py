@@ -13,7 +13,7 @@ from enum import Enum
 import msgspec
 
 from omcore.protocol.codec import MAX_CONTROL_BYTES, Codec
-from omcore.protocol.requests import calls, checkpoints, jobs, members, moves, nodes, processes, terminal, views
+from omcore.protocol.requests import calls, checkpoints, jobs, members, moves, nodes, processes, saved, terminal, views
 from omcore.protocol.requests.calls import *
 from omcore.protocol.requests.checkpoints import *
 from omcore.protocol.requests.jobs import *
@@ -21,6 +21,7 @@ from omcore.protocol.requests.members import *
 from omcore.protocol.requests.moves import *
 from omcore.protocol.requests.nodes import *
 from omcore.protocol.requests.processes import *
+from omcore.protocol.requests.saved import *
 from omcore.protocol.requests.terminal import *
 from omcore.protocol.requests.views import *
 from omcore.types import (
@@ -38,6 +39,7 @@ from omcore.types import (
     ProcDelta,
     RebalanceView,
     RestorePlan,
+    SavedView,
     SecurityView,
     StoppedView,
 )
@@ -115,6 +117,12 @@ TABLE = (
     Row(180, checkpoints.Checkpoint, OWNER),
     Row(181, checkpoints.ListCheckpoints, ANYBODY, looks=True),
     Row(182, checkpoints.Restore, OWNER),
+    # saved jobs
+    Row(185, saved.Save, OWNER),
+    Row(186, saved.InspectSaved, KERNEL),
+    Row(187, saved.ResumeFile, KERNEL),
+    Row(188, saved.Suspend, OWNER),
+    Row(189, saved.Resume, OWNER),
     # terminals
     Row(12, terminal.Attach, OWNER),
     Row(13, terminal.AskLogs, OWNER, looks=True),
@@ -173,6 +181,7 @@ ITEMS: dict[int, type] = {
     176: nodes.MovesCounted,
     183: checkpoints.Checkpoints,
     184: RestorePlan,
+    190: SavedView,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

@@ -37,6 +37,12 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
     return len(data)
 
 
+def forget_inodes(images: int) -> None:
+    """Let the job resume with files that were put back as new ones; raises OSError."""
+    if os.access(FILE, os.F_OK, dir_fd=images):
+        podimages.write(images, FILE, pack(unpack(podimages.read(images, FILE)) | {"inodes": []}))
+
+
 def load(images: int, same_files: bool = True) -> tuple[list[str], list[str]]:
     """Ask the server about the listed paths; return those that have changed, and those that the job uses.
 

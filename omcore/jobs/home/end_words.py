@@ -1,0 +1,36 @@
+"""How a job has ended, in words."""
+
+from __future__ import annotations
+
+import signal
+
+from omcore.handoff.home_end import ITS_NODE
+from omcore.handoff.records import End, How
+from omcore.types import SAVED_STATUS
+
+
+def farewell(end: End, runner: str) -> str:
+    """Why nothing more of the job comes to its terminal; "" where it ended by itself."""
+    if end.how not in (How.LOST, How.DROPPED, How.SUPERSEDED):
+        return end.text if end.status == SAVED_STATUS else ""
+    if end.how is How.SUPERSEDED:
+        return f"{runner} has taken it over while this node was away: there it goes on"
+    text = end.text.replace(ITS_NODE, runner)
+    if end.how is How.LOST:
+        return f"lost: {text}" if text else "lost"
+    return text or "given up"
+
+
+def ending(end: End) -> str:
+    """How a job ended, in words."""
+    if end.status < 0:
+        return f"ended by {signal_name(-end.status)}"
+    return f"ended with status {end.status}" if end.status else "ended well"
+
+
+def signal_name(signum: int) -> str:
+    """What people call a signal."""
+    try:
+        return signal.Signals(signum).name
+    except ValueError:
+        return f"signal {signum}"

@@ -1,0 +1,183 @@
+"""Checks whether a saved job can run on this node, and restores its processes and files."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from omcore.checkpoint.needs import Needs
+from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
+from omcore.files.placement import place
+from omcore.files.store import FileStore
+from omcore.handoff.records import Record
+from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import PodFiles
+from omcore.migration.preflight import Preflight
+from omcore.paths import ASIDE, host_tag
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import CheckNeeds
+from omcore.recovery import open_files, rollback
+from omcore.recovery.file_plan import Restart
+from omcore.recovery.owners import IN_MEMORY
+from omcore.recovery.restoring import MARK, report, some
+from omcore.recovery.saved_files import LIST, SavedFiles, above
+from omcore.recovery.saving import disk_s
+from omcore.saved import libraries, marks, missing_scratch, workspace
+from omcore.saved.file_format import Member, SavedFile, view_of
+from omcore.shim.scratch.files import PLACES
+from omcore.text import clean, mib
+from omcore.types import ShippedFile, replace
+
+
+class Choices(NamedTuple):
+    """What the user allows; see `omcore.protocol.requests.Restore`."""
+
+    command: str  # with which to try again
+    as_is: bool
+    put_back: bool
+
+
+class Unpacked(NamedTuple):
+    """A saved job that has passed all checks."""
+
+    saved: SavedFile
+    files: Restart
+    libraries: dict[ShippedFile, Member]  # that have changed here
+
+
+class FileRestorer:
+    """The methods raise `OmError` or OSError, and then the job's files are as they were found."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+
+    @contextlib.asynccontextmanager
+    async def unpacked(self, saved: SavedFile, choices: Choices) -> AsyncIterator[Unpacked]:
+        """Lay the images out and make all checks; this touches nothing of the job's."""
+        label, state, hidden = saved.label, self._context.paths.state, self._jobs.masks()
+        needs = unpack(label.needs, Needs)
+        await asyncio.to_thread(saved.verify)
+        changed = await asyncio.to_thread(libraries.changed, saved, needs.directories, hidden)
+        beside = await asyncio.to_thread(os.access, saved.path.parent, os.W_OK)
+        async with workspace.images_in(saved.path.parent if beside else state, state) as images:
+            mounted = {file.path for file in changed}
+            listed = await asyncio.to_thread(_lay_out, saved, images, mounted, beside)
+            hidden += await asyncio.to_thread(_ours_and_slurms, saved, listed)
+            planned = mounted | {file.path for file in listed.inputs or ()} | listed.nodes.keys()
+            left = tuple(file for file in needs.files if file.path not in planned)
+            needs = replace(needs, files=left, directories=tuple(set(needs.directories) - planned))
+            await self._check_node(saved, needs, choices)
+            files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
+            files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9))
+            if not (files.same_node or choices.as_is):
+                await asyncio.to_thread(_check_volumes, saved, listed, choices)
+            await asyncio.to_thread(rollback.check, files)
+            yield Unpacked(saved, files, changed)
+
+    async def _check_node(self, saved: SavedFile, needs: Needs, choices: Choices) -> None:
+        here = self._context.info.name
+        if self._context.settings.drain:
+            raise Refused(f"{here} is drained: nothing starts on it.", f"omview undrain {here}")
+        for check in (await self._examining.check(CheckNeeds(pack(needs)), self._context.me)).checks:
+            if check.fatal and check.code not in IN_MEMORY:
+                of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
+                hint = f"Put it back as it was, then: {choices.command}" if of_files else check.hint
+                raise Refused(f"{check.text}.", hint or "Resume it on another machine.")
+        host, size = self._jobs.host, view_of(saved.label, 0).memory_bytes
+        room = self._jobs.room() + host.swap_free() + host.active_cache()
+        if size > room:
+            text = f"It needs {mib(size)} of memory, and {here} has {mib(room)} free."
+            raise Refused(text, f"End something there, then: {choices.command}")
+
+    async def restore(
+        self, job: Unpacked, record: Record, commit: Callable[[], Awaitable[None]], aside: Path | None = None
+    ) -> str:
+        """Run the job under this record, and return what the user should hear.
+
+        `commit` writes its journal, when the copy is ready but still frozen.  What is cut off files goes to `aside`.
+        """
+        jobs, state = self._jobs, self._context.paths.state
+        aside = (aside or state / ASIDE) / f"{record.job[:8]}-{time.strftime('%Y%m%d-%H%M%S')}"
+        held = jobs.held[record.job] = LocalCopy(jobs, record.job)
+        held.beginning, held.starter = True, self._context.me
+        done: rollback.Done = []
+        async with contextlib.AsyncExitStack() as undo:
+            undo.callback(jobs.events.dropped, record.job)
+            undo.push_async_callback(asyncio.to_thread, rollback.take_back, done)
+            undo.push_async_callback(held.give_up, record)
+            await self._make_pod(job, held, record)
+            outcome = await asyncio.to_thread(rollback.carry_out, replace(job.files, aside=str(aside)))
+            done += outcome.done
+            told = await self._restore(job, held, record)
+            await commit()
+            held.take_restored(record)
+            undo.pop_all()
+        await held.run_restored(record)
+        names = some([file.path for file in job.libraries])
+        old = f"It uses the saved copies of files that have changed since: {names}." if names else ""
+        notes = (f"Note: {clean(one, 300)}." for one in told[-3:])
+        return " ".join(filter(None, (old, report(outcome, f"in {clean(str(aside), 300)}"), *notes)))
+
+    async def _make_pod(self, job: Unpacked, held: LocalCopy, record: Record) -> None:
+        jobs, label = self._jobs, job.saved.label
+        files = PodFiles(apart=tuple(one for one in PLACES if one in label.apart))
+        if job.libraries:
+            store = FileStore(jobs.store_of(None), self._context.config.keep_files_bytes)
+            in_use = [name for other in jobs.held for name in jobs.records.files(other).names]
+            await asyncio.to_thread(libraries.unpack_into, store, job.saved, job.libraries, in_use)
+            places = await asyncio.to_thread(place, job.libraries, (), jobs.masks())
+            files = replace(files, names=tuple(file.name for file in job.libraries), places=places)
+        jobs.records.write_files(record.job, files)
+        (jobs.records.directory(record.job, record.pod).parent / MARK).touch()
+        await held.prepare(record, None, checked(unpack(label.ties, Ties)))
+
+    async def _restore(self, job: Unpacked, held: LocalCopy, record: Record) -> tuple[str, ...]:
+        pod, files = held.pods[record.pod], job.files
+        try:
+            await pod.restore(Path(files.images), disk_s(self._context, job.saved.size), last_copy=files.as_is)
+        except WrongProcessor as error:  # these hints are for a move
+            raise WrongProcessor(error.text, "Resume it on a machine with the processor that it had.") from error
+        except CopyDiffers as error:
+            again = f"{files.command} --as-is{' --put-back' * files.put_back}"
+            raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
+        except CheckpointFailed as error:
+            self._jobs.criu_logs.note(record.job, self._context.me, error)
+            raise
+        return pod.told
+
+
+def _lay_out(saved: SavedFile, images: Path, mounted: set[str], markable: bool) -> SavedFiles:
+    """Return the list of the job's files.  Those that are mounted in its pod need not be put back."""
+    saved.lay_out(images)
+    missing_scratch.mark(images, saved.label.places)
+    listed = unpack((images / LIST).read_bytes(), SavedFiles)
+    listed = replace(listed, inputs=tuple(file for file in listed.inputs or () if file.path not in mounted))
+    if markable and not (saved.label.kept_running or marks.resumed(saved)):
+        listed = replace(listed, logs=(), searched=(), sizes={})  # it has not run since, so others have written these
+    (images / LIST).write_bytes(pack(listed))
+    return listed
+
+
+def _ours_and_slurms(saved: SavedFile, listed: SavedFiles) -> tuple[str, ...]:
+    """Return paths that change without the job, which knows their names if it has listed its directory."""
+    found = {str(marks.mark_of(saved.path)), f"{saved.path}.set-aside"}
+    for directory in map(Path, listed.searched):
+        found.update(str(path.parent) for path in directory.glob("*/job.omview"))
+        found.update(str(path) for pattern in ("slurm-*.out", "slurm-*.omview") for path in directory.glob(pattern))
+    used = {*listed.searched, *(file.path for file in listed.files)}
+    return tuple(found - used.union(*map(above, used)))
+
+
+def _check_volumes(saved: SavedFile, listed: SavedFiles, choices: Choices) -> None:
+    if path := open_files.elsewhere(open_files.Volumes(saved.label.volumes, listed.nodes)):
+        text = f"It writes to {clean(path, 200)}, which is not the same directory as on {clean(saved.label.node, 64)}."
+        raise Refused(text, f"Copy that directory to this machine, then: {choices.command} --as-is")

@@ -1,0 +1,34 @@
+"""Jobs that are saved in a file, or suspended."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from omcore.types.ids import JobId
+
+SAVED_STATUS = 75
+"""The exit status of a job that was saved and ended: EX_TEMPFAIL."""
+SUSPENDED = "suspended"
+SuspendReason = Literal["by the user", "for a drain", "for lack of memory"]
+
+
+class SavedView(msgspec.Struct, frozen=True):
+    """The file of a saved job."""
+
+    job: JobId  # once it has resumed, its new id
+    name: str
+    command: tuple[str, ...]
+    cwd: str
+    node: str  # that saved it
+    saved_at: float  # seconds since 1970
+    size_bytes: int
+    memory_bytes: int
+    libraries: int  # how many programs and libraries it holds
+    skip_input_bytes: int  # of a standard input that is given again from its start
+    output_bytes: tuple[int, int, int]  # that it had written: output, errors, terminal
+    own_tmp: bool  # see `RunSpec.own_tmp`
+    why_not: str = ""  # after a dry run: it cannot resume here
+    hint: str = ""
+    note: str = ""  # what resuming did to its files
