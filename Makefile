@@ -10,9 +10,10 @@ BIN := .venv/bin
 STAMP := .venv/.installed
 # Three at a time, also on two cores: many tests wait.
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
+SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -37,12 +38,12 @@ test-fast: venv ## The tests that need neither CRIU nor root: three minutes at m
 
 test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; 12 to 20 minutes on two cores
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh g++
+	@bash tools/apt.sh g++ $(SLURM)
 	@$(PYTEST) -m "not long"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh g++ chromium slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm
+	@bash tools/apt.sh g++ $(SLURM) chromium slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
@@ -141,6 +142,10 @@ test-machines: venv criu ## Two whole machines under QEMU: clocks, firewall, pow
 test-processors: venv criu ## Move jobs between this processor and four that QEMU plays (root): CASES="frame program:lua"
 	@bash tools/apt.sh mmdebstrap qemu-system-x86_64=qemu-system-x86 mke2fs=e2fsprogs
 	@$(BIN)/python -m tools.processors $(CASES)
+
+test-slurm: venv apt criu ## omview batch under a real Slurm, as an ordinary user (root makes the lab)
+	@bash tools/apt.sh g++ $(SLURM)
+	@$(BIN)/python -m pytest -v tests/slurm
 
 fuzz: venv ## Random input for all that reads bytes of peers or text of users, a minute each
 	@$(BIN)/python -m tools.fuzz

@@ -59,6 +59,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.checkpoint", ("C",), "checkpoint", "checkpoint", "take a checkpoint now", "job", ("processes",), when.checkpoint, 5, "Take a checkpoint of {job}", True),
     Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes",), when.checkpoints, 0, "Checkpoints of {job}", True),
     Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
+    Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes",), when.suspend, 0, "Suspend {job} to the disk, or resume it", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
     Command("node.there", ("enter",), "there", "open node", "open node; after m: there?", "node", ("migrations",), when.there, 1, "Open {node}"),

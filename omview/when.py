@@ -74,6 +74,8 @@ def job(now: Situation) -> str:
         return "the engine does not answer"
     if now.job.state is JobState.ENDED:
         return "it has ended"
+    if now.job.suspended:
+        return "it is suspended"
     if now.job.state is JobState.DOUBT:
         unheard = now.job.doubt is not None and now.job.doubt.unheard_s is not None
         return f"it {'may be lost' if unheard else 'is in doubt'}: {DECIDE_KEY} decides"
@@ -124,6 +126,10 @@ def checkpoint(now: Situation) -> str:
 
 def checkpoints(now: Situation) -> str:
     return live(now) if now.job is not None and now.job.checkpoints else HIDDEN
+
+
+def suspend(now: Situation) -> str:
+    return live(now) if now.job is not None and now.job.suspended else job(now)
 
 
 def restore(now: Situation) -> str:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from omcore.lab.record import HostStatus
+from tools import bench_saved
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 LAB, ROUNDS = "bench-checkpoint", 5
@@ -85,6 +86,7 @@ def numbers(made: Hosts) -> Iterator[Number]:
     for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
         yield freeze(made, mib, most_s)
     yield from costs(made)
+    yield from bench_saved.numbers(made)
     yield comeback(made, "node2", "runner")
     yield comeback(made, "node1", "home")
 

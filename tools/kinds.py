@@ -30,6 +30,8 @@ from tests.kinds.trial import CONDA, LIBRARIES, Trial
 
 ELSEWHERE = "distribution"
 """What to name for just the moves to another distribution."""
+SAVED = "saved"
+"""With this word, programs are only saved and resumed."""
 TRAVELLERS = ("python", "bash-pipeline", "shell-starts", "perl", "sqlite", "node")
 WAYS: tuple[Files, ...] = ("check", "ship", "home")
 ACCOUNT = "5"
@@ -85,7 +87,7 @@ def _there(package: str) -> bool:
     return subprocess.run(words, capture_output=True, check=False).stdout == b"installed"
 
 
-def try_programs(who: Who, chosen: Sequence[Program], found: Results) -> None:
+def try_programs(who: Who, chosen: Sequence[Program], found: Results, saved: bool = False) -> None:
     """Try programs, as many at once as this machine bears, and save each result as it comes."""
     cache = Path("/var/cache/omview-kinds") if os.geteuid() == 0 else Path.home() / ".cache/omview-kinds"
     cache.mkdir(exist_ok=True)
@@ -100,14 +102,17 @@ def try_programs(who: Who, chosen: Sequence[Program], found: Results) -> None:
         else:
             words, env = user_words(Path(home), ACCOUNT)
             env |= {"USER": "games", "SHELL": "/bin/bash"}
-        argv = [*words, "-m", "tests.kinds.trial", str(cache)]
+        argv = [*words, "-m", "tests.kinds.trial", str(cache), *[SAVED] * saved]
         count = max(1, (os.cpu_count() or 1) // CORES_EACH)
         lock, version = threading.Lock(), results.version()
 
         def note(program: Program, trial: Trial) -> None:
             with lock:
                 one = results.judge(program, trial, version)
-                found.programs.setdefault(program.name, {})[who] = one
+                if saved:
+                    found.saved[program.name] = one
+                else:
+                    found.programs.setdefault(program.name, {})[who] = one
                 results.save(found)
                 freeze = f"  frozen {trial.freeze_s:.2f} s" if trial.freeze_s else ""
                 print(f"{one.came:8} {who:4} {program.name:18} {one.says}{freeze}", flush=True)
@@ -182,7 +187,8 @@ def travel(root: Path, kinds: Sequence[Kind], weak: bool, found: Results) -> lis
 
 def main(words: Sequence[str]) -> int:
     """Try the named programs and kinds, or all; returns the exit status."""
-    names = set(words) or {*PROGRAMS, *KINDS, ELSEWHERE}
+    only_saved = SAVED in words
+    names = set(words) - {SAVED} or {*PROGRAMS, *(() if only_saved else (*KINDS, ELSEWHERE))}
     if unknown := sorted(names - {*PROGRAMS, *KINDS, ELSEWHERE}):
         print(f"there is no kind {unknown[0]}: {' '.join([*PROGRAMS, *KINDS, ELSEWHERE])}", file=sys.stderr)
         return 2
@@ -204,8 +210,11 @@ def main(words: Sequence[str]) -> int:
     for who in whos:
         try:
             wrong += try_kinds(who, kinds, weak, found) if kinds else []
-            if programs:
+            if programs and not only_saved:
                 try_programs(who, programs, found)
+            moved = {name for name, by in found.programs.items() if who in by and by[who].came == "exact"}
+            if programs and who == "user":
+                try_programs(who, [one for one in programs if one.name in moved], found, saved=True)
         except Unable as error:
             print(f"not as {who}: {error}", file=sys.stderr)
     if travellers:
@@ -221,9 +230,10 @@ def main(words: Sequence[str]) -> int:
         print(f"not tried for want of a package: {package}", file=sys.stderr)
     for fault in wrong:
         print(f"! {fault}", file=sys.stderr)
-    bad = [
-        one for program in programs for one in found.programs[program.name].values() if one.came in ("wrong", "damaged")
+    came = [
+        one for program in programs for one in (*found.programs[program.name].values(), found.saved.get(program.name))
     ]
+    bad = [one for one in came if one and one.came in ("wrong", "damaged")]
     return 1 if wrong or bad else 0
 
 

@@ -28,6 +28,7 @@ class Tried(msgspec.Struct, frozen=True):
     command: str
     root: str
     user: str
+    saved: str
     note: str
 
     def is_about(self, name: str) -> bool:

@@ -36,6 +36,8 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
                 click.echo(line)
         elif job.state is JobState.LOST and job.note:
             click.echo(f"\n{paint(f'× {job.name or job.id[:SHORT_ID]} is', 'bad', wants_colour())} {job.note}.")
+        elif job.suspended:
+            click.echo(f"\n{job.name} is suspended {clean(job.suspended, 40)}. To resume it: omview resume {job.name}")
         elif job.files_note:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.files_note, 1000)}.")
         if job.checkpoints and job.state not in (JobState.LOST, JobState.ENDED):

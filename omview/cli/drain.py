@@ -6,9 +6,10 @@ import click
 
 from omcore.client import Client
 from omcore.text import clean
-from omcore.types import ClusterView, DrainRow, DrainView, Leaving
+from omcore.types import ClusterView, DrainRow, DrainView, Leaving, replace
 from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client
+from omview.cli.drain_to_disk import DrainToDisk
 from omview.cli.find import find_node, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_table
@@ -21,17 +22,20 @@ from omview.json_text import Json
 @click.option("--deadline", callback=seconds, metavar="TIME", help="Leave what has not left by then: 90s, 5m, 2h.")
 @click.option("--dry-run", is_flag=True, help="Only the plan; nothing is changed.")
 @click.option("--last", is_flag=True, help="What became of its jobs when it last went down, or was drained.")
+@click.option("--suspend", is_flag=True, help="Suspend the node's own jobs that cannot leave; undrain resumes them.")
 @as_json
-def drain(node: str, deadline: float, dry_run: bool, last: bool, as_json: bool) -> int:
+def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, as_json: bool) -> int:
     """Empty NODE: all jobs on it move elsewhere, none come or start, until `omview undrain NODE`.
 
     The plan is printed first: which job goes where, how long it stands still, who cannot go and why. Then each job as
     it leaves. Exit status 0 says that it is safe to reboot, and that each job that left was seen running elsewhere. ^C
     leaves the drain going on; undrain ends it.
     """
-    if last and (dry_run or deadline):
+    if last and (dry_run or deadline or suspend):
         raise click.UsageError("--last only tells: it takes no other option")
-    return _carry_out(node, "look" if last else "plan" if dry_run else "drain", deadline, as_json)
+    return _carry_out(
+        node, "look" if last else "plan" if dry_run else "drain", deadline, as_json, suspend and not dry_run
+    )
 
 
 @click.command()
@@ -52,7 +56,9 @@ def drain_here(deadline_s: float) -> int:
     return _carry_out("", "shutdown", deadline_s, False)
 
 
-def _carry_out(word: str, what: str, deadline_s: float, as_json: bool) -> int:
+def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False) -> int:
+    disk = DrainToDisk(quiet=as_json)
+
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
@@ -62,17 +68,23 @@ def _carry_out(word: str, what: str, deadline_s: float, as_json: bool) -> int:
         try:
             async for last in stream:
                 if teller is not None:
-                    teller.tell(last)
+                    teller.tell(replace(last, running=True) if suspend else last)
         finally:
             await close_stream(stream)
+        if suspend and last is not None:
+            last = await disk.suspend(client, last)
+            if teller is not None:
+                teller.tell(last)
+        if what == "undrain":
+            await disk.resume(client, found.number)
         return view, last
 
     view, last = with_client(session)
     if last is None:
         return 1
     if as_json:
-        print_json(drain_fields(view, last))
-    return 1 if last.staying or last.late or last.unseen else 0
+        print_json({**drain_fields(view, last), "suspended": [*disk.suspended], "resumed": [*disk.resumed]})
+    return 1 if last.staying or last.late or last.unseen or disk.failed else 0
 
 
 class _Teller:
@@ -186,7 +198,7 @@ DONE = {
 }
 
 
-def drain_fields(view: ClusterView, now: DrainView) -> Json:
+def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
     """Return a drain, planned or over, for --json."""
     return {
         "node": now.name,

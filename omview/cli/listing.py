@@ -234,7 +234,7 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "home": node_name(view, job.home),
         "node": node_name(view, job.node),
         "pid": job.pid,
-        "state": job.state.value,
+        "state": job.state_word,
         "locked": job.locked,
         "moves": job.moves,
         "note": job.note or None,
@@ -387,7 +387,7 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
 def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool, saved: bool) -> list[Cell | str]:
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.state in (JobState.MOVING, JobState.STOPPED)
-    state = job.state.value if job.status is None else f"{job.state.value} {ending(job.status)}"
+    state = job.state_word if job.status is None else f"{job.state.value} {ending(job.status)}"
     if job.doubt is not None and job.doubt.unheard_s is not None:
         state = "may be lost"
     movable = "locked" if job.locked else job.movable.value

@@ -80,6 +80,13 @@ VERBS = {
     "checkpoint": Verb("omview.cli.checkpoints", "checkpoint", "Take a checkpoint of a job now", acts=True),
     "checkpoints": Verb("omview.cli.checkpoints", "checkpoints", "List the checkpoints of jobs, and who keeps them"),
     "restore": Verb("omview.cli.checkpoints", "restore", "Let a lost job go on from a checkpoint", acts=True),
+    "save": Verb("omview.cli.saved", "save", "Save a job in a file, and end it", Reach.THERE, acts=True),
+    "suspend": Verb("omview.cli.saved", "suspend", "Write a job to the disk, and free its memory", acts=True),
+    "resume": Verb("omview.cli.saved", "resume", "Resume a suspended job, or one from a file", Reach.THERE, acts=True),
+    "batch": Verb(
+        "omview.cli.batch", "batch", "Run a program under Slurm, beyond its time limit", Reach.HERE, acts=True
+    ),
+    "batch-node": Verb("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # what `batch` calls there
     "lock": Verb("omview.cli.jobs", "lock", "Forbid that a job moves", acts=True),
     "unlock": Verb("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
     "job": Verb("omview.cli.jobs", "settings", "Show or set where a job may run, its priority, how often it may move"),

@@ -92,9 +92,10 @@ def away_from(view: ClusterView, node: int) -> list[ProcView]:
 
 
 def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
-    """Return rows for jobs in doubt, or lost with a checkpoint.  They run nowhere, and are listed where they were."""
+    """Return rows for jobs in doubt, suspended, or lost with a checkpoint.  They are listed where they last ran."""
     saved = restorable_jobs(view)
     decides, restores = f"{key_for('job.decide')} decides", f"{key_for('job.restore')} restores it"
+    suspended = f"is suspended: {key_for('job.suspend')} resumes it"
     return [
         ProcView(
             key=ProcKey(node, 0, int(job.id[:12], 16)),
@@ -106,13 +107,14 @@ def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
             cpu_time_s=0.0,
             threads=0,
             name=job_label(job),
-            command=f"{job_label(job)} {word}: {restores if job in saved else decides}",
+            command=f"{job_label(job)} {suspended if job.suspended else trouble}",
             job=job.id,
             root=True,
         )
         for job in live_jobs(view)
-        if job in saved or (job.state is JobState.DOUBT and job.doubt is not None)
+        if job in saved or job.suspended or (job.state is JobState.DOUBT and job.doubt is not None)
         for node, word in [(job.doubt.holder, doubt_word(job.doubt)) if job.doubt else (job.node, "is lost")]
+        for trouble in [f"{word}: {restores if job in saved else decides}"]
         if only in (None, node, job.home)
     ]
 
@@ -303,7 +305,7 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
     """Return the words of one line.  `here` is the node whose list this is, None for all nodes."""
     proc, job = seen.proc, seen.job
     elsewhere = proc.key.pid == 0
-    in_doubt = job is not None and job.state is JobState.DOUBT
+    nowhere = job is not None and (job.state is JobState.DOUBT or bool(job.suspended))
     idle = proc.cpu_percent < 1 and job is None
     quiet = "faint" if elsewhere else "muted" if idle else "text"
     program, _, arguments = proc.command.partition(" ")
@@ -322,7 +324,7 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
         mem=("", quiet) if elsewhere else (figures or fmt.mem(proc.rss_bytes), quiet),
         time="" if elsewhere else fmt.cpu_time(proc.cpu_time_s),
         moves=str(job.moves) if job and job.moves and proc.root else fmt.ZERO,
-        move=("away", "own") if elsewhere and not in_doubt else ("", "text") if proc.key.pid == GROUP else movable(job),
+        move=("away", "own") if elsewhere and not nowhere else ("", "text") if proc.key.pid == GROUP else movable(job),
         why_not=job.why_not if job and proc.root and not elsewhere and not job.locked else "",
         branch=branch,
         program=(program, "muted" if idle or elsewhere else "text b"),

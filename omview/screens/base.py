@@ -340,6 +340,13 @@ class OmScreen(PointingScreen):
             at, lost = self.job_at_cursor(), restorable_jobs(self.om.view)
             self.om.ask(ask_restore(self.om, next((job for job in lost if at and job.id == at.id), lost[0])), "plan")
 
+    def action_suspend_job(self) -> None:
+        """Suspend the job, or resume it."""
+        if self.may("suspend_job") and (job := self.job_at_cursor()):
+            from omview.screens.checkpoint_keys import suspend_or_resume
+
+            self.om.ask(suspend_or_resume(self.om, job), "resume" if job.suspended else "suspend")
+
     def action_kill(self) -> None:
         """Choose a signal for the job."""
         if self.may("kill"):

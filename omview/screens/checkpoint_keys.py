@@ -1,8 +1,8 @@
-"""The keys for checkpoints: take one, list them, and let a lost job go on after one question."""
+"""The keys that write a job to the disk and bring it back: checkpoints, suspend and resume."""
 
 from __future__ import annotations
 
-from omcore.protocol.requests import Restore
+from omcore.protocol.requests import Restore, Resume, Suspend
 from omcore.text import clean
 from omcore.types import JobView, RestorePlan
 from omview import format as fmt
@@ -39,6 +39,13 @@ async def take(om: AppContext, job: JobView) -> None:
     """Take a checkpoint now."""
     om.sentence(f"checkpoint {job.id}", f"Taking a checkpoint of {job_label(job)} …")
     om.sentence(f"checkpoint {job.id}", await om.feed.client.checkpoint(job.id))
+
+
+async def suspend_or_resume(om: AppContext, job: JobView) -> None:
+    """Suspend a running job, or resume a suspended one."""
+    client, key = om.feed.client, f"suspend {job.id}"
+    om.sentence(key, f"{'Resuming' if job.suspended else 'Suspending'} {job_label(job)} …")
+    om.sentence(key, await (client.resume(Resume(job.id)) if job.suspended else client.suspend(Suspend(job.id))))
 
 
 async def show(om: AppContext, job: JobView) -> None:

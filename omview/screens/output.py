@@ -184,7 +184,7 @@ class OutputDialog(Dialog[JobView | None]):
         if self._printed.ended:
             state = "ended" + ending(self._printed.status)
         elif job is not None and self.om.view is not None:
-            state = f"{job.state.value} on {node_name(self.om.view, job.node)}"
+            state = f"{job.state_word} on {node_name(self.om.view, job.node)}"
         spec = "bad" if self._printed.status else "muted"
         sheet.ink(3, 0, [("Output of ", "muted"), (fmt.cut_middle(self._label, 20), "text b"), (f"  {state}", spec)])
         sheet.right(sheet.width - 2, 0, [(place, "faint")])

@@ -78,7 +78,7 @@ class Escape:
 class Attachment:
     """One connection with a job, until the job ends or the caller leaves."""
 
-    def __init__(self, connect: Connect, *, own: bool, escape: bool) -> None:
+    def __init__(self, connect: Connect, *, own: bool, escape: bool, deliveries: Deliveries | None = None) -> None:
         self._connect = connect
         self._own = own  # our death by ^C etc. is the job's business: signals are forwarded
         self._escape = Escape() if escape else None
@@ -90,7 +90,7 @@ class Attachment:
         self._caller = Caller()
         self._raw: RawTerminal | None = None
         self._writers: dict[str, Writer] = {}
-        self._deliveries = Deliveries()
+        self._deliveries = deliveries or Deliveries()
         self._differs = False  # a restart has spoilt what the caller got
         self._received = dict.fromkeys(ORDER, 0)  # next offset we expect
         self._written = dict.fromkeys(ORDER, 0)

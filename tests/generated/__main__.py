@@ -29,6 +29,10 @@ def seeds(text):
     return [seed for first, _, last in spans for seed in range(int(first), int(last or first) + 1)]
 
 
+def suspending(step):
+    return (*step[:2], "suspended") if step[0] == "move" else step
+
+
 def options():
     parser = argparse.ArgumentParser("python -m tests.generated", description=__doc__)
     add = parser.add_argument
@@ -36,6 +40,7 @@ def options():
     add("--minutes", type=float, help="begin no case after so long; 1 without --seeds")
     add("--topics", nargs="+", choices=TOPICS, default=(), metavar="TOPIC", help=f"only these: {' '.join(TOPICS)}")
     add("--events", nargs="+", choices=EVENTS, default=(), help="cases of these kinds only")
+    add("--suspend", action="store_true", help="suspend and resume the job before each move")
     add("--replay", type=parse, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
     add("--shrink", type=float, default=120, metavar="SECONDS", help="for each new kind of finding; 0: do not")
@@ -70,6 +75,8 @@ def main():
     start_again(parser, asked)
     numbers = asked.seeds or itertools.count(random.randrange(10**9))
     cases = ((str(seed), draw(seed, asked.topics, asked.events)) for seed in numbers)
+    if asked.suspend:
+        cases = ((label, list(map(suspending, steps))) for label, steps in cases)
     if asked.replay:
         cases = ((f"replay-{number}", steps) for number, steps in enumerate(asked.replay, 1))
     if asked.show:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from omcore.errors import EngineUnreachable, NotMovable, OmError, Refused
+from omcore.protocol import requests
 from omcore.protocol.requests import Restore
 from omcore.types import JobState, Pace
 from tests.generated.hosts import ARGUMENT, below, status_of
@@ -247,7 +248,14 @@ class Job(Plain):
         self.events.append(Event(f"{kind}, copied ahead" if getattr(result, "ahead", None) else kind, "done"))
         return result
 
+    def _suspend(self):
+        suspended = self._try("suspend", self.hosts.client.suspend(requests.Suspend(self._id)))
+        if suspended and not self._try("resume", self.hosts.client.resume(requests.Resume(self._id, "home"))):
+            raise Stuck(f"it was suspended, and does not resume: {self.events[-1].reason}")
+
     def _move(self, node, how):
+        if how == "suspended":
+            self._suspend()
         client, to = self.hosts.client, self._other(self._id, node)
         how = "plain" if how == "lazy" and os.getuid() else how  # only root's jobs move lazily
         how = "plain" if how == "verified" and not hasattr(Pace(), "verify") else how  # an older checkout

@@ -35,7 +35,8 @@ Written by `make test-kinds`. `omview can-move JOB` says it of your programs, an
 ## Programs
 
 Each ran plainly, then as a job that moved to another host and back, twice, while it worked. Where `can-move` said
-"Try again in a moment", it was asked again.
+"Try again in a moment", it was asked again. For the column *saved*, an ordinary user saved the job in a file
+and resumed it from there, four times on one host. That was tried where it moves.
 
 - *yes*: its output, its files and its exit status were the same, byte for byte.
 - *no*: refused beforehand, with a reason that is true; it went on unharmed.
@@ -74,7 +75,8 @@ def _counts(results: Results) -> list[str]:
             f"- {words}: {count.total()} programs, {count['exact']} moved exactly, {count['refused']} refused with the"
             f" truth, {count['wrong']} refused wrongly, {count['barred']} did not start, {count['damaged']} damaged."
         )
-    return lines
+    count = Counter(one.came for one in results.saved.values() if one.came != "untried")
+    return [*lines, f"- Saved and resumed: {count.total()} programs, {count['exact']} exactly."]
 
 
 def _programs(results: Results) -> list[str]:
@@ -83,11 +85,11 @@ def _programs(results: Results) -> list[str]:
         return []
     usual = Counter(one.version for it in tried for one in results.programs[it.name].values()).most_common(1)[0][0]
     lines = [f"Measured at commit {usual}, where no other is named.", ""]
-    lines += ["| program | started with | root | user | what came |", "|---|---|---|---|---|"]
-    return lines + [_program(one, results.programs[one.name], usual) for one in tried]
+    lines += ["| program | started with | root | user | saved | what came |", "|---|---|---|---|---|---|"]
+    return lines + [_program(one, results.programs[one.name], results.saved.get(one.name), usual) for one in tried]
 
 
-def _program(program: Program, found: dict[str, Result], usual: str) -> str:
+def _program(program: Program, found: dict[str, Result], saved: Result | None, usual: str) -> str:
     cells = []
     for who in ("root", "user"):
         forbidden = program.only not in ("", who)
@@ -97,10 +99,13 @@ def _program(program: Program, found: dict[str, Result], usual: str) -> str:
         words = says["root"]
     else:
         words = "; ".join(f"{who}: {text}" for who, text in says.items())
+    cells.append(CELLS[saved.came] if saved else "not tried")
+    if saved and saved.says:
+        words = "; ".join(filter(None, (words, f"saved: {_cut(safe(saved.says), WORDS)}")))
     others = sorted({one.version for one in found.values()} - {usual})
     words += f" (at {', '.join(others)})" if others else ""
     options = f"omview run {program.options} -- " if program.options else ""
-    return f"| {program.about} | `{options}{_short(program.command)}` | {cells[0]} | {cells[1]} | {words.strip()} |"
+    return f"| {program.about} | `{options}{_short(program.command)}` | {' | '.join(cells)} | {words.strip()} |"
 
 
 def _once(says: str) -> str:

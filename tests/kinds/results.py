@@ -14,7 +14,7 @@ from tests.kinds.drive import Outcome
 from tests.kinds.judge import HOPS as SMALL_HOPS
 from tests.kinds.programs import Program
 from tests.kinds.table import Kind
-from tests.kinds.trial import HOPS, Trial
+from tests.kinds.trial import HOPS, NOT_SAVED, Trial
 
 FILE = Path(__file__).with_name("results.json")
 PROJECT = Path(__file__).parents[2]
@@ -46,6 +46,7 @@ class Results(msgspec.Struct):
     programs: dict[str, dict[str, Result]] = {}
     kinds: dict[str, dict[str, Seen]] = {}
     far: dict[str, dict[str, Seen]] = {}
+    saved: dict[str, Result] = {}  # programs that an ordinary user has saved and resumed
     there: str = ""  # the other distribution
 
 
@@ -61,7 +62,7 @@ def judge(program: Program, trial: Trial, version: str) -> Result:
     if trial.failed:
         return Result("wrong", f"move {trial.moves + 1} failed: {trial.failed}", version)
     if trial.refused:
-        return Result("refused" if trial.refused in program.truth.split() else "wrong", refusal, version)
+        return Result("refused" if trial.refused in (*program.truth.split(), NOT_SAVED) else "wrong", refusal, version)
     if trial.moves < len(HOPS):
         return Result("untried", f"it ended after {trial.moves} moves", version)
     return Result("exact", f"but: {'; '.join(trial.losses)}" if trial.losses else "", version)
@@ -93,7 +94,7 @@ def load() -> Results:
 def save(results: Results) -> None:
     """Write the results sorted and one to a line, so that git can merge two runs."""
     tables = []
-    for name in ("programs", "kinds", "far"):
+    for name in ("programs", "kinds", "far", "saved"):
         table = getattr(results, name)
         lines = [f"  {_json(key)}: {_json(table[key])}" for key in sorted(table)]
         tables.append(f'"{name}": {{\n' + ",\n".join(lines) + "\n}")

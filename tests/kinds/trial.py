@@ -1,10 +1,10 @@
 """Run programs of the table plainly and as jobs that move four times, in a lab; started by `tools/kinds.py`.
 
-    python -m tests.kinds.trial PLACE
+    python -m tests.kinds.trial PLACE [saved]
 
 Reads the name of a program on each line, and answers with a `Trial` as a line of JSON.  The lab's two hosts have their
 own /tmp, /run and /dev/shm, as real machines do; PLACE, where programs work, is seen from both, as a home directory on
-a file server is.
+a file server is.  With `saved`, a job is saved in a file and resumed from it in place of each move.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import contextlib
 import hashlib
 import os
 import pty
+import shlex
 import shutil
 import signal
 import subprocess
@@ -24,9 +25,10 @@ import msgspec
 
 from omcore import lab
 from omcore.client import SocketClient, connect
-from omcore.errors import LabError, NotMovable, OmError
+from omcore.errors import LabError, NotMovable, OmError, Refused
 from omcore.lab.cluster import engine_socket, host_environment
 from omcore.migration.retry import momentary
+from omcore.protocol.requests import Save
 from omcore.types import JobView, MovePlan, Verdict, verdict
 from tests.kinds.programs import PROGRAMS, Program
 
@@ -139,6 +141,8 @@ class Run:
 
 
 OMVIEW = [sys.executable, "-P", "-m", "omview"]
+RESUMING = f'"$@"; while s=$?; [ $s = 75 ]; do {shlex.join(OMVIEW)} resume --new-input "$0"; done; exit $s'
+NOT_SAVED = "not_saved"
 
 
 class Hosts:
@@ -341,7 +345,35 @@ class Attempt:
         self.found.losses = tuple(sorted({*self.found.losses, *(check.text for check in checks if check.loss)}))
 
 
-async def try_out(where: Hosts, program: Program, place: Path) -> Trial:
+class SavedAttempt(Attempt):
+    """The job stays on the first host, where `RESUMING` resumes it after each save."""
+
+    def _there(self, node: str) -> Processes:
+        return super()._there("node1")
+
+    async def _move(self, client: SocketClient, job: JobView, node: str) -> bool:
+        job = await self._job(client)
+        try:
+            await self._plan(client, job)
+            await client.save(Save(job.id, f"{self.run.place}.saved"))
+        except OmError as error:
+            await asyncio.sleep(WORK_S)
+            await self._job(client)
+            if isinstance(error, (NotMovable, Refused)):
+                self.found.refused, self.found.says = NOT_SAVED, error.text
+            else:
+                self.found.failed = error.text
+            return False
+        async with asyncio.timeout(START_S):
+            while self.run.process.poll() is None:
+                with contextlib.suppress(Ended):
+                    if (now := await self._job(client)).id != job.id and now.attached:
+                        break
+                await asyncio.sleep(0.05)
+        return True
+
+
+async def try_out(where: Hosts, program: Program, place: Path, saved: bool = False) -> Trial:
     """Compare a program's job, moved four times, with a plain run; that one is kept for the next time."""
     found = Trial(program.name)
     kept = place / f"{program.name}-{_stamp(program)}"
@@ -356,7 +388,7 @@ async def try_out(where: Hosts, program: Program, place: Path) -> Trial:
         where.down()
         return found
     _furnish(kept / "given", work)
-    await _with_moves(where, program, work, plain, found)
+    await _with_moves(where, program, work, plain, found, saved)
     _clear(work)
     if found.harm or found.failed:
         where.down()  # who knows what is left in it
@@ -415,10 +447,10 @@ async def _plainly(where: Hosts, program: Program, kept: Path, work: Path) -> No
     new.rename(kept)
 
 
-async def _with_moves(where: Hosts, program: Program, work: Path, plain: End, found: Trial) -> None:
+async def _with_moves(where: Hosts, program: Program, work: Path, plain: End, found: Trial, saved: bool) -> None:
     words = [*OMVIEW, "run", "--name", program.name, *program.options.split(), "--"]
-    run = Run(where, program, work, words)
-    attempt = Attempt(where, program, run, found)
+    run = Run(where, program, work, ["sh", "-c", RESUMING, f"{work}.saved", *words] if saved else words)
+    attempt = (SavedAttempt if saved else Attempt)(where, program, run, found)
     client = await where.connect()
     try:
         with contextlib.suppress(Ended):
@@ -433,7 +465,7 @@ async def _with_moves(where: Hosts, program: Program, work: Path, plain: End, fo
         await client.close()
 
 
-async def main(place: Path) -> None:
+async def main(place: Path, saved: bool) -> None:
     """Try each program named on standard input, and print its result."""
     where = Hosts(f"kinds-{os.getuid()}-{os.getpid()}")
     ours = asyncio.current_task()
@@ -441,7 +473,7 @@ async def main(place: Path) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ours.cancel)
     try:
         while name := (await asyncio.to_thread(sys.stdin.readline)).strip():
-            found = await try_out(where, PROGRAMS[name], place)
+            found = await try_out(where, PROGRAMS[name], place, saved)
             print(msgspec.json.encode(found).decode(), flush=True)
     finally:
         where.down()
@@ -449,4 +481,4 @@ async def main(place: Path) -> None:
 
 if __name__ == "__main__":
     with contextlib.suppress(asyncio.CancelledError, KeyboardInterrupt):
-        asyncio.run(main(Path(sys.argv[1])))
+        asyncio.run(main(Path(sys.argv[1]), "saved" in sys.argv[2:]))

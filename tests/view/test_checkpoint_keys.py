@@ -17,6 +17,12 @@ class Client(demo.DemoClient):
     async def checkpoints(self, here: bool = False) -> tuple[CheckpointView, ...]:
         return (CheckpointView(SAVED.id, SAVED.name, 7, 420, 1 << 20, 0.1, ("ash", "oak"), ()),)
 
+    async def suspend(self, wish):
+        return f"{wish.job[:8]} is on the disk"
+
+    async def resume(self, wish):
+        return f"{wish.job[:8]} has resumed"
+
     async def restore(self, wish: Restore) -> RestorePlan:
         if not wish.dry:
             self.calls.append(("restore", wish))
@@ -39,3 +45,13 @@ async def test_a_lost_job_goes_on_after_one_question_with_its_cost() -> None:
         assert not any(call[0] == "restore" for call in client.calls)
         await pilot.press("y")
         assert await asked(client, pilot, "restore") == ("restore", Restore(lost.id, sure=True))
+
+
+async def test_one_key_suspends_a_job_and_resumes_it():
+    async with running(Client(), "3", "Z") as (app, pilot):
+        await shows(app, pilot, f"{SAVED.id[:8]} is on the disk")
+    suspended = replace(SAVED, id=JobId("f" * 32), name="nap", state=JobState.STOPPED, suspended="by the user")
+    async with running(Client(demo.view(jobs=(*demo.JOBS, suspended))), "3", "/", *"nap", "enter") as (app, pilot):
+        await shows(app, pilot, "is suspended")
+        await pilot.press("Z")
+        await shows(app, pilot, "ffffffff has resumed")

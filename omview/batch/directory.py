@@ -1,0 +1,87 @@
+"""The directory in which a batch job keeps what its next allocation needs.  Blocking; raises OSError."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import shutil
+import time
+from pathlib import Path
+
+import msgspec
+
+from omcore import stored
+from omcore.errors import Refused, UsageError
+
+
+class Facts(msgspec.Struct, frozen=True):
+    """What batch.json holds."""
+
+    slurm_job: str  # the last one that used the directory
+    command: str  # see `digest_of`
+    tmpdir: str = ""  # the job's TMPDIR, if omview has chosen it
+
+
+def digest_of(command: tuple[str, ...]) -> str:
+    """Return a short name for a command, so that two in one script do not resume each other's job."""
+    return hashlib.sha256(b"\0".join(map(os.fsencode, command))).hexdigest()[:8]
+
+
+class BatchDirectory:
+    """It is made when the job first starts, and deleted when the job has ended by itself."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.saved = path / "job.omview"
+        self.next = path / "next.omview"  # becomes `saved` when `output` has all that came before it
+        self.output = path / "output"
+        self._facts = path / "batch.json"
+
+    def read(self) -> Facts | None:
+        """Return None for a new job.  Raises `OmError` for a directory with other files."""
+        try:
+            return stored.decode(self._facts.read_bytes(), Facts)
+        except stored.Unreadable as error:
+            raise Refused(f"{self._facts} is damaged, or of a newer omview.", f"omview resume {self.saved}") from error
+        except FileNotFoundError:
+            if self.path.exists() and set(os.listdir(self.path)) - {"batch.new"}:
+                raise UsageError(f"{self.path} has other files in it.", "Name a new directory with --dir.") from None
+            return None
+
+    def take(self, facts: Facts) -> None:
+        """Make it this allocation's, and delete what a killed one has left."""
+        self.path.mkdir(0o700, parents=True, exist_ok=True)
+        with open(new := self._facts.with_suffix(".new"), "wb") as file:
+            file.write(stored.encode(facts))
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(self._facts)
+        self._delete(".omview-images-*", self.next.name, "token-*")
+
+    def commit(self) -> None:
+        """Make the next save the one to resume."""
+        self.next.replace(self.saved)
+        fd = os.open(self.path, os.O_RDONLY)
+        try:
+            os.fsync(fd)
+        finally:
+            os.close(fd)
+
+    def log(self, text: str) -> None:
+        """Note what does not belong into the job's output."""
+        with contextlib.suppress(OSError), open(self.path / "log", "a", encoding="utf-8", errors="replace") as file:
+            file.write(f"{time.strftime('%F %T')} {text}\n")
+
+    def remove(self) -> None:
+        """Delete it, except for what was cut off the job's files."""
+        self._delete(self.saved.name, "job.omview.resumed", self.next.name, self.output.name, "token-*")
+        if set(os.listdir(self.path)) <= {"log", self._facts.name}:
+            shutil.rmtree(self.path, ignore_errors=True)
+
+    def _delete(self, *patterns: str) -> None:
+        for path in [path for pattern in patterns for path in self.path.glob(pattern)]:
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()

@@ -1,0 +1,51 @@
+"""`omview drain --suspend`: suspends the jobs that could not leave a node; `undrain` resumes them."""
+
+from __future__ import annotations
+
+import click
+
+from omcore.client import Client
+from omcore.errors import OmError
+from omcore.protocol.requests import Resume, Suspend
+from omcore.text import clean
+from omcore.types import DrainView, JobId, SuspendReason, replace
+
+REASON: SuspendReason = "for a drain"
+
+
+class DrainToDisk:
+    """Does that for one node, and prints each job unless it is `quiet`."""
+
+    def __init__(self, quiet: bool) -> None:
+        self._quiet = quiet
+        self.suspended: list[JobId] = []
+        self.resumed: list[JobId] = []
+        self.failed = False
+
+    async def suspend(self, client: Client, drained: DrainView) -> DrainView:
+        """Return the drain without the jobs that are suspended now."""
+        rows = {row.job: row for row in drained.rows}
+        for row in drained.staying:
+            try:
+                self._say(await client.suspend(Suspend(row.job, reason=REASON)))
+            except OmError as error:
+                rows[row.job] = replace(row, why=error.text.rstrip("."), hint=error.hint)
+            else:
+                self.suspended.append(rows.pop(row.job).job)
+        drained = replace(drained, rows=tuple(rows.values()))
+        return replace(drained, late=drained.late and bool(drained.staying))
+
+    async def resume(self, client: Client, node: int) -> None:
+        """Resume the jobs of this home that a drain has suspended."""
+        for job in (await client.snapshot()).jobs:
+            if job.suspended == REASON and job.home == node:
+                try:
+                    self._say(await client.resume(Resume(job.id, "home")))
+                    self.resumed.append(job.id)
+                except OmError as error:
+                    self.failed = True
+                    click.echo(clean(f"omview: {job.name} stays suspended: {error.text} {error.hint}", 1000), err=True)
+
+    def _say(self, text: str) -> None:
+        if not self._quiet:
+            click.echo(clean(text, 1000))

@@ -1,0 +1,149 @@
+"""`omview save`, `suspend` and `resume`: writes a job to the disk, and resumes it later."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import sys
+import time
+
+import click
+
+from omcore.client import Client, SocketClient, connect
+from omcore.errors import Refused, UsageError
+from omcore.launch import connect_or_start
+from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
+from omcore.text import clean, mib
+from omcore.types import ClusterView, JobView, SavedView
+from omview.cli.connect import view_with, with_client
+from omview.cli.find import find_job, node_name
+from omview.terminal.attach import Attachment, end_like
+from omview.terminal.caller import fill_standard_fds
+from omview.terminal.resumed import attach_request, input_missing, skip_input
+
+tcp_option = click.option("--tcp", type=click.Choice(["close"]), help="Close its connections; else it is refused.")
+as_is_option = click.option(
+    "--as-is", is_flag=True, help="Resume despite a changed log, or what is not proven the same."
+)
+put_back_option = click.option("--put-back", is_flag=True, help="Put changed files back; what is new is set aside.")
+libraries_option = click.option(
+    "--no-libraries", is_flag=True, help="Leave the program and its libraries out; they must not change then."
+)
+
+
+@click.command()
+@click.argument("job")
+@click.argument("file")
+@click.option("--keep-running", is_flag=True, help="The job runs on; else it ends with status 75.")
+@libraries_option
+@tcp_option
+def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str | None) -> None:
+    """Save JOB in FILE, and end it.  `omview resume FILE` resumes it later, here or on another machine.
+
+    FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job runs on and an older
+    FILE stays whole.
+    """
+    path = os.path.abspath(file)
+
+    async def session(client: Client) -> SavedView:
+        view = await view_with(client, job)
+        if (found := find_job(view, job)).home != view.number:
+            home = node_name(view, found.home)
+            raise UsageError(f"{found.name} can be saved only at its home, {home}.", f"Run this on {home}.")
+        return await client.save(Save(found.id, path, keep_running, not no_libraries, tcp or ""))
+
+    saved, name = with_client(session), clean(shlex.quote(file), 500)
+    then = "It runs on." if keep_running else f"To resume it: omview resume {name}"
+    click.echo(f"{saved.name} is saved in {name} ({mib(saved.size_bytes)}). {then}")
+
+
+@click.command()
+@click.argument("job")
+@tcp_option
+def suspend(job: str, tcp: str | None) -> None:
+    """Write JOB to the disk of its home, and free its memory.  It survives a reboot; `omview resume JOB` resumes it."""
+
+    async def session(client: Client) -> str:
+        return await client.suspend(Suspend(find_job(await view_with(client, job), job).id, tcp or ""))
+
+    click.echo(clean(with_client(session), 1000))
+
+
+@click.command()
+@click.argument("job", metavar="JOB|FILE")
+@click.option("--dry-run", is_flag=True, help="Only say what it is, and whether it can resume here.")
+@click.option("--on", default="", metavar="NODE", help="JOB: on this node; else on the best one.")
+@click.option("--detach", "-d", is_flag=True, help="FILE: leave it in the background and print its id.")
+@click.option("--again", is_flag=True, help="FILE: although it was resumed before.")
+@click.option("--new-input", is_flag=True, help="FILE: standard input is the rest of the job's input, not all of it.")
+@as_is_option
+@put_back_option
+def resume(
+    job: str, dry_run: bool, on: str, detach: bool, again: bool, new_input: bool, as_is: bool, put_back: bool
+) -> None:
+    """Resume a suspended JOB, or the job that was saved in FILE.
+
+    A job from FILE prints here, from where it was saved, and its exit status is ours. If it was reading standard
+    input, give it the same input again: omview skips what the job has had.
+    """
+    fill_standard_fds()
+    wish = ResumeFile(os.path.abspath(job), detach, again, as_is, put_back, dry_run)
+    is_path = os.path.lexists(job) or "/" in job
+
+    async def session() -> int:
+        async with await connect_or_start() as client:
+            if found := _job_meant(await client.snapshot(), job, is_path):
+                click.echo(clean(await client.resume(Resume(found.id, on, as_is, put_back, dry_run)), 2000))
+                return 0
+            if on:
+                raise UsageError("A job from a file resumes on this node.", "Leave out --on, and move the job then.")
+            return await _from_file(client, wish, new_input)
+
+    sys.exit(end_like(asyncio.run(session())))
+
+
+def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
+    """A suspended job comes first, because it often has the name of its program's file."""
+    if not is_path:
+        try:
+            return find_job(view, word)
+        except UsageError as error:
+            raise UsageError(error.text.replace("no job", "no file or job"), error.hint) from None
+    return find_job(view, word) if any(job.suspended and job.name == word for job in view.jobs) else None
+
+
+async def _from_file(client: SocketClient, wish: ResumeFile, new_input: bool) -> int:
+    if not (wish.dry or new_input) and (saved := await client.inspect_saved(wish.path)).skip_input_bytes:
+        hint = f"Give it the same input again: omview resume {shlex.quote(wish.path)} <INPUT; or add --new-input"
+        if wish.detach:
+            raise input_missing(saved, hint)
+        skip_input(saved, hint)
+    saved = await client.resume_file(wish)
+    if wish.dry:
+        _describe(saved)
+        return 0
+    if saved.note:
+        click.echo(f"omview: {clean(saved.note, 2000)}", err=True)
+    if wish.detach:
+        click.echo(saved.job)
+        return 0
+    return await Attachment(connect, own=True, escape=False).attach(client, attach_request(saved))
+
+
+def _describe(saved: SavedView) -> None:
+    facts = {
+        "job": saved.name,
+        "command": shlex.join(saved.command),
+        "directory": saved.cwd,
+        "saved": f"{time.strftime('%F %T', time.localtime(saved.saved_at))} on {saved.node}",
+        "size": f"{mib(saved.size_bytes)}, of which {mib(saved.memory_bytes)} are memory",
+        "libraries": f"{saved.libraries} in the file",
+        "input": saved.skip_input_bytes and f"it has had {saved.skip_input_bytes} bytes, and waits for more",
+    }
+    for name, fact in facts.items():
+        if fact:
+            click.echo(f"{name:<10} {clean(str(fact), 600)}")
+    if saved.why_not:
+        raise Refused(f"It cannot resume here. {saved.why_not}", saved.hint)
+    click.echo("It can resume here. Nothing was changed.")
