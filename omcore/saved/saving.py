@@ -200,8 +200,8 @@ class FileSaver:
     def _label(self, order: Order, examined: Examined, files: open_files.Found, images: int) -> Label:
         home, relay = order.home, read_relay(images)["relay"]
         if served := [number for number, kind, *_ in relay.get("channels", ()) if kind != "broken"]:
-            text = f"its descriptor {served[0]} leads to the command that started it"
-            raise CheckpointFailed(text, "Let the job open that file itself.")
+            text = f"{order.failure}: its descriptor {served[0]} leads to the command that started it."
+            raise NotMovable(text, "Let the job open that file itself.")
         written = {name: base + len(kept) for name, (base, kept, _) in relay["streams"].items()}
         out, err, tty = (written.get(name, 0) for name in STREAMS)
         received = relay["taken"] + len(relay["queue"])
