@@ -400,7 +400,7 @@ class PodConnection:
     # -- stdio
 
     def feed(self, offset: int, data: bytes) -> None:
-        """Input of the job from `offset` on; overlap is cut, a gap ignored, more than the window lost."""
+        """Input of the job from `offset` on; overlap is cut, a gap ignored, more than the shim's queue lost."""
         for start in range(0, len(data), frames.MAX_DATA):
             piece = data[start : start + frames.MAX_DATA]
             self._write(frames.frame(frames.K_IN, frames.IN.pack(offset + start), piece))

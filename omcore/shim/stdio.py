@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
+MOST_QUEUED = 4 * WINDOW
+"""Of input: two windows that home may have under way, behind as much in a saved job's image.  What is dropped comes
+again only a second later."""
 
 
 class Stream:
@@ -75,7 +78,7 @@ class Stream:
 
 
 class Input:
-    """The stream towards the job.  `taken` counts bytes handed to pipe or pty; at most a window waits in `queue`."""
+    """The stream towards the job.  `taken` counts bytes handed to pipe or pty; the rest waits in `queue`."""
 
     def __init__(self, fd: int, is_pty: bool) -> None:
         self.fd = fd  # our writing end; -1: closed
@@ -96,10 +99,10 @@ class Input:
         return self.taken + len(self.queue)
 
     def accept(self, offset: int, data: bytes) -> None:
-        """Queue what continues the stream: overlap is cut, a gap ignored, what is beyond the window dropped."""
+        """Queue what continues the stream: overlap is cut, a gap ignored, what is beyond `MOST_QUEUED` dropped."""
         skip = self.received - offset
         if 0 <= skip < len(data):
-            self.queue += data[skip : skip + WINDOW - len(self.queue)]
+            self.queue += data[skip : skip + max(0, MOST_QUEUED - len(self.queue))]
 
     def write(self) -> bool:
         """Hand the job what it takes; whether `taken` moved.  Input that nobody can read any more is swallowed."""

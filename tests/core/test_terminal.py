@@ -18,6 +18,7 @@ from omcore.jobs.home.terminal import WINDOW, Terminal
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.requests import InputState, Output, Rewound
+from omcore.shim.stdio import Relay
 
 KEEP = 64 * 1024
 
@@ -500,3 +501,13 @@ def test_signals_that_nobody_took_outlive_the_engine(tmp_path: Path) -> None:
     assert fourth.signals == []
     for one in (first, second, third, fourth):
         one.close()
+
+
+def test_the_shim_has_room_for_all_input_that_home_sends(tmp_path):
+    terminal, relay = Terminal(tmp_path, 4096), Relay([])
+    terminal.on_input = lambda offset, data, _: relay.input.accept(offset, data)
+    for _ in range(100):
+        terminal.type(terminal.typed, bytes(50_000), False)
+    assert relay.input.received == terminal.typed > WINDOW
+    relay.close()
+    terminal.close()
