@@ -318,7 +318,7 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Ent
     for place in PLACES:
         if place in apart:
             yield from _all(root, place, wanted.used)
-        elif place in wanted.elsewhere and os.path.realpath(root + place) == root + place:
+        elif place in wanted.elsewhere and os.path.realpath(place) == place:
             yield from _made(root, place, wanted)
 
 
