@@ -123,6 +123,11 @@ class ScratchSender:
 
     async def _send(self, home: NodeId, images: Path, size: int) -> tuple[str, ...]:
         """Return what home has told the user."""
+        jobs, job = self._jobs, self._held.id
+        if home == self._context.me and job in jobs.homes and not jobs.homes[job].meta.part_of:  # `RunSpec.own_tmp`
+            told = await jobs.permissions.as_user(jobs.records.owner(job)).do(scratch.settle, str(images))
+            jobs.events.kept_both(job, told[:10])
+            return told
         patience = self._context.patience(home)
         while not (door := await self._context.ask(home, BringFiles(self._held.id, size), ParkDoor, ASK_S)).done:
             if not door.address:

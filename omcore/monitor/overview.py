@@ -153,7 +153,7 @@ class Overview:
                 found[view.id] = view
         lost = self._context.gossip.lost(now)
         return tuple(
-            merge_figures(seen, None if seen.state in NOWHERE else figures.get(job.id))
+            merge_figures(seen, None if seen.state in NOWHERE or seen.suspended else figures.get(job.id))
             for job in found.values()
             for seen in (self._without_home(job, lost, now),)
         )

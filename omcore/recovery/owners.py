@@ -9,10 +9,11 @@ import shutil
 from pathlib import Path
 
 from omcore.errors import Refused
+from omcore.file_server import bounded
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
-from omcore.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, make_public
+from omcore.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, is_tmpfs, make_public
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
 from omcore.recovery.inodes import bytes_below
@@ -58,12 +59,17 @@ def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
 def needs_disk(jobs: Jobs, owner: Owner, size: int) -> bool:
     """Test if images go to the disk, because the memory lacks so many bytes."""
     room = min(jobs.room(), shutil.disk_usage(jobs.images).free)
-    return owner.account is None and size > 0 and size + size // 10 + _SPARE_BYTES > room
+    return size > 0 and size + size // 10 + _SPARE_BYTES > room and _has_disk(jobs, owner)
 
 
-def stops(check: Check, owner: Owner) -> bool:
-    """Test if a check is fatal for this owner's checkpoints.  Users of an engine for all cannot reach its disk."""
-    return check.fatal and not (owner.account is None and check.code in IN_MEMORY)
+def _has_disk(jobs: Jobs, owner: Owner) -> bool:
+    """Users of an engine for all cannot reach its state directory."""
+    return owner.account is None and not bounded(is_tmpfs)(jobs.context.paths.state)
+
+
+def stops(jobs: Jobs, check: Check, owner: Owner) -> bool:
+    """Test if a check is fatal for this owner's checkpoints."""
+    return check.fatal and not (check.code in IN_MEMORY and _has_disk(jobs, owner))
 
 
 async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:

@@ -83,7 +83,7 @@ class Prospects:
         if owner.account is not None:  # as whom it is checked is home's word, not the runner's
             needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
         for check in (await self._examining.check(CheckNeeds(pack(needs)), home)).checks:
-            if stops(check, owner) and not (look.running and check.code in PASSING):
+            if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint
                 raise Refused(f"{check.text}.", hint or _ELSEWHERE)

@@ -142,7 +142,7 @@ class Saver:
         job, records = order.by.job, self._jobs.records
         seen = records.files(job)
         copied = copied_databases(unpack(examined.needs, Needs), seen.apart, seen.home is not None)
-        if fatal := next((check for check in (*examined.checks, *copied) if stops(check, owner)), None):
+        if fatal := next((check for check in (*examined.checks, *copied) if stops(self._jobs, check, owner)), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint)
         if examined.rss_bytes > SMALL and not images.disk_bytes:
             await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)

@@ -23,7 +23,7 @@ from omcore.errors import ImageRefused, Refused, RemoteProtocolError
 from omcore.jobs.info import About, checked_about
 from omcore.protocol.codec import pack, unpack
 from omcore.recovery.mentions import LENGTH_SUFFIX
-from omcore.recovery.saved_files import copy
+from omcore.recovery.saved_files import copy, open_unnoticed
 from omcore.text import clean
 from omcore.trust import vault
 from omcore.trust.private_files import sync_path
@@ -107,7 +107,7 @@ def write(label: Label, images: Path, libraries: Mapping[str, int]) -> tuple[Lab
 
 def is_saved_job(path: Path) -> bool:
     """Test if a file ends as one of any version does."""
-    with open(path, "rb") as file:
+    with open_unnoticed(str(path)) as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - len(MAGIC)))
         return file.read() == MAGIC
 

@@ -29,7 +29,7 @@ from omcore.recovery.owners import IN_MEMORY
 from omcore.recovery.restoring import MARK, report, some
 from omcore.recovery.saved_files import LIST, SavedFiles, above
 from omcore.recovery.saving import disk_s
-from omcore.saved import libraries, marks, missing_scratch, workspace
+from omcore.saved import libraries, marks, tmp_files, workspace
 from omcore.saved.file_format import Member, SavedFile, view_of
 from omcore.shim.scratch.files import PLACES
 from omcore.text import clean, mib
@@ -158,7 +158,7 @@ class FileRestorer:
 def _lay_out(saved: SavedFile, images: Path, mounted: set[str], markable: bool) -> SavedFiles:
     """Return the list of the job's files.  Those that are mounted in its pod need not be put back."""
     saved.lay_out(images)
-    missing_scratch.mark(images, saved.label.places)
+    tmp_files.mark_missing(images, saved.label.places)
     listed = unpack((images / LIST).read_bytes(), SavedFiles)
     listed = replace(listed, inputs=tuple(file for file in listed.inputs or () if file.path not in mounted))
     if markable and not (saved.label.kept_running or marks.resumed(saved)):

@@ -27,7 +27,7 @@ from omcore.jobs.runner.rehearsal import rehearse
 from omcore.migration.migrate import Migrator
 from omcore.migration.preflight import Preflight
 from omcore.migration.retry import with_looks, with_retries
-from omcore.paths import host_tag
+from omcore.paths import host_tag, is_tmpfs
 from omcore.pod.pod import Pod, Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
@@ -37,7 +37,7 @@ from omcore.recovery import open_files
 from omcore.recovery.owners import IN_MEMORY
 from omcore.recovery.protected import Protected
 from omcore.recovery.saving import disk_s, lasting_needs
-from omcore.saved import file_format, libraries, workspace
+from omcore.saved import file_format, libraries, tmp_files, workspace
 from omcore.saved.file_format import Label
 from omcore.saved.marks import mark_of
 from omcore.shim.caches import image as network_paths
@@ -145,6 +145,11 @@ class FileSaver:
         if examined.rss_bytes > (free := (await asyncio.to_thread(shutil.disk_usage, order.path.parent)).free):
             text = f"it needs {mib(examined.rss_bytes)}, and {clean(str(order.path.parent), 300)} has {mib(free)} free"
             raise Refused(f"{order.failure}: {text}.", "Free some space there, then try again.")
+        if 2 * examined.rss_bytes > self._jobs.room() and await asyncio.to_thread(is_tmpfs, order.path.parent):
+            text = (
+                f"{order.failure}: {clean(str(order.path.parent), 300)} is in memory, and too little of that is free."
+            )
+            raise Refused(text, f"Name a file on a disk: omview save {order.home.meta.name} FILE")
         return examined
 
     async def _attempt(self, order: Order) -> tuple[Label, int]:
@@ -186,7 +191,7 @@ class FileSaver:
     async def _dump(self, order: Order, held: LocalCopy, pod: Pod, images: Path, size: int) -> open_files.Found:
         meta, apart = order.home.meta, self._jobs.records.files(held.id).apart
         since = int(meta.started * 1e9)
-        others = (await asyncio.to_thread(scratch.measure, scratch.Question(pod.root_pid, apart, since))).others
+        others = await asyncio.to_thread(tmp_files.left_out, scratch.Question(pod.root_pid, apart, since))
         ours = tuple(map(str, (images, order.path, mark_of(order.path))))
         sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
         tcp = "keep" if meta.ties.own_net else fate_of_connections(*sockets, order.tcp)

@@ -294,6 +294,8 @@ def movable(job: JobView | None) -> tuple[str, str]:
         return "no", "faint"
     if job.state is JobState.DOUBT:
         return "doubt", "busy b"
+    if job.suspended:
+        return "disk", "busy"
     answer = Movable.MOVING if job.state is JobState.MOVING else Movable.LOCKED if job.locked else job.movable
     return str(answer.value), _MOVE_TOKENS[answer]
 

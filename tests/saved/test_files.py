@@ -109,6 +109,15 @@ async def test_a_neighbours_deleted_file_in_tmp_stays_deleted(ash, work):
     assert not os.access(other.name, os.F_OK)
 
 
+async def test_a_save_in_tmp_does_not_hold_the_one_before(ash, work):
+    job = await start(ash, work)
+    with tempfile.TemporaryDirectory(dir="/tmp") as place:
+        for name in "ab":
+            await save(job, Path(place, name), keep_running=True)
+        saves = contents(Path(place))
+    assert saves["b"].count(f"{place}/a".encode()) == 0
+
+
 def build_library(path, number):
     path.parent.mkdir(exist_ok=True)
     path.unlink(missing_ok=True)
@@ -209,6 +218,14 @@ async def test_a_failed_resume_leaves_the_files_and_can_be_tried_again(ash, work
     assert await (await resume(ash, work / "job")).do("os.path.getsize('log')") == "0"
 
 
+async def test_a_file_in_memory_is_refused_where_it_would_kill_the_job(ash, root, work, monkeypatch):
+    job = await start(ash, work, MEMORY)
+    monkeypatch.setattr(ash.node.jobs.jobs, "room", lambda: 1 << 20)
+    with pytest.raises(Refused, match="is in memory"):
+        await save(job, root / "job")
+    assert (await save(job, work / "job")).memory_bytes > 5 << 20
+
+
 async def test_another_file_is_not_overwritten(ash, work):
     (work / "thesis").write_text("words")
     with pytest.raises(Refused, match="is not a saved job"):
@@ -244,6 +261,9 @@ async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monke
     before = await job.do("zlib.crc32(data)")
     monkeypatch.setattr("omcore.sensors.host.HostSensor.swap_free", lambda _: 0)
     monkeypatch.setattr("omcore.jobs.context.JobContext.room", lambda _: 10 << 20)
+    with pytest.raises(NotMovable, match="memory"):
+        await job.checkpoint()
+    monkeypatch.setattr("omcore.recovery.owners.is_tmpfs", lambda _: False)  # the tests keep the state in memory
     await job.checkpoint()
     assert contents(ash.places.state / "checkpoint-images") == {}
     monkeypatch.setattr("omcore.jobs.context.JobContext.room", lambda _: 70 << 20)

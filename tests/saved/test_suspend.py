@@ -27,7 +27,7 @@ async def test_a_suspended_job_has_no_process_and_its_terminal_waits(ash, work):
         await ash.client.suspend(Suspend(job.id))
         assert not psutil.pid_exists(pid)
         (view,) = (await ash.client.snapshot()).jobs
-        assert (view.state_word, view.status) == ("suspended", None)
+        assert (view.state_word, view.status, view.rss_bytes) == ("suspended", None, None)
         job.type("(n := n + 1)")
         await ash.client.resume(Resume(job.id))
     job.type("sys.exit(7)")
@@ -114,6 +114,7 @@ async def test_a_power_failure_while_it_resumes_leaves_its_file(ash, work, monke
 async def test_lack_of_memory_suspends_the_least_urgent_job_until_it_fits(ash, work, monkeypatch):
     for name in ("SHORT_S", "AMPLE_S", "WORTHWHILE"):
         monkeypatch.setattr(f"omcore.saved.memory_guard.{name}", 0)
+    monkeypatch.setattr("omcore.saved.saving.is_tmpfs", lambda _: False)  # the tests keep the state in memory
     ash.config = replace(ash.config, suspend_for_memory=True)
     await ash.again()
     urgent = await start(ash, work, "data = os.urandom(20 << 20)", "urgent", wishes=("priority", "1"))

@@ -216,9 +216,12 @@ def test_a_library_is_updated_in_between(site):
 @long
 def test_slurms_commands_work_inside_a_job(site):
     inside = "srun echo step; squeue -h -o %u; sbatch -Q -W -o other --wrap 'echo other'; echo left >$TMPDIR/result"
-    work = Work(site).submit(script=f"omview batch -- sh -ec {shlex.quote(inside)}; cat other $TMPDIR/result")
+    inside += "; cp $TMPDIR/result /tmp"
+    work = Work(site).submit(
+        script=f"omview batch -- sh -ec {shlex.quote(inside)}; cat other /tmp/result; rm $TMPDIR/result"
+    )
     assert work.ends() == 0, work.read("out")
-    assert [line for line in work.read("out").splitlines() if "omview: " not in line] == [
+    assert [line for line in work.read("out").splitlines() if "was not saved" not in line] == [
         "step",
         "ana",
         "other",
@@ -236,6 +239,24 @@ def test_several_nodes_are_a_cluster(site):
     work.submit("-N 3", f"taskset -c {min(os.sched_getaffinity(0))} omview batch -- make -j4")
     assert (work.ends(), work.read("out")) == (0, "done\n" * 4)
     assert list(work.path.glob("*.omview")) == []
+
+
+@long
+def test_a_job_on_several_nodes_is_saved_when_its_parts_have_ended(site):
+    work = Work(site)
+    spin = "import os\nwhile not os.path.exists('hurry'):\n    sum(range(10**6))\n"
+    spin += "    if os.uname().nodename != os.environ['SLURMD_NODENAME']: open('away', 'w').close()\n"
+    (work.path / "spin.py").write_text(spin)
+    script = "for n in 1 2 3; do python spin.py & done; wait; echo one; until [ -e end ]; do sleep 1; done; echo two"
+    work.submit("-N 2", f"taskset -c {min(os.sched_getaffinity(0))} omview batch -- sh -c '{script}'")
+    work.until((work.path / "away").exists)
+    work.type(f"scancel --batch --signal=USR1 {work.job}")
+    work.logged("was not saved")
+    work.type("touch hurry")
+    work.logged("resumed")
+    work.type("touch end")
+    assert work.ends() == 0
+    assert [line for line in work.read("out").splitlines() if "was not saved" not in line] == ["one", "two"]
 
 
 @long

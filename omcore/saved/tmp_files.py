@@ -1,4 +1,4 @@
-"""Decides which of a saved job's closed files in /tmp and its like are put back if they are missing.  Blocking.
+"""Decides which closed files in /tmp and its like are saved with a job, and which are put back.  Blocking.
 
 A save takes all files that the user has written there since the job began, because Linux does not record who wrote a
 file.  After a reboot, or on another machine, all of them are put back.  In the very same /tmp somebody has deleted a
@@ -7,17 +7,36 @@ missing one, so it comes back only if the job knows its name.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
 from omcore.files import scratch
+from omcore.linux.proc import tree
 from omcore.recovery.mentions import mentioned
-from omcore.shim.scratch.files import place_of
+from omcore.saved.file_format import is_saved_job
+from omcore.saved.workspace import PREFIX
+from omcore.shim.scratch.files import PLACES, Wanted, place_of, survey
 from omcore.shim.scratch.image import FILE, read, write_list
 
+_LEAST_SAVE_BYTES = 1 << 16
 
-def mark(images: Path, places: Mapping[str, str]) -> None:
+
+def left_out(job: scratch.Question) -> list[str]:
+    """Return what other programs use there, and earlier saves: each would otherwise hold all before it."""
+    others, root = list(scratch.measure(job).others), f"/proc/{job.pid}/root"
+    wanted = Wanted(PLACES, job.since, others)
+    wanted.look(tree(job.pid), root)
+    for entry in survey(job.apart, wanted, root):
+        with contextlib.suppress(OSError):
+            path, large = Path(root + entry.path), entry.size > _LEAST_SAVE_BYTES
+            if path.name.startswith(PREFIX) or (large and not entry.used and is_saved_job(path)):
+                others.append(entry.path)
+    return others
+
+
+def mark_missing(images: Path, places: Mapping[str, str]) -> None:
     """Change the image, so that the pod takes these files for new ones.  `places`: as they were at the save."""
     same = {place for place, words in scratch.places().items() if places.get(place) == words}
     with open(images / FILE, "r+b", buffering=0) as image:
