@@ -36,6 +36,8 @@ class Forecasts:
         """
         job = seen.job if seen is not None else None
         wanted: JobId | ProcKey | None = job.id if job is not None else _stranger(seen, look) if full else None
+        if job is not None and job.suspended:
+            return f"It is suspended {job.suspended}, and uses no memory."
         if wanted is None or (job is not None and (job.locked or movable(job)[0] == "moving")):
             return None
         known = self._known.get(wanted)

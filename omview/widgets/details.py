@@ -304,6 +304,7 @@ def below(sheet: Sheet, y: int, about: About, look: Look) -> None:
         "locked": "locked",
         "moving": "moving",
         "doubt": "in doubt",
+        "disk": "suspended",
         "no": "cannot move",
         "?": "not known",
     }

@@ -27,9 +27,9 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 _MARKS = {"yes": ("✓", "accent"), "loss": ("✓", "accent"), "moving": ("»", "move b"), "locked": ("■", "busy"),
-          "fix": ("!", "busy b"), "doubt": ("!", "busy b")}  # fmt: skip
+          "fix": ("!", "busy b"), "doubt": ("!", "busy b"), "disk": ("■", "busy")}  # fmt: skip
 _WORDS = {"yes": "can move now", "loss": "can move", "moving": "on the way", "locked": "locked", "fix": "a fix needed",
-          "doubt": "in doubt", "no": "cannot move", "?": "not looked at yet"}  # fmt: skip
+          "doubt": "in doubt", "disk": "suspended", "no": "cannot move", "?": "not looked at yet"}  # fmt: skip
 
 
 def can_move(members: Sequence[Seen]) -> tuple[int, int]:
