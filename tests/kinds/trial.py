@@ -283,7 +283,7 @@ class Attempt:
             if not await self._move(client, job, node):
                 return
             self.found.moves += 1
-            await self._at_work()
+            await self.at_work()
             await asyncio.sleep(WORK_S)
             there = self._there(node)
             alive = alive or there
@@ -292,7 +292,7 @@ class Attempt:
                 self.found.harm = f"not alive after move {self.found.moves}: {', '.join(gone)}"
                 return
 
-    async def _at_work(self) -> None:
+    async def at_work(self) -> None:
         """Wait for the program's `ready` file, or all moves could fall into its start.  Raises TimeoutError."""
         async with asyncio.timeout(START_S):
             while self.run.process.poll() is None:
@@ -430,8 +430,10 @@ async def _plainly(where: Hosts, program: Program, kept: Path, work: Path) -> No
     _furnish(given, work)
     run = Run(where, program, work, [])
     try:
-        await Attempt(where, program, run, Trial(program.name)).begun(job=False)
+        attempt = Attempt(where, program, run, Trial(program.name))
+        await attempt.begun(job=False)
         run.type(program.typed[0])
+        await attempt.at_work()
         await asyncio.sleep(WORK_S)
         run.type(program.typed[1])
         plain = await run.end(program.seconds)

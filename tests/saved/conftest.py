@@ -1,4 +1,21 @@
+from pathlib import Path
+
+import pytest
+
+from omcore.saved import tmp_files
+from omcore.shim.scratch.files import PLACES
 from tests.io.enginekit import ash, birch, root
 from tests.recovery.kit import work
 
 __all__ = ["ash", "birch", "root", "work"]
+
+
+@pytest.fixture(autouse=True)
+def _without_files_of_other_tests(monkeypatch):
+    """Those run beside these as the same user, and their new files would be saved too."""
+
+    def left_out(job, real=tmp_files.left_out):
+        tops = (top for place in PLACES for top in Path(place).iterdir())
+        return [*real(job), *(str(top) for top in tops if not top.name.startswith("of-saved-"))]
+
+    monkeypatch.setattr(tmp_files, "left_out", left_out)

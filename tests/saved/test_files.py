@@ -91,7 +91,7 @@ async def test_an_input_that_changed_but_kept_its_size_is_noticed(ash, work):
 
 
 async def test_files_in_tmp_come_back_after_it_was_emptied(ash, work):
-    with tempfile.TemporaryDirectory(dir="/tmp") as place:
+    with tempfile.TemporaryDirectory(prefix="of-saved-", dir="/tmp") as place:
         setup = f"os.chdir({place!r}); open('closed', 'w').write('a'); held = open('held', 'wb', 0); held.write(b'b')"
         await save(await start(ash, work, setup), work / "job")
         shutil.rmtree(place)
@@ -101,7 +101,7 @@ async def test_files_in_tmp_come_back_after_it_was_emptied(ash, work):
 
 async def test_a_neighbours_deleted_file_in_tmp_stays_deleted(ash, work):
     job = await start(ash, work)
-    with tempfile.NamedTemporaryFile(dir="/tmp", delete=False) as other:
+    with tempfile.NamedTemporaryFile(prefix="of-saved-", dir="/tmp", delete=False) as other:
         other.write(b"secret")
     await save(job, work / "job")
     os.unlink(other.name)
@@ -111,7 +111,7 @@ async def test_a_neighbours_deleted_file_in_tmp_stays_deleted(ash, work):
 
 async def test_a_save_in_tmp_does_not_hold_the_one_before(ash, work):
     job = await start(ash, work)
-    with tempfile.TemporaryDirectory(dir="/tmp") as place:
+    with tempfile.TemporaryDirectory(prefix="of-saved-", dir="/tmp") as place:
         for name in "ab":
             await save(job, Path(place, name), keep_running=True)
         saves = contents(Path(place))

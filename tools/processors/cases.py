@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from tools.processors.plays import as_part, goes_back, is_adopted, is_restored, is_tossed, stays, travels
+from tools.processors.plays import as_part, goes_back, is_adopted, is_restored, is_saved, is_tossed, stays, travels
 
 PACKAGES = "gcc libc6-dev python3-numpy libopenblas0-pthread openssl golang-go default-jdk-headless"
 
@@ -104,5 +104,7 @@ CASES = (
     Case("part-back", "xh", as_part, "./victim native", _SIGILL),
     Case("checkpoint", "xh", is_restored, "./victim frame", _HALVED),
     Case("checkpoint", "hx", is_restored, "./victim lazy", _OVERWRITTEN),
+    Case("saved", "xh", is_saved, "./victim frame", _HALVED),
+    Case("saved", "hx", is_saved, "./victim lazy", _OVERWRITTEN),
     Case("adopted", "hx", is_adopted, "./victim lazy", _OVERWRITTEN),
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import cache
 
 from tools.machines.qemu import until
@@ -81,6 +82,18 @@ def is_restored(route: str, command: str) -> None:
         output = nodes.run("x", f"omview logs {job.name}").replace("waits\n", "")
         same("ended with", (status, output), (0, unmoved("x", command)))
         same("ended on", job.facts()["node"], route[1])
+
+
+def is_saved(route: str, command: str) -> None:
+    """It is saved in a file on one node, and resumes from that on the second."""
+    name = f"saved-{os.urandom(3).hex()}"
+    with Process(route[0], f"cd /srv/victims; omview run --name {name} -- {command}") as first:
+        first.waits()
+        nodes.run(route[0], f"omview save {name} /srv/{name}")
+        _, before = first.result()
+    with Process(route[1], f"omview resume /srv/{name}; exit $?") as second:
+        second.go("\n\n")
+        second.ends_with(unmoved("x", command).removeprefix(before))
 
 
 def is_adopted(route: str, command: str) -> None:
