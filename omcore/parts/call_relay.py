@@ -6,7 +6,6 @@ It keeps nothing and repeats nothing.  Any trouble ends both connections, and th
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import time
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from omcore.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken,
 from omcore.runtime.cpu_shares import CpuShare
 
 _MOST_WAITING = 1 << 20
+_ONLY_READING = [True, True, False, False]
 
 
 class CallRelay:
@@ -54,17 +54,25 @@ class CallRelay:
 
     def _serve(self, step: Callable[[], None] | None) -> None:
         try:
-            with self._share.timed() if self._share else contextlib.nullcontext():
-                if step:
-                    step()
-                self._line.flush()
-                while self._waiting:
-                    del self._waiting[: self._local.send(self._waiting)]
+            if self._share:
+                with self._share.timed():
+                    self._pass_on(step)
+            else:
+                self._pass_on(step)
         except BlockingIOError:
             pass
         except (Broken, OSError):
             self.close()
-        self._watch()
+        if self._share or self._waiting or self._line.out or self._watched != _ONLY_READING:
+            self._watch()
+
+    def _pass_on(self, step: Callable[[], None] | None) -> None:
+        if step:
+            step()
+        if self._line.out:
+            self._line.flush()
+        while self._waiting:
+            del self._waiting[: self._local.send(self._waiting)]
 
     def _from_local(self) -> None:
         if not (data := self._local.recv(CHUNK)):

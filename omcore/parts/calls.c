@@ -1,16 +1,16 @@
 /* The half of a deputy that makes calls for its part; deputy.c includes it.  x86-64 only.
 
-One thread reads the calls that omcore/shim/forwarding/line.py sends.  Each has a slot, and one that may block is made by
+One thread reads the calls that omcore/shim/forwarding/line.py sends.  Each has a slot, and one that has to wait is made by
 the slot's own thread.  A slot keeps its last answer, so a call that comes again after a broken line is not made again.
 All of this is ordinary memory, and moves with the job.  */
 
-enum { MMAP = 9, SLEEP = 35, FCNTL = 72, UMASK = 95, FUTEX = 202, SIGNAL_THREAD = 234 };
+enum { MMAP = 9, SLEEP = 35, FCNTL = 72, UMASK = 95, FUTEX = 202, SIGNAL_THREAD = 234, PREADV2 = 327, PWRITEV2 = 328 };
 enum { SEM_TRY = 1000, SEM_POST, SEM_VALUE, SEM_WAIT };  /* numbers of calls that are not the kernel's */
 enum { AT_ONCE, MAY_BLOCK, CANCEL };
 enum { SLOTS = 256, FIRST_KEPT = 16, MOST_KEPT = 256, BUFFER = 136 << 10, STACK = 64 << 10, GIGA = 1000000000 };
 enum { CANCEL_SIGNAL = 33 };  /* the C library keeps it for itself, so no program sends it to us */
 enum { EBADF_ = 9, ENOSYS_ = 38, EOVERFLOW_ = 75, ETIMEDOUT_ = 110 };
-enum { WAKE = 1, WAIT_UNTIL = 9, PRIVATE = 128, ANY = -1 };
+enum { WAKE = 1, WAIT_UNTIL = 9, PRIVATE = 128, ANY = -1, NOWAIT = 8 };
 
 /* What a part may ask for: calls on descriptors and paths, and none that concerns processes or memory. */
 static const short allowed[] = {0, 1, 3, 7, 8, 17, 18, 48, 72, 73, 74, 76, 77, 137, 188, 191, 194, 197, 217, 257, 258,
@@ -136,8 +136,16 @@ static L make(struct slot *s) {
     return result;
 }
 
-static void carry_out(struct slot *s) {
-    L result = make(s), size = result < 0 ? 0 : s->ask.back < 0 ? result : s->ask.back;
+/* Most reads and writes need not wait, and waking a thread costs more than they do.  Above 0: it was made. */
+static L without_waiting(struct slot *s) {
+    if ((s->ask.number != READ && s->ask.number != WRITE) || s->ask.pointers != 2) return 0;
+    L *a = s->ask.arguments, piece[2] = {(L)s->buffer + a[1], a[2]};
+    if (s->ask.number == WRITE && a[2] > 4096) return 0;  /* a pipe takes so much whole or not at all */
+    return call6(s->ask.number == READ ? PREADV2 : PWRITEV2, a[0], (L)piece, 1, -1, 0, NOWAIT);
+}
+
+static void conclude(struct slot *s, L result) {
+    L size = result < 0 ? 0 : s->ask.back < 0 ? result : s->ask.back;
     lock();
     s->answer = (struct answer){s->ask.serial, result, s->ask.slot, (unsigned)(size > BUFFER ? BUFFER : size)};
     s->busy = 0;
@@ -149,7 +157,7 @@ static void serve_slot(struct slot *s) {
     U mask = ~(1UL << (CANCEL_SIGNAL - 1));
     call(SIGMASK, 2, (L)&mask, 0, 8, 0);
     for (;;)
-        if (s->busy) carry_out(s);
+        if (s->busy) conclude(s, make(s));
         else call(FUTEX, (L)&s->busy, PRIVATE, 0, 0, 0);
 }
 
@@ -177,7 +185,8 @@ static int take_call(void) {  /* 0: the line is broken */
     if (known) return 1;
     s->ask = ask;
     s->cancelled = 0;
-    if (ask.kind == AT_ONCE) { carry_out(s); return 1; }
+    L result = ask.kind == AT_ONCE ? make(s) : without_waiting(s);
+    if (ask.kind == AT_ONCE || result > 0) { conclude(s, result); return 1; }
     __atomic_store_n(&s->busy, 1, __ATOMIC_SEQ_CST);
     if (!s->thread && (s->thread = (int)start_thread(serve_slot, s, s->buffer - sizeof s->answer)) < 0) end(-SIGKILL_);
     call(FUTEX, (L)&s->busy, WAKE | PRIVATE, 1, 0, 0);
