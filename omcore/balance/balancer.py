@@ -6,6 +6,7 @@ stand in `_leaving` until the answer comes or is given up.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from math import ceil
 from random import Random
@@ -229,11 +230,14 @@ class Balancer:
     def _drawn(self, here: Here, options: list[Seen], wish: Wish) -> list[Seen]:
         """Return nodes in random order, because all balancers would choose the least loaded one.
 
-        Nodes that stay below the average come first: one filled above it would only have to send a job on.
+        Nodes that stay below the average come first: one filled above it would only have to send a job on.  Then
+        come those to which fewest are on their way from here, so that no node idles while another gets its second.
         """
         self._rng.shuffle(options)
         loads = [one.load for one in wish.considered if one.thought is not Thought.CLOSED]
         average = (sum(loads) + self._local(here)) / (len(loads) + 1)
+        coming = Counter(leaving.offer.dest for leaving in self._leaving.values())
+        options.sort(key=lambda node: coming[node.number] / node.capacity)
         return sorted(options, key=lambda node: node.load + wish.job.load / node.capacity > average + EVEN)
 
     def _give_up(self, now: float) -> list[Output]:

@@ -24,7 +24,7 @@ from omcore.checkpoint.process_state import ends
 from omcore.checkpoint.shared_memory import find_sharers
 from omcore.checkpoint.table import Fate, row_of
 from omcore.linux import proc, procfs
-from omcore.linux.proc import PAGE_BYTES, Stat, cpu_ns, parse_stat, read_bytes, task_ids, tree
+from omcore.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, parse_stat, read_bytes, task_ids, tree
 from omcore.linux.proc import stat as read_stat
 from omcore.linux.procfs import DELETED
 from omcore.linux.sockets import Sock, SocketReader
@@ -207,7 +207,7 @@ class _Examination:
         found.worker |= is_worker(mounts)
         found.paging = is_mounted(mounts)
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
-        self._cgroup = read_bytes(f"/proc/{root}/cgroup", 1 << 16)
+        self._cgroup = control_groups(root)
         if found.in_pod:
             found.private = private_files(root, _name(root), mounts)
             if not found.rootless and b" omview-run " in mounts:
@@ -270,9 +270,9 @@ class _Examination:
                 self.found.hold(f"ns {kind}", who, kind)
         if os.readlink(f"/proc/{pid}/root") != self._root_dir:
             self.found.hold("chroot", who, os.readlink(f"/proc/{pid}/root"))
-        group = read_bytes(f"/proc/{pid}/cgroup", 1 << 16)
+        group = control_groups(pid)
         if self._cgroup and group and group != self._cgroup and not ends(pid):
-            path, roots = _group_path(group), _group_path(read_bytes(f"/proc/{self.found.root_pid}/cgroup", 1 << 16))
+            path, roots = _group_path(group), _group_path(control_groups(self.found.root_pid))
             if not f"{roots}/".startswith(f"{path.rstrip('/')}/"):  # else it is about to be put where the root is
                 self.found.hold("cgroup", who, path)
         cwd = os.readlink(f"/proc/{pid}/cwd")

@@ -428,7 +428,7 @@ def _reads(pid: int, fd: str) -> bool:
 
 
 def _flags(pid: int, fd: str) -> int:
-    return int(procfs.parse_table(read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024) or b"").get("flags", "0"), 8)
+    return procfs.parse_flags(read_bytes(f"/proc/{pid}/fdinfo/{fd}", 1024) or b"")
 
 
 def _uids(pid: int) -> tuple[int, ...]:

@@ -33,8 +33,8 @@ _LOOKS, _BETWEEN_S = 50, 0.001
 
 def shares_semaphores(tree: tuple[int, ...]) -> bool:
     """Whether a tree maps a POSIX semaphore that another process of its job maps too."""
-    own = _semaphores(tree)
-    return bool(own and not own.keys().isdisjoint(_semaphores(set(neighbours(tree[0], True)) - set(tree))))
+    own = _semaphores(tree).keys()
+    return bool(own) and any(own & _semaphores([pid]).keys() for pid in neighbours(tree[0], True) if pid not in tree)
 
 
 def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:

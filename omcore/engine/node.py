@@ -37,6 +37,7 @@ from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
 from omcore.monitor.metrics import MetricsServer
 from omcore.paths import RUNTIME_MODE, Paths, claim_images, make_images, make_private, make_public
+from omcore.pod import crowd_group
 from omcore.processor.cpuid import this_kind
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import PROTO
@@ -47,6 +48,7 @@ from omcore.runtime.context import Context
 from omcore.runtime.control_socket import ControlServer
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.rpc import Calls
+from omcore.scheduling.crowding import Crowding
 from omcore.sensors.host import HostSensor
 from omcore.sensors.speed import known_speed
 from omcore.text import clean
@@ -116,6 +118,8 @@ class Node(Parts):
         await self.transport.start()
         self.host = HostSensor()
         self.make(rules)
+        crowd_group.remove()
+        self._crowding = Crowding(self.jobs.jobs)
         self.packets = Packets(
             self.context, self.transport, self.guard, self.gossip_loop, self.joining.joins, self._dispatch
         )
@@ -235,6 +239,7 @@ class Node(Parts):
         await self.transport.close()
         self.jobs.records.tidy()
         self.host.close()
+        crowd_group.remove()
         unlock_state(self._lock_fd)
         log.info("stopped")
 
@@ -392,6 +397,7 @@ class Node(Parts):
         for refusal in self.transport.refusals():
             self.context.audit.refused(refusal.key, refusal.address)
         self.context.audit.dropped(self.guard.dropped)
+        await self._crowding.tick(self.node_settings.balances, now)
         self.balancer.tick(now)
         self.alerts.tick(now)
         self.sessions.tick(now)

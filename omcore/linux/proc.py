@@ -17,6 +17,7 @@ from omcore.text import USER_LIMIT, clean
 
 TICKS_PER_S: int = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: int = os.sysconf("SC_PAGE_SIZE")
+CROWD_GROUP = "omview-jobs"
 
 _CPUCLOCK_SCHED = 2  # clock_getcpuclockid(3): all threads together
 _MOST_TASKS_OF_A_TREE = 4096  # a fork bomb must not stall the engine
@@ -201,3 +202,8 @@ def lock_rows() -> list[list[str]]:
     """The words of each line of /proc/locks; the kernel takes milliseconds to list them."""
     rows = (line.split() for line in (read_bytes("/proc/locks", 1 << 24) or b"").decode().splitlines())
     return [row for row in rows if len(row) > 7]
+
+
+def control_groups(pid: int) -> bytes:
+    """The text of /proc/PID/cgroup, without the group that `pod/crowd_group.py` puts jobs in for a while."""
+    return (read_bytes(f"/proc/{pid}/cgroup", 1 << 16) or b"").replace(f"/{CROWD_GROUP}\n".encode(), b"\n")

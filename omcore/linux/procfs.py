@@ -176,6 +176,11 @@ def fdinfo(of: int | str, fd: int | str) -> dict[str, str]:
     return parse_table(read(of, f"fdinfo/{fd}"))
 
 
+def parse_flags(fdinfo: bytes) -> int:
+    """Only the flags of a descriptor; 0 if there are none."""
+    return int(fdinfo.partition(b"flags:")[2].partition(b"\n")[0] or b"0", 8)
+
+
 def fdinfo_rows(of: int | str, fd: int | str) -> list[tuple[str, str]]:
     """The same with all lines, such as each lock and each entry of an epoll set."""
     return parse_rows(read(of, f"fdinfo/{fd}"))

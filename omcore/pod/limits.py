@@ -141,6 +141,12 @@ def _name(job: JobId, epoch: Epoch) -> str:
 
 
 def _own(controller: str) -> tuple[Path, int]:
+    """The cgroup in which those of pods are made, and its version; raises LookupError."""
+    group, version = group_of(controller)
+    return group.parent if version == 2 and group.name == SUBGROUP else group, version
+
+
+def group_of(controller: str) -> tuple[Path, int]:
     """The cgroup of this process that has a controller, and its version; raises LookupError."""
     with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
         mounts = [line.split() for line in file]
@@ -154,7 +160,7 @@ def _own(controller: str) -> tuple[Path, int]:
     place = next((m[1] for m in mounts if m[2] == "cgroup2"), "")
     if not place:
         raise LookupError(controller)
-    return _below(place, path.removesuffix(f"/{SUBGROUP}")), 2
+    return _below(place, path), 2
 
 
 def _below(mount: str, path: str) -> Path:

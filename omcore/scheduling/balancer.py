@@ -7,12 +7,14 @@ it: home alone moves a job, and may refuse.  Reservations come before any freeze
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import os
 from collections import deque
 from collections.abc import Callable
 from random import Random
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -60,6 +62,7 @@ CONSIDERED_TOLD = 12
 LOOKED_AT = 64  # nodes, each second: what a decision costs does not grow with the cluster
 MOVE_S = 600.0
 CANCEL_S = 5.0
+LEAST_AT_ONCE = 3
 REFUSALS = {refusal.value: refusal for refusal in Refusal}
 BESIDES = ("drain", "expel", "isolate")
 """For what else a node asks to have its jobs moved."""
@@ -99,6 +102,7 @@ class Balancing:
         self._balancer = Balancer(context.info.number, BalanceConfig(), rng)
         self._since: dict[JobId, float] = {}  # when each job here was first seen here
         self._parts = parts
+        self._turns: WeakValueDictionary[JobId, asyncio.Semaphore] = WeakValueDictionary()
         self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
         self._workers = TalkingWorkers(jobs, runner.doors.calls)
         self._recalled = RecalledWorkers(jobs, runner, moving)
@@ -155,6 +159,8 @@ class Balancing:
             expected_s=question.expected_s,
         )
         answer = self._balancer.offered(offer, self._here(), self._context.now())
+        if answer.refusal is None:
+            self._context.spawn(self._jobs.fork_server.warm_up())
         return messages.Room(answer.load, "" if answer.refusal is None else answer.refusal.value)
 
     def _decided(self, _: NodeId, __: messages.AskDecisions) -> messages.Decisions:
@@ -345,7 +351,12 @@ class Balancing:
             await self._processes.adopt(process, dest)
         else:
             question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid))
-            await self._context.ask(home, question, messages.Nothing, MOVE_S)
+            async with self._turns.setdefault(process.job, asyncio.Semaphore(self._at_once())):
+                await self._context.ask(home, question, messages.Nothing, MOVE_S)
+
+    def _at_once(self) -> int:
+        """How many processes leave one job together.  More would share the cores, and all of them arrive late."""
+        return max(LEAST_AT_ONCE, round(self._context.sample.cores))
 
     def _ended(self, job: JobId, dest: int, outcome: str) -> None:
         moved = outcome == Step.DONE.value

@@ -98,7 +98,7 @@ class BusyProcesses:
         found = [candidate(unit, None) for unit in self._programs(now)]
         for job in (job for job in jobs if job.id not in leaving):
             units = self._units(job)
-            old = [candidate(unit, job) for unit in units if _old(unit)]
+            old = [candidate(unit, job) for unit in old_enough(units)]
             able = [one for one in old if one.pinned in ("", UNKNOWN)]
             # Children that are all the job has done so far may yet grow old; a job of many short ones goes whole.
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
@@ -198,6 +198,15 @@ class BusyProcesses:
         one.look_at = self._context.now() + one.pause_s
 
 
-def _old(unit: Unit) -> bool:
-    least_cpu_s = CROWDED_CPU_S if unit.busy_s >= CROWDED_BUSY_S else LEAST_CPU_S
-    return unit.busy_s >= LEAST_BUSY_S and unit.cpu_s >= least_cpu_s
+def old_enough(units: tuple[Unit, ...]) -> list[Unit]:
+    """The busy processes of a job that are worth a move.
+
+    A crowded node serves them unevenly, so one that has waited as long as a luckier one counts as old as that.
+    """
+    crowded = any(one.busy_s >= CROWDED_BUSY_S and one.cpu_s >= CROWDED_CPU_S for one in units)
+    return [
+        one
+        for one in units
+        if (one.busy_s >= LEAST_BUSY_S and one.cpu_s >= LEAST_CPU_S)
+        or (crowded and one.busy_s >= CROWDED_BUSY_S and one.cpu_s >= CROWDED_CPU_S / 3)
+    ]

@@ -48,6 +48,10 @@ class JobTrees:
         known = self._trees.get(root)
         return known.shim + known.pids if known else []
 
+    def processes(self, root: int) -> list[int]:
+        """A job's own processes."""
+        return self._trees[root].pids if root in self._trees else []
+
     def sleeps(self, root: int) -> bool:
         """Whether none of a job's processes ran before the last update."""
         return root in self._trees and self._trees[root].still > 0

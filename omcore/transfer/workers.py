@@ -96,12 +96,26 @@ class ForkServer:
         self._ending: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
 
-    async def line(self, task: dict[str, Any]) -> Line:
-        """A worker that has begun this task; `done()` must follow. Raises TransportError."""
+    async def warm_up(self) -> None:
+        """Start it now, because a transfer is likely to follow."""
+        if self._door is not None:
+            return
+        self._use()
+        try:
+            with contextlib.suppress(OSError):  # that transfer will report it
+                (await self._make()).close()
+        finally:
+            self.done()
+
+    def _use(self) -> None:
         self._busy += 1
         if self._ending:
             self._ending.cancel()
             self._ending = None
+
+    async def line(self, task: dict[str, Any]) -> Line:
+        """A worker that has begun this task; `done()` must follow. Raises TransportError."""
+        self._use()
         try:
             while task["again"] and (idle := self._take(task["account"])):
                 with contextlib.suppress(TransportError):  # it died meanwhile: the next one
