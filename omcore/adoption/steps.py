@@ -62,13 +62,19 @@ def stand(question: Look) -> Stood:
     if question.paging:
         paged_memory.note(standing)
     standing.worker = question.workers and needs_forwarding(standing, workers.shares_semaphores(standing.pids))
-    if standing.worker or not question.part or not (why := live_tmp.reason(standing)):
+    if standing.worker or not question.part or live_tmp.is_turned_off(standing):
         return _stood(standing, question)
-    if not (obstacle := question.no_live_tmp):
+    why, obstacle = live_tmp.reason(standing), question.no_live_tmp
+    usual = question.live_tmp == "any" or (question.live_tmp == "childless" and not standing.has_children)
+    if (why or usual) and not obstacle:
         live = _stood(replace(standing, worker=True, for_files=True, outside=dict(standing.outside)), question)
-        if not (obstacle := next((one.text for one in live.checks if one.code in workers.OBSTACLES), "")):
+        assert live.seen is not None
+        bars = workers.OBSTACLES if why else (*workers.OBSTACLES, *workers.LOSSES)
+        if not (obstacle := next((one.text for one in (*live.checks, *live.seen.checks) if one.code in bars), "")):
             return live
     plain = _stood(standing, question)
+    if not why:
+        return plain
     assert plain.seen is not None
     return replace(plain, seen=replace(plain.seen, checks=(*plain.seen.checks, live_tmp.copied(why, obstacle))))
 

@@ -1,6 +1,7 @@
-"""Decides whether a part that shares no pipes, sockets or semaphores should see its job's /tmp live all the same.
+"""Finds signs that a part needs its job's /tmp live, although it shares no pipes, sockets or semaphores.
 
-Not every part does, because a worker can do less: it has no parts of its own, and some calls bring it back.  Blocking.
+Without such a sign a part gets a copy where a live view is not possible, and also if it has children, because those
+could not leave it.  Blocking.
 """
 
 from __future__ import annotations
@@ -19,12 +20,19 @@ _MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMP
 _ASKED = f"{SWITCH}=live is in its environment"
 
 
+def is_turned_off(standing: Standing) -> bool:
+    """Whether the user has asked for a copy."""
+    with contextlib.suppress(OSError):  # it has ended
+        return procfs.environment(standing.pid).get(SWITCH) == "copy"
+    return False
+
+
 def reason(standing: Standing) -> str:
     """Why a copy of /tmp would not do; "" if there is no sign of that."""
     with contextlib.suppress(OSError):  # it has ended
         environment = procfs.environment(standing.pid)
-        if (choice := environment.get(SWITCH)) in ("live", "copy"):
-            return _ASKED if choice == "live" else ""
+        if environment.get(SWITCH) == "live":
+            return _ASKED
         if any(is_forwarded(one.path) for one in standing.scratch_shared):
             return "it has a file there open together with its job"
         if standing.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):

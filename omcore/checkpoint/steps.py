@@ -5,6 +5,8 @@ What a user may not see he is not told: on a node of all users they are asked as
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from omcore.checkpoint import workers
@@ -34,6 +36,7 @@ class Look(msgspec.Struct, frozen=True):
     workers: bool = False  # the job's home and its pod know them
     unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
     no_live_tmp: str = ""  # why no process can leave this job as a worker
+    live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
     paging: bool = False  # its pod can share memory with workers
 
 

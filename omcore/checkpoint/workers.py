@@ -25,6 +25,7 @@ from omcore.text import clean
 from omcore.types import Check
 
 OBSTACLES = ("worker_holds", "shared_memory", "job_listens")
+LOSSES = ("relayed_socket", "forwarded_file")
 _WHOLE = "Move all of the job."
 SHARE_OR_STAY = "Move all of the job, or start it with: omview run --share-memory"
 _OURS = (holdings.SERVER, "omview-part")

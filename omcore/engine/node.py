@@ -51,6 +51,7 @@ from omcore.runtime.rpc import Calls
 from omcore.scheduling.crowding import Crowding
 from omcore.sensors.host import HostSensor
 from omcore.sensors.speed import known_speed
+from omcore.shim.forwarding import fuse, holdings
 from omcore.text import clean
 from omcore.transport.base import Failure
 from omcore.transport.zmq_transport import ZmqTransport
@@ -473,5 +474,6 @@ def own_info(
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
         knows=KNOWS_PROOF,
+        live_tmp=platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),
     )

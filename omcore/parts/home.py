@@ -16,6 +16,7 @@ from omcore.handoff.records import first_journal
 from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About, checked_about
+from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id, valid_job_id
 from omcore.migration.migrate import Migrator
@@ -88,10 +89,16 @@ class Parts:
             return Check(False, True, "share", error.text.rstrip("."), error.hint)
         return None
 
+    def _live_everywhere(self, job: HomeJob) -> bool:
+        """A part keeps its view of /tmp for good, so it gets a live one by default only if that closes no node to it."""
+        able = all(info.live_tmp for info in self._context.cluster.infos.values()) and len(kinds(self._context)) < 2
+        return able and job.meta.files != "home"
+
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Return what would happen if a process left its job; touches nothing."""
         whole = self._whole(job, pid)
-        told = await self._context.ask(whole.owner, ExaminePart(job, pid, workers=True), PartExamined, ASK_S)
+        question = ExaminePart(job, pid, workers=True, live_tmp=self._live_everywhere(whole))
+        told = await self._context.ask(whole.owner, question, PartExamined, ASK_S)
         targets = await self._migrator.forecast_process(told.examined, whole)
         checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
         number, name, files = self._context.cluster.number(whole.owner), clean(told.name, 64), whole.meta.files
@@ -133,7 +140,7 @@ class Parts:
             raise UsageError("That part cannot be begun twice.")
         part, token = self._write_down(whole, name, files)
         # Who asked may hang up at any moment; half a part would be in nobody's hands.
-        order = BeginPart(job, pid, name, token, allow_unknown, workers=True)
+        order = BeginPart(job, pid, name, token, allow_unknown, workers=True, live_tmp=self._live_everywhere(part))
         work = asyncio.create_task(self._part(whole, part, order, to, by))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)

@@ -71,13 +71,17 @@ class PartRunner:
 
     # -- looking
 
-    async def look(self, job: JobId, pid: int, workers: bool = True, unasked: bool = False) -> Stood:
+    async def look(
+        self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False
+    ) -> Stood:
         """Return how a process of a job here stands, with all checks; raises UsageError if it has ended.
 
-        `workers`: the job's home knows them.  `unasked`: the balancer wants to know.
+        `workers`: the job's home knows them.  `unasked`: the balancer wants to know.  `live`: see `BeginPart`.
         """
         account = self._jobs.records.owner(job)
-        question = replace(await self._question(job, pid, workers), unasked=unasked)
+        question = replace(
+            await self._question(job, pid, workers), unasked=unasked, live_tmp="childless" if live else ""
+        )
         stood = await self._jobs.permissions.as_user(account).do(stand, question)
         if any(check.code == STOPPED for check in stood.checks):
             async with self._turn(job):  # the first worker that leaves holds all of its pool for a moment
@@ -93,8 +97,9 @@ class PartRunner:
         if (history := history_of(question.history)) and history.lacking(history.last):
             checks.append(Check(False, True, "traced_job", *TRACED_JOB))
         if stood.seen.needs.worker and not stood.standing.worker:
-            text = "it belongs to a worker that has left its own job"
-            checks.append(Check(False, True, "worker_holds", text, "Move all of that worker."))
+            text = "it belongs to a worker, or to a part that sees its job's /tmp live"
+            hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
+            checks.append(Check(False, True, "worker_holds", text, hint))
         if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
             text = f"its calls must be forwarded to its job, which takes /dev/fuse on {self._context.info.name}"
             checks.append(Check(False, True, "fuse_missing", text, NO_FUSE))
@@ -126,7 +131,7 @@ class PartRunner:
 
     async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
         pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
-        stood = await self.look(question.job, pid, question.workers)
+        stood = await self.look(question.job, pid, question.workers, live=question.live_tmp)
         seen = stood.seen
         assert seen is not None
         load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
@@ -138,8 +143,9 @@ class PartRunner:
 
     async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
-        stood = await self.look(order.job, pid, order.workers)
+        stood = await self.look(order.job, pid, order.workers, live=order.live_tmp)
         standing, question = stood.standing, await self._question(order.job, pid, order.workers)
+        question = replace(question, live_tmp="any" if standing.for_files else "")  # children come and go
         if (check := first_obstacle(stood.checks, order.allow_unknown)) is not None:
             raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
         about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))

@@ -23,7 +23,7 @@ def make(cores: float) -> bool:
     """Make the group; False where that is not possible."""
     with contextlib.suppress(OSError, LookupError):
         around, version = group_of("cpu")
-        # At the top the jobs would yield to the whole machine.  Root freezes them in groups that exclude a threaded one.
+        # At the top, jobs would yield to the whole machine.  Root freezes them in groups that exclude a threaded one.
         if around.is_mount() or (version == 2 and os.geteuid() == 0):
             return False
         (place := around / CROWD_GROUP).mkdir(exist_ok=True)

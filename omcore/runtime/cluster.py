@@ -77,6 +77,7 @@ def checked(info: NodeInfo) -> NodeInfo:
         ports=info.ports if PORTS.fullmatch(info.ports) else "",  # both become part of a command
         firewall=info.firewall if info.firewall in FIREWALLS else "",
         knows=info.knows,
+        live_tmp=info.live_tmp,
         processor=str(kind_of(info.processor) or ""),
     )
 

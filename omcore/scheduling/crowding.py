@@ -47,7 +47,7 @@ class Crowding:
             await asyncio.to_thread(crowd_group.sort, *self._sorted())
 
     def _sorted(self) -> tuple[set[int], set[int]]:
-        """The processes of jobs, and those for which others wait: deputies, and parts in which CRIU is about to work."""
+        """The processes of jobs, and those for which others wait: deputies, and parts that are leaving."""
         every, urgent = set[int](), set[int]()
         for held in self._jobs.held.values():
             pids = self._jobs.host.trees.processes(held.root_pid())

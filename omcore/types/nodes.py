@@ -206,6 +206,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     firewall: str = ""  # which one it has, of `omcore.linux.firewall`
     knows: int = 0  # which later questions it answers, see `KNOWS_NEWS`; others would count them as nonsense
     processor: str = ""  # see `omcore.processor.kind`; "": no x86-64, or an older omview
+    live_tmp: bool = False  # a part can see its job's /tmp live here
 
 
 class NodeView(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ class ExaminePart(msgspec.Struct, frozen=True):
     job: JobId
     pid: int
     workers: bool = False  # the home knows them
+    live_tmp: bool = False  # it could see its job's /tmp live on every node
 
 
 class PartExamined(msgspec.Struct, frozen=True):
@@ -38,6 +39,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     token: bytes
     allow_unknown: bool = False  # it may hold what preflight does not know
     workers: bool = False  # the home knows them
+    live_tmp: bool = False  # it could see its job's /tmp live on every node
 
 
 class PartBegun(msgspec.Struct, frozen=True):
