@@ -65,7 +65,7 @@ class Shared:
             return self._numbers[file]
 
         far = {str(pid): rows for pid in pids if (rows := self._semaphores(pid))}
-        directories = images.redirect(directory, pids, of_descriptor, self._of_mapping)
+        directories = images.redirect(directory, pids, of_descriptor, self._of_mapping, carried)
         for inode, place in sockets.find(pids, relayed).items():
             self._keep(("socket", inode), processes.borrow(*place))
         ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]

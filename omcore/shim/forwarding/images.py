@@ -11,7 +11,7 @@ from omcore.shim.scratch.files import SEMAPHORES, SERVED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container
     from typing import Any
 
     Entry = dict[int, int | bytes]
@@ -32,11 +32,13 @@ def redirect(
     pids: list[int],
     of_descriptor: Callable[[int, int, str, int], int | None],
     of_mapping: Callable[[int, procfs.Mapping], int],
+    carried: Container[int | str] = (),
 ) -> list[str]:
     """Correct the images of a stopped tree, and return its working directories among the server's files.
 
     The two functions give the deputy's descriptor: for a PID, descriptor, link and CRIU's number of that open file, or
-    None if it is not forwarded; and for a PID and mapping.  Raises OSError, ValueError or KeyError.
+    None if it is not forwarded; and for a PID and mapping.  `carried`: see `Shared.save`.  Raises OSError, ValueError
+    or KeyError.
     """
     files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, "files.img"))}
     directories = []
@@ -47,7 +49,7 @@ def redirect(
             number = dict(podimages.messages(images, f"fs-{pid}.img")[0])[1]
             files[number] = _regular(number, cwd, os.O_RDONLY, 0)
             directories.append(cwd)
-    _keep_deleted_files_local(images, files)
+    _keep_deleted_files_local(images, files, carried)
     podimages.write_entries(images, "files.img", [podimages.message(entry.items()) for entry in files.values()])
     return directories
 
@@ -103,13 +105,16 @@ def _mappings(
         podimages.rewrite(images, f"mm-{pid}.img", changed)
 
 
-def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry]) -> None:
-    """CRIU makes a deleted file again where it was.  That place is the job's now, and the file is the worker's own."""
+def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
+    """CRIU makes a deleted file again where it was.  That place is the job's now, and the file is the worker's own.
+
+    An output that the deputy writes keeps its name, by which the restore puts a pipe in its place.
+    """
     if "remap-fpath.img" not in os.listdir(images):
         return
     for remap in map(dict, podimages.messages(images, "remap-fpath.img")):
         entry = files[remap[1]]
         about = dict(podimages.fields(entry[_AS_REGULAR]))
-        if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))):
+        if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))) and path[1:] not in carried:
             about[_NAME] = os.fsencode(f"/run/{os.path.basename(path)}")
             entry[_AS_REGULAR] = podimages.message(about.items())
