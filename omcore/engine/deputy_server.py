@@ -118,8 +118,7 @@ class Deputies:
         with _serving(writer):
             line = _PartLine(reader, writer)
             job, offsets = await line.greeting()
-            home = self._jobs.homes.get(job)
-            if home is not None and home.meta.part_of == whole:
+            if home := self._jobs.part_known_as(whole, job):
                 line.part = home
                 await self._stand(home, line, offsets)
             elif self._jobs.is_stored(job):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -19,7 +19,7 @@ from omcore.linux import procfs
 from omcore.linux.proc import tree, visible_pids
 from omcore.shim.caches import image as network_paths
 from omcore.shim.scratch import places as scratch
-from omcore.shim.scratch.files import PLACES, Wanted, closed_to_us, place_of, survey, tmpdirs_of, used_by
+from omcore.shim.scratch.files import PLACES, Entry, Wanted, closed_to_us, place_of, survey, tmpdirs_of, used_by
 from omcore.shim.scratch.image import FILE, read
 from omcore.types import replace
 from omcore.users import cgroups
@@ -36,6 +36,7 @@ class Question(msgspec.Struct, frozen=True):
     pid: int
     apart: tuple[str, ...]
     since: int
+    parts: tuple[int, ...] = ()  # the roots of its parts here, which are no programs beside it
 
 
 class Measured(msgspec.Struct, frozen=True):
@@ -86,15 +87,21 @@ def elsewhere(needs: Needs, places: tuple[str, ...]) -> Needs:
 
 def measure(question: Question) -> Measured:
     """Look before the job is stopped; blocking."""
+    others, entries = files_of(question)
+    sizes = [entry.takes for entry in entries]
+    return Measured(sum(sizes), others, len(sizes))
+
+
+def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[Entry]]:
+    """Return what programs beside the job use, and what would go along; blocking."""
     pids = tree(question.pid)
-    beside = set(visible_pids()) - set(pids)
+    beside = set(visible_pids()).difference(pids, *map(tree, question.parts))
     root = f"/proc/{question.pid}/root"
     closed = [path for place in PLACES if place not in question.apart for path in closed_to_us(root, place)]
     others = (*sorted(used_by(beside) | tmpdirs_of(beside)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
     wanted = Wanted(PLACES, question.since, others)
     wanted.look(pids, root)
-    sizes = [entry.takes for entry in survey(question.apart, wanted, root)]
-    return Measured(sum(sizes), others, len(sizes))
+    return others, survey(question.apart, wanted, root)
 
 
 def settle(directory: str) -> tuple[str, ...]:

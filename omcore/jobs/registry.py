@@ -73,6 +73,12 @@ class Jobs(JobContext):
         """Return the parts whose deputies stand in this job."""
         return [home for home in self.homes.values() if home.meta.part_of == job and home.terminal.awaited]
 
+    def part_known_as(self, job: JobId, name: JobId) -> HomeJob | None:
+        """Return the part that a deputy in this job means."""
+        if resumed := next((one for one in self.parts_of(job) if one.meta.known_as == name), None):
+            return resumed
+        return part if (part := self.homes.get(name)) and part.meta.part_of == job else None
+
     def family(self, job: JobId) -> list[HomeJob]:
         """Return the job, its running parts, and theirs."""
         found = [self.home_of(job)]

@@ -76,6 +76,7 @@ class Meta(msgspec.Struct, frozen=True):
     checkpoints: CheckpointPolicy | None = None
     batch: bool = False  # a line of `omview run --each`
     lasting: bool = False  # it was suspended, so it must outlive a power failure
+    known_as: JobId = JobId("")  # of a part that was saved and resumed: the id that its deputy has for it
 
 
 class PodFiles(msgspec.Struct, frozen=True):

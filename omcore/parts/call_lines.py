@@ -131,12 +131,14 @@ class CallLines:
             raise Refused("That is no key for a worker's calls.")
         if question.caller is not None:
             return await self._admit(sender, question.caller, question)
-        whole, part = self._jobs.home_of(question.job), self._jobs.home_of(question.part)
-        if whole.owner != sender or part.meta.part_of != whole.id:
+        whole, part = self._jobs.home_of(question.job), self._jobs.part_known_as(question.job, question.part)
+        if whole.owner != sender or part is None:
             raise Refused("That job does not run there.")
         if part.given_up or self._context.is_lost(part.owner):
             raise Refused("That worker cannot be reached.")
-        return await self._context.ask(part.owner, replace(question, caller=sender), CallsJoined, 2 * ASK_S)
+        return await self._context.ask(
+            part.owner, replace(question, part=part.id, caller=sender), CallsJoined, 2 * ASK_S
+        )
 
     # -- the worker's runner
 

@@ -67,7 +67,7 @@ class DeputyWatch:
     async def ask(self, job: JobId) -> None:
         """Find out how the deputies in this job are, and have their parts follow."""
         whole = self._jobs.homes.get(job)
-        parts = [part for part in self._jobs.parts_of(job) if part.id not in self.leaving]
+        parts = [part for part in self._jobs.parts_of(job) if part.id not in self.leaving and not part.launching]
         states = ""
         if not self._jobs.is_stored(job) or (whole is not None and whole.given_up):
             states = "X" * len(parts)

@@ -65,7 +65,7 @@ class Doors:
             # Before its dump, `PartRunner.clear` still needs their calls, and then shuts the door itself.
             if job not in self._doors or not self.borrowers(job):
                 self.shut(job)
-        elif pod.has_deputies:
+        elif pod.has_deputies and not self._jobs.held[job].is_being_saved:
             try:
                 self.open(job, pod)
             except OSError as error:  # it has just ended; else the next tick tries again

@@ -90,7 +90,7 @@ class Parts:
         return None
 
     def _live_everywhere(self, job: HomeJob) -> bool:
-        """A part keeps its view of /tmp for good, so it gets a live one by default only if that closes no node to it."""
+        """A part keeps its view of /tmp for good, so a live one is the default only if it closes no node."""
         able = all(info.live_tmp for info in self._context.cluster.infos.values()) and len(kinds(self._context)) < 2
         return able and job.meta.files != "home"
 

@@ -52,7 +52,7 @@ def first_written(saved: SavedFiles, images: Path, at_ns: int) -> tuple[Saved, .
 
     Nothing tells whether those were appended, so only a file counts whose whole name the job knew.
     """
-    sources = [*sorted(images.glob("pages-*.img")), *map(Path, saved.programs)]
+    sources = [*sorted(images.rglob("pages-*.img")), *map(Path, saved.programs)]
     return named_in(sources, list(_with_new_lines(saved, at_ns - _SLACK_NS)), saved.searched, None)
 
 

@@ -136,7 +136,7 @@ def of_the_job(
     candidates: Sequence[Saved], pid: int, images: Path, programs: Iterable[str], searched: Collection[str]
 ) -> tuple[Saved, ...]:
     """Return those whose names are in the job's memory or programs; the others are logs of its neighbours."""
-    sources = [*sorted(images.glob("pages-*.img")), *(Path(f"/proc/{pid}/root{path}") for path in programs)]
+    sources = [*sorted(images.rglob("pages-*.img")), *(Path(f"/proc/{pid}/root{path}") for path in programs)]
     return named_in(sources, candidates, searched, _given(pid))
 
 

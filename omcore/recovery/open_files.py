@@ -48,6 +48,7 @@ class Saving(msgspec.Struct, frozen=True):
     own_root: bool  # it sees the files of this node, not those of its home
     since_ns: int = 1 << 62  # when it began, by this node's clock
     unlimited: bool = False  # `most_bytes` bounds only the spare copies
+    parts: dict[int, tuple[str, ...]] = {}  # the roots of its parts, each with the places that it does not share
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -104,7 +105,7 @@ def finish(found: Found, images: int) -> bytes:
     """
     job, directories = found.job, (*found.volumes, *found.working)
     appended = (one for one in found.saved if one.use == "appends")
-    common = writers((one.path for one in (*appended, *found.logs)), beside=job.pid)
+    common = writers((one.path for one in (*appended, *found.logs)), beside=(job.pid, *job.parts))
     files = [replace(one, common=one.path in common) for one in found.saved]
     spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
     inputs, written, closed = (
@@ -154,10 +155,15 @@ class OpenFiles:
         self._saved = self.found.saved
 
     def save(self) -> None:
-        pids = proc.tree(self._pid)
+        own = {pid: places for root, places in self.found.job.parts.items() for pid in proc.tree(root)}
+        pids = [*proc.tree(self._pid), *own]
+
+        def shared(pid: int, path: str) -> bool:
+            return pid not in own or place_of(path) not in own[pid]
+
         self._leased = leased_by(pids)
         uses: dict[str, Use] = {}
-        for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid))}:
+        for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid)) if shared(pid, one[0])}:
             if self._counts(path):
                 # CRIU insists on the size of a log that is also open for reading; cutting it back sees to that.
                 uses[path] = max(use, uses.get(path, use), key=("reads", "appends", "writes").index)
@@ -166,10 +172,11 @@ class OpenFiles:
                 uses[other] = "writes" if os.path.isfile(self._root + other) else "absent"
         for path, use in sorted(uses.items(), key=lambda item: item[1] != "writes"):
             self._save(path, use)
-        held = {path for _, _, path in procfs.descriptors(pids) if path.startswith("/") and path not in uses}
+        held = {path for pid, _, path in procfs.descriptors(pids) if path.startswith("/") and shared(pid, path)}
+        held -= uses.keys()
         for pid in pids:
             with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
-                if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image:
+                if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image and shared(pid, path):
                     held.add(path)
                     self._note_directory(self.found.working, path)
                     if place_of(path):
@@ -254,17 +261,28 @@ class OpenFiles:
             known[path] = identity(self._root + path)
 
 
+def written_bytes(roots: Iterable[int]) -> int:
+    """Return about how much `save` would copy of these running trees."""
+    sizes = {}
+    for pid in (pid for root in roots for pid in proc.tree(root)):
+        with contextlib.suppress(OSError):  # it has ended, or has closed a file
+            for path, use in (*_descriptors(pid), *_maps(pid)):
+                if use == "writes" and os.path.isfile(seen := f"/proc/{pid}/root{path}"):
+                    sizes[path] = os.path.getsize(seen)
+    return sum(sizes.values())
+
+
 def _mount_of(path: str) -> str:
     return next(str(one) for one in (Path(path), *Path(path).parents) if os.path.ismount(one))
 
 
-def writers(paths: Iterable[str], beside: int = 0) -> dict[str, int]:
-    """Return those of the files that a process of this node has open for writing, outside the pod of `beside`."""
+def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
+    """Return those of the files that a process of this node has open for writing, outside the pods of `beside`."""
     wanted, found = set(paths), {}
-    pod = os.readlink(f"/proc/{beside}/ns/pid") if beside and wanted else ""
+    pods = {os.readlink(f"/proc/{pid}/ns/pid") for pid in beside if wanted}
     for pid in proc.visible_pids() if wanted else ():
         with contextlib.suppress(OSError):  # it has ended, or is another user's
-            if os.readlink(f"/proc/{pid}/ns/pid") != pod:
+            if os.readlink(f"/proc/{pid}/ns/pid") not in pods:
                 found.update({path: pid for path, use in _descriptors(pid, wanted) if use != "reads"})
     return found
 

@@ -29,7 +29,8 @@ from omcore.trust import vault
 from omcore.trust.private_files import sync_path
 from omcore.types import JobId, SavedView, replace
 
-VERSION = 1
+VERSION = 2
+"""Of a job with parts.  Any other is written as version 1."""
 MAGIC = b"OMVSAVED"
 _END = struct.Struct(">I32sI8s")
 _MOST_LABEL_BYTES = 16 << 20
@@ -47,6 +48,21 @@ class Member(msgspec.Struct, frozen=True):
     size: _Count
     checksum: bytes
     mode: int = 0
+    part: _Count = 0  # whose image it is, counted as in `SavedPart.of`
+
+
+class SavedPart(msgspec.Struct, frozen=True):
+    """A process that had left the job; see `parts.py`."""
+
+    known_as: JobId
+    of: _Count  # what it has left: 0 is the job, 1 the first part
+    deputy: _Count
+    about: bytes
+    needs: bytes
+    apart: tuple[str, ...]
+    output_starts: tuple[_Count, _Count, _Count]
+    signals: tuple[Annotated[int, msgspec.Meta(ge=1, le=255)], ...]  # that it must still get
+    deputy_signals: _Count
 
 
 class Label(msgspec.Struct, frozen=True):
@@ -69,6 +85,12 @@ class Label(msgspec.Struct, frozen=True):
     output_bytes: tuple[_Count, _Count, _Count]
     images: tuple[Member, ...] = ()
     libraries: tuple[Member, ...] = ()
+    parts: tuple[SavedPart, ...] = ()
+
+
+def images_of(images: Path, part: int) -> Path:
+    """Return the directory for the images of a part, inside that of its job."""
+    return images / f"part-{part}" if part else images
 
 
 def checksum(key: bytes, fd: int, start: int, size: int) -> bytes:
@@ -93,14 +115,17 @@ def write(label: Label, images: Path, libraries: Mapping[str, int]) -> tuple[Lab
 
         os.fchmod(fd, 0o600)
         members = [Member(first, 0, first_size, checksum(label.key, fd, 0, first_size))]
-        for name, _ in others:
-            with open(images / name, "rb") as image:
-                members.append(append(name, image.fileno()))
-            (images / name).unlink()
+        for part in range(len(label.parts) + 1):
+            for name, _ in vault.sizes_of(images_of(images, part)) if part else others:
+                with open(path := images_of(images, part) / name, "rb") as image:
+                    members.append(replace(append(name, image.fileno()), part=part))
+                path.unlink()
         label = replace(label, images=tuple(members), libraries=tuple(append(*one) for one in libraries.items()))
     packed = pack(label)
     with open(images / first, "ab") as end:
-        end.write(packed + _END.pack(len(packed), hashlib.sha256(packed).digest(), VERSION, MAGIC))
+        end.write(
+            packed + _END.pack(len(packed), hashlib.sha256(packed).digest(), VERSION if label.parts else 1, MAGIC)
+        )
     sync_path(images / first)
     return label, images / first
 
@@ -154,7 +179,8 @@ class SavedFile:
         if hashlib.sha256(packed).digest() == digest:
             with contextlib.suppress(RemoteProtocolError):
                 label = unpack(packed, Label)
-                if label.images and sum(one.size for one in (*label.images, *label.libraries)) == end - length:
+                whole = sum(one.size for one in (*label.images, *label.libraries)) == end - length
+                if label.images and whole and all(part.of <= before for before, part in enumerate(label.parts)):
                     return label
         raise ImageRefused(f"{self._name} is damaged.", _OLDER_COPY)
 
@@ -166,8 +192,10 @@ class SavedFile:
 
     def lay_out(self, images: Path) -> None:
         """Put the images into an empty directory."""
+        for part in range(len(self.label.parts)):
+            images_of(images, part + 1).mkdir(0o700)
         for member in self.label.images:
-            with vault.new_image(images, member.name) as image:  # which checks the name
+            with vault.new_image(images_of(images, member.part), member.name) as image:  # which checks the name
                 if member is not self.label.images[0] or not self._link(member, images):
                     copy(self.fd, image.fileno(), member.start, member.start + member.size)
 

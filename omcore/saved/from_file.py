@@ -20,7 +20,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.network_options import Ties, checked
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import new_job_id
+from omcore.jobs.store import Meta, new_job_id
 from omcore.migration.takeover import meta_of
 from omcore.protocol.codec import unpack
 from omcore.protocol.requests import InspectSaved, ResumeFile, Save
@@ -28,8 +28,9 @@ from omcore.recovery.calls import Once
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.saved import marks
 from omcore.saved.file_format import SavedFile, view_of
-from omcore.saved.restoring import Choices, FileRestorer, Unpacked
-from omcore.saved.saving import FileSaver, Order, check_own_engine
+from omcore.saved.order import Order
+from omcore.saved.restoring import Choices, FileRestorer, Unpacked, forget
+from omcore.saved.saving import FileSaver, check_own_engine
 from omcore.saved.workspace import failing_as
 from omcore.types import JobId, SavedView, replace
 
@@ -87,11 +88,13 @@ class SavedJobs:
                 if await asyncio.to_thread(marks.claim, saved, self._context.info.name, wish.again):
                     undo.push_async_callback(asyncio.to_thread, marks.mark_of(saved.path).unlink, True)
                 job, token = new_job_id(), secrets.token_bytes(16)
-                undo.callback(self._forget, job)
+                undo.callback(forget, self._jobs, job)
+                meta = self._meta(job, unpacked)
                 note = await self._restorer.restore(
                     unpacked,
+                    meta,
                     first_record(job, self._context.me, token),
-                    lambda: self._write_down(job, token, unpacked, wish.detach),
+                    lambda: self._write_down(meta, token, unpacked, wish.detach),
                     saved.path.with_name(f"{saved.path.name}.set-aside"),
                 )
                 undo.pop_all()
@@ -103,23 +106,22 @@ class SavedJobs:
         self._context.changed()
         return replace(view, job=job, name=home.meta.name, note=note)
 
-    async def _write_down(self, job: JobId, token: bytes, unpacked: Unpacked, detach: bool) -> None:
+    def _meta(self, job: JobId, unpacked: Unpacked) -> Meta:
         jobs, label = self._jobs, unpacked.saved.label
         about = replace(checked_about(unpack(label.about, About)), noted=label.saved_at)
         meta = meta_of(job, about, checked(unpack(label.ties, Ties)), self._settings)
         files = "ship" if unpacked.libraries else meta.files
-        meta = replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes, files=files)
+        return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes, files=files)
+
+    async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, detach: bool) -> None:
+        jobs, job, label = self._jobs, meta.id, unpacked.saved.label
+        meta = replace(meta, name=jobs.free_name(meta.name))  # another job may have taken it meanwhile
         jobs.homes_store.save(meta)
         home = jobs.homes[job] = HomeJob(jobs, meta, first_journal(job, self._context.me, token), new=True)
         home.terminal.typed = home.terminal.taken = label.input_bytes
         if label.input_ended or (detach and not meta.tty):
             home.terminal.eof_at = label.input_bytes
         home.terminal.awaited = not detach  # or a fast writer would outrun the kept output before anybody reads it
-
-    def _forget(self, job: JobId) -> None:
-        if job in self._jobs.homes:
-            self._jobs.forget_home(self._jobs.homes[job])
-        self._jobs.homes_store.forget(job)
 
     async def _await_reader(self, home: HomeJob) -> None:
         await until(self._context, lambda: home.terminal.attached or not home.terminal.awaited, READER_S)

@@ -53,7 +53,8 @@ class MemoryGuard:
         here = [one for one in homes if self._jobs.running_pod(one.id) and size(one.id) >= least]
         for home in sorted(here, key=lambda one: (one.meta.wishes.priority, -size(one.id))):
             try:
-                if not home.meta.locked:
+                away = any(one.owner != self._context.me for one in self._jobs.family(home.id))  # they would come here
+                if not (home.meta.locked or home.meta.part_of or away):
                     await self._suspensions.suspend(Suspend(home.id, reason=REASON))
                     return
             except OmError as error:

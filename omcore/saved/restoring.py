@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -14,11 +15,11 @@ from omcore.checkpoint.needs import Needs
 from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
 from omcore.files.placement import place
 from omcore.files.store import FileStore
-from omcore.handoff.records import Record
+from omcore.handoff.records import Record, first_record
 from omcore.jobs.network_options import Ties, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.store import PodFiles
+from omcore.jobs.store import Meta, PodFiles, new_job_id
 from omcore.migration.preflight import Preflight
 from omcore.paths import ASIDE, host_tag
 from omcore.protocol.codec import pack, unpack
@@ -29,11 +30,11 @@ from omcore.recovery.owners import IN_MEMORY
 from omcore.recovery.restoring import MARK, report, some
 from omcore.recovery.saved_files import LIST, SavedFiles, above
 from omcore.recovery.saving import disk_s
-from omcore.saved import libraries, marks, tmp_files, workspace
-from omcore.saved.file_format import Member, SavedFile, view_of
+from omcore.saved import libraries, marks, parts, tmp_files, workspace
+from omcore.saved.file_format import Member, SavedFile, images_of, view_of
 from omcore.shim.scratch.files import PLACES
 from omcore.text import clean, mib
-from omcore.types import ShippedFile, replace
+from omcore.types import JobId, ShippedFile, replace
 
 
 class Choices(NamedTuple):
@@ -64,18 +65,19 @@ class FileRestorer:
     async def unpacked(self, saved: SavedFile, choices: Choices) -> AsyncIterator[Unpacked]:
         """Lay the images out and make all checks; this touches nothing of the job's."""
         label, state, hidden = saved.label, self._context.paths.state, self._jobs.masks()
-        needs = unpack(label.needs, Needs)
+        every = [unpack(packed, Needs) for packed in (label.needs, *(part.needs for part in label.parts))]
         await asyncio.to_thread(saved.verify)
-        changed = await asyncio.to_thread(libraries.changed, saved, needs.directories, hidden)
+        changed = await asyncio.to_thread(libraries.changed, saved, every[0].directories, hidden)
         beside = await asyncio.to_thread(os.access, saved.path.parent, os.W_OK)
         async with workspace.images_in(saved.path.parent if beside else state, state) as images:
             mounted = {file.path for file in changed}
             listed = await asyncio.to_thread(_lay_out, saved, images, mounted, beside)
             hidden += await asyncio.to_thread(_ours_and_slurms, saved, listed)
             planned = mounted | {file.path for file in listed.inputs or ()} | listed.nodes.keys()
-            left = tuple(file for file in needs.files if file.path not in planned)
-            needs = replace(needs, files=left, directories=tuple(set(needs.directories) - planned))
-            await self._check_node(saved, needs, choices)
+            for needs in every:
+                left = tuple(file for file in needs.files if file.path not in planned)
+                directories = tuple(set(needs.directories) - planned)
+                await self._check_node(saved, replace(needs, files=left, directories=directories), choices)
             files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
             files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9))
             if not (files.same_node or choices.as_is):
@@ -99,7 +101,12 @@ class FileRestorer:
             raise Refused(text, f"End something there, then: {choices.command}")
 
     async def restore(
-        self, job: Unpacked, record: Record, commit: Callable[[], Awaitable[None]], aside: Path | None = None
+        self,
+        job: Unpacked,
+        meta: Meta,
+        record: Record,
+        commit: Callable[[], Awaitable[None]],
+        aside: Path | None = None,
     ) -> str:
         """Run the job under this record, and return what the user should hear.
 
@@ -107,29 +114,49 @@ class FileRestorer:
         """
         jobs, state = self._jobs, self._context.paths.state
         aside = (aside or state / ASIDE) / f"{record.job[:8]}-{time.strftime('%Y%m%d-%H%M%S')}"
-        held = jobs.held[record.job] = LocalCopy(jobs, record.job)
-        held.beginning, held.starter = True, self._context.me
+        label, images = job.saved.label, Path(job.files.images)
+        records = [
+            record,
+            *(first_record(new_job_id(), self._context.me, secrets.token_bytes(16)) for _ in label.parts),
+        ]
+        metas, told = [meta], list[str]()
         done: rollback.Done = []
         async with contextlib.AsyncExitStack() as undo:
-            undo.callback(jobs.events.dropped, record.job)
             undo.push_async_callback(asyncio.to_thread, rollback.take_back, done)
-            undo.push_async_callback(held.give_up, record)
-            await self._make_pod(job, held, record)
+            places = (label.apart, *(part.apart for part in label.parts))
+            copies = [await self._make_pod(job, *one, undo) for one in zip(records, places, strict=True)]
             outcome = await asyncio.to_thread(rollback.carry_out, replace(job.files, aside=str(aside)))
             done += outcome.done
-            told = await self._restore(job, held, record)
+            for number, held in enumerate(copies):
+                told += await self._restore(job, held, records[number], images_of(images, number))
+            for number, part in enumerate(label.parts, 1):
+                undo.callback(forget, jobs, records[number].job)
+                metas.append(
+                    parts.write_down(jobs, part, records[number], metas[part.of], images_of(images, number)).meta
+                )
             await commit()
-            held.take_restored(record)
+            # The job comes last: an engine that ends here must not leave it running without a part.
+            for held, own in reversed(list(zip(copies, records, strict=True))):
+                held.take_restored(own)
             undo.pop_all()
-        await held.run_restored(record)
+        for held, own in zip(copies, records, strict=True):
+            await held.run_restored(own)
+        for own in records[1:]:
+            jobs.homes[own.job].launching = False
         names = some([file.path for file in job.libraries])
         old = f"It uses the saved copies of files that have changed since: {names}." if names else ""
         notes = (f"Note: {clean(one, 300)}." for one in told[-3:])
         return " ".join(filter(None, (old, report(outcome, f"in {clean(str(aside), 300)}"), *notes)))
 
-    async def _make_pod(self, job: Unpacked, held: LocalCopy, record: Record) -> None:
+    async def _make_pod(
+        self, job: Unpacked, record: Record, apart: tuple[str, ...], undo: contextlib.AsyncExitStack
+    ) -> LocalCopy:
         jobs, label = self._jobs, job.saved.label
-        files = PodFiles(apart=tuple(one for one in PLACES if one in label.apart))
+        held = jobs.held[record.job] = LocalCopy(jobs, record.job)
+        held.beginning, held.starter = True, self._context.me
+        undo.callback(jobs.events.dropped, record.job)
+        undo.push_async_callback(held.give_up, record)
+        files = PodFiles(apart=tuple(one for one in PLACES if one in apart))
         if job.libraries:
             store = FileStore(jobs.store_of(None), self._context.config.keep_files_bytes)
             in_use = [name for other in jobs.held for name in jobs.records.files(other).names]
@@ -139,11 +166,12 @@ class FileRestorer:
         jobs.records.write_files(record.job, files)
         (jobs.records.directory(record.job, record.pod).parent / MARK).touch()
         await held.prepare(record, None, checked(unpack(label.ties, Ties)))
+        return held
 
-    async def _restore(self, job: Unpacked, held: LocalCopy, record: Record) -> tuple[str, ...]:
+    async def _restore(self, job: Unpacked, held: LocalCopy, record: Record, images: Path) -> tuple[str, ...]:
         pod, files = held.pods[record.pod], job.files
         try:
-            await pod.restore(Path(files.images), disk_s(self._context, job.saved.size), last_copy=files.as_is)
+            await pod.restore(images, disk_s(self._context, job.saved.size), last_copy=files.as_is)
         except WrongProcessor as error:  # these hints are for a move
             raise WrongProcessor(error.text, "Resume it on a machine with the processor that it had.") from error
         except CopyDiffers as error:
@@ -153,6 +181,13 @@ class FileRestorer:
             self._jobs.criu_logs.note(record.job, self._context.me, error)
             raise
         return pod.told
+
+
+def forget(jobs: Jobs, job: JobId) -> None:
+    """Remove the home of a job that has not resumed after all."""
+    if job in jobs.homes:
+        jobs.forget_home(jobs.homes[job])
+    jobs.homes_store.forget(job)
 
 
 def _lay_out(saved: SavedFile, images: Path, mounted: set[str], markable: bool) -> SavedFiles:

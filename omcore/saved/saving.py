@@ -15,7 +15,7 @@ from omcore.checkpoint.findings import read_sockets
 from omcore.checkpoint.needs import Needs, copied_databases
 from omcore.checkpoint.obstacles import first_obstacle
 from omcore.checkpoint.preflight import fate_of_connections
-from omcore.errors import CheckpointFailed, MigrationError, NotMovable, Refused
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, Refused
 from omcore.files import scratch
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch, How
@@ -32,44 +32,37 @@ from omcore.pod.pod import Pod, Scratch
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import Examine, Examined
-from omcore.protocol.requests import Save
 from omcore.recovery import open_files
 from omcore.recovery.owners import IN_MEMORY
 from omcore.recovery.protected import Protected
 from omcore.recovery.saving import disk_s, lasting_needs
-from omcore.saved import file_format, libraries, tmp_files, workspace
-from omcore.saved.file_format import Label
+from omcore.saved import file_format, libraries, parts, tmp_files, workspace
+from omcore.saved.file_format import Label, SavedPart, images_of
+from omcore.saved.gathering import SETTLE_S, Gathering
 from omcore.saved.marks import mark_of
+from omcore.saved.order import Order
 from omcore.shim.caches import image as network_paths
 from omcore.shim.images import read_relay
 from omcore.shim.scratch.files import PLACES, RUN
 from omcore.text import clean, mib
+from omcore.trust import vault
 from omcore.trust.private_files import sync_path
 from omcore.types import PACE, SAVED_STATUS, SavedView, replace
 
-SETTLE_S = 10.0
 
-
-class Order(NamedTuple):
-    """One save."""
+class Piece(NamedTuple):
+    """The job, or one of its parts, as it runs here."""
 
     home: HomeJob
-    wish: Save
-    suspension: str = ""  # the text of the job's end, if it is to be suspended
-    unasked: bool = False
+    held: LocalCopy
+    pod: Pod
+    examined: Examined
+    apart: tuple[str, ...]
 
     @property
-    def path(self) -> Path:
-        return Path(self.wish.path)
-
-    @property
-    def tcp(self) -> str:
-        """A job that keeps running keeps its connections; only a resumed copy finds them closed."""
-        return "close" if self.wish.keep_running else self.wish.tcp or self.home.meta.ties.tcp
-
-    @property
-    def failure(self) -> str:
-        return f"{self.home.meta.name} was not {'suspended' if self.suspension else 'saved'}"
+    def private(self) -> tuple[str, ...]:
+        """The places for scratch files that it does not see on this node itself."""
+        return PLACES if self.pod.is_worker else self.apart
 
 
 class FileSaver:
@@ -86,121 +79,130 @@ class FileSaver:
         home = order.home
         with workspace.failing_as(order.failure, order.path):
             await asyncio.to_thread(_check_target, order.path)
-            await self._bring_home(order)
-            home.saving = True
             try:
-                if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
-                    await asyncio.wait({home.checkpoints.taking})
-                label, size = await with_retries(lambda _: self._attempt(order), "check", PACE)
+                async with (gathering := Gathering(self._jobs, self._moving, order)).at_home():
+                    if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
+                        await asyncio.wait({home.checkpoints.taking})
+                    label, size = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
             except CheckpointFailed as error:
                 self._jobs.criu_logs.note(home.id, self._context.me, error)
                 raise CheckpointFailed(f"{order.failure}: {error.text.rstrip('.')}.", error.hint) from error
-            finally:
-                home.saving = False
         self._context.audit.note("saved", job=home.id, bytes=size)
         return file_format.view_of(label, size)
 
-    def _check(self, order: Order) -> None:
-        home, name = order.home, order.home.meta.name
-        if home.suspended:
-            raise Refused(f"{name} is suspended.", f"omview resume {name}")
-        if home.end is not None:
-            raise NotMovable(f"{name} has ended.", "See: omview jobs --all")
-        if home.meta.part_of:
-            raise Refused(f"{order.failure}: it is only a part of a job.", "Name the whole job.")
-        if self._jobs.parts_of(home.id):
-            text = f"{order.failure}: some of its processes have left it, and a file holds only a whole job."
-            raise Refused(text, f"Try again when those have ended. To keep the rest: omview job {name} together on")
-        if home.meta.ties.net not in ("host", "none"):
-            text = f"{order.failure}: its network (--net {home.meta.ties.net}) cannot be stored."
-            raise Refused(text, "Start it with --net host or --net none.")
-        if home.moving or home.launching:
-            raise Refused(f"{order.failure}: it is moving, or being saved.", "Try again when that has ended.")
-
-    async def _bring_home(self, order: Order) -> None:
-        home = order.home
-        await until(self._context, lambda: not (home.moving or home.launching), SETTLE_S)
-        self._check(order)
-        if home.owner != self._context.me:
-            try:
-                await self._moving.migrate(home.id, "home", tcp="" if order.wish.keep_running else order.wish.tcp)
-            except MigrationError as error:
-                raise Refused(f"{order.failure}, because it must come home first. {error.text}", error.hint) from error
-            await until(self._context, lambda: not home.moving, SETTLE_S)
-            self._check(order)
-
-    def _running(self, order: Order) -> tuple[LocalCopy, Pod]:
-        held, pod = self._jobs.held.get(order.home.id), self._jobs.running_pod(order.home.id)
-        if not (held and pod and held.record and held.record.resumed):
-            raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
-        return held, pod
-
-    async def _examine(self, order: Order) -> Examined:
-        question = Examine(order.home.id, order.tcp)
+    async def _examine(self, order: Order, home: HomeJob) -> Piece:
+        question = Examine(home.id, order.tcp)
         examined = await with_looks(lambda: self._examining.examine(question, self._context.me))
         checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES, False))
         if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
             hint = "To close its connections, add: --tcp close" if "--tcp close" in obstacle.hint else obstacle.hint
             raise NotMovable(f"{order.failure}: {obstacle.text}.", hint)
-        if examined.rss_bytes > (free := (await asyncio.to_thread(shutil.disk_usage, order.path.parent)).free):
-            text = f"it needs {mib(examined.rss_bytes)}, and {clean(str(order.path.parent), 300)} has {mib(free)} free"
-            raise Refused(f"{order.failure}: {text}.", "Free some space there, then try again.")
-        if 2 * examined.rss_bytes > self._jobs.room() and await asyncio.to_thread(is_tmpfs, order.path.parent):
-            text = (
-                f"{order.failure}: {clean(str(order.path.parent), 300)} is in memory, and too little of that is free."
-            )
+        held, pod = self._jobs.held.get(home.id), self._jobs.running_pod(home.id)
+        if not (held and pod and held.record and held.record.resumed):
+            raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
+        return Piece(home, held, pod, examined, self._jobs.records.files(home.id).apart)
+
+    async def _attempt(self, order: Order, gathering: Gathering) -> tuple[Label, int]:
+        pieces = [await self._examine(order, order.home)]  # first: its parts need not come if it cannot be saved
+        homes = await gathering.parts()
+        try:
+            if homes:
+                pieces = [await self._examine(order, one) for one in (order.home, *homes)]
+            scratch_files = await self._check_room(order, pieces)
+            # Not one of the engine's tasks: an engine that ends waits for it, or the job would stay frozen.
+            task = asyncio.create_task(self._write(order, pieces, scratch_files))
+            for piece in pieces:
+                piece.held.checkpoint = task
+            return await asyncio.shield(task)
+        except OmError as error:
+            if any(self._jobs.running_pod(one.id) is None for one in homes):
+                raise CheckpointFailed("one of its parts has just ended", IN_A_MOMENT) from error
+            raise
+        finally:
+            for piece in pieces:
+                if homes and self._jobs.running_pod(piece.home.id):
+                    self._jobs.events.runs(piece.home.id)  # its deputies may connect again
+
+    async def _check_room(self, order: Order, pieces: list[Piece]) -> Scratch:
+        """Return which of the files in /tmp go along."""
+        (root, *others), since = (one.pod.root_pid for one in pieces), int(order.home.meta.started * 1e9)
+        question = scratch.Question(root, pieces[0].apart, since, tuple(others))
+        left_out, size = await asyncio.to_thread(tmp_files.choose, question)
+        size += sum(one.examined.rss_bytes for one in pieces)
+        size += await asyncio.to_thread(open_files.written_bytes, (root, *others))
+        directory = clean(str(order.path.parent), 300)
+        if size > (free := (await asyncio.to_thread(shutil.disk_usage, order.path.parent)).free):
+            text = f"{order.failure}: it needs {mib(size)}, and {directory} has {mib(free)} free."
+            raise Refused(text, "Free some space there, then try again.")
+        if 2 * size > self._jobs.room() and await asyncio.to_thread(is_tmpfs, order.path.parent):
+            text = f"{order.failure}: {directory} is in memory, and too little of that is free."
             raise Refused(text, f"Name a file on a disk: omview save {order.home.meta.name} FILE")
-        return examined
+        return Scratch(PLACES, since, tuple(left_out))
 
-    async def _attempt(self, order: Order) -> tuple[Label, int]:
-        examined = await self._examine(order)
-        held, pod = self._running(order)
-        # Not one of the engine's tasks: an engine that ends waits for it, or the job would stay frozen.
-        task = asyncio.create_task(self._write(order, held, pod, examined))
-        held.checkpoint = task
-        return await asyncio.shield(task)
-
-    async def _write(self, order: Order, held: LocalCopy, pod: Pod, examined: Examined) -> tuple[Label, int]:
-        wish, epoch = order.wish, held.machine.held.pod
+    async def _write(self, order: Order, pieces: list[Piece], scratch_files: Scratch) -> tuple[Label, int]:
+        wish, job = order.wish, pieces[0]
         async with contextlib.AsyncExitStack() as always, contextlib.AsyncExitStack() as frozen:
             images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
             fd, stack = always.enter_context(workspace.opened(images)), always.enter_context(contextlib.ExitStack())
-            frozen.push_async_callback(held.let_go, epoch, "frozen")
-            files = await self._dump(order, held, pod, images, examined.rss_bytes)
-            label = await asyncio.to_thread(self._label, order, examined, files, fd)
+            ours = tuple(map(str, (images, order.path, mark_of(order.path))))
+            for number, piece in reversed(list(enumerate(pieces))):
+                frozen.push_async_callback(piece.held.let_go, piece.held.machine.held.pod, "frozen")
+                along = (
+                    Scratch(piece.apart) if number else replace(scratch_files, others=(*scratch_files.others, *ours))
+                )
+                await self._dump(order, piece, images_of(images, number), along)
+            files = await self._save_files(pieces, images, scratch_files.since, ours)
+            label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
+            label = replace(label, parts=_describe_parts(pieces, files, images))
             read = files.read if wish.libraries else ()
-            opened = await asyncio.to_thread(libraries.open_all, pod.root_pid, read, files.job.since_ns, stack)
-            _check_frozen(pod)
+            opened = await asyncio.to_thread(libraries.open_all, job.pod.root_pid, read, files.job.since_ns, stack)
+            _check_frozen(pieces)
             if wish.keep_running:
                 await frozen.aclose()
             elif wish.trial:
-                room = 2 * examined.rss_bytes  # the node's figure may be from before the job grew
-                await rehearse(held, self._jobs, Epoch(epoch.generation, 1 << 30), PLACES, images, room)
-            await asyncio.to_thread(_finish_images, files, fd)
+                await self._try(pieces, images)
+            await asyncio.to_thread(_finish_images, files, images, len(pieces))
             label, whole = await asyncio.to_thread(file_format.write, label, images, opened)
             if order.suspension:
                 await self._make_lasting(order.home)
             if not wish.keep_running:
-                _check_frozen(pod)
+                _check_frozen(pieces)
             size = await asyncio.to_thread(_commit, whole, order.path)
             if not wish.keep_running:
                 frozen.pop_all()
-                await self._end(order, held, label)
+                await self._end(order, pieces, label)
         return label, size
 
-    async def _dump(self, order: Order, held: LocalCopy, pod: Pod, images: Path, size: int) -> open_files.Found:
-        meta, apart = order.home.meta, self._jobs.records.files(held.id).apart
-        since = int(meta.started * 1e9)
-        others = await asyncio.to_thread(tmp_files.left_out, scratch.Question(pod.root_pid, apart, since))
-        ours = tuple(map(str, (images, order.path, mark_of(order.path))))
+    async def _dump(self, order: Order, piece: Piece, images: Path, along: Scratch) -> None:
+        home, held, pod, examined, _ = piece
+        await asyncio.to_thread(images.mkdir, 0o700, exist_ok=True)
+        home.terminal.saving = bool(home.meta.part_of)
         sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
-        tcp = "keep" if meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
-        await pod.dump(images, disk_s(self._context, size), tcp, scratch=Scratch(PLACES, since, (*others, *ours)))
+        tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
+        await self._jobs.events.clear_pod(home.id)
+        await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along)
         await held.second_look.check(pod.root_pid)
-        saving = open_files.Saving(pod.root_pid, apart, self._context.config.checkpoint_files, True, since, True)
+
+    async def _save_files(
+        self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]
+    ) -> open_files.Found:
+        """Once all are frozen, so that the files are of one moment."""
+        (job, *others), most = pieces, self._context.config.checkpoint_files
+        for number, part in enumerate(others, 1):
+            await asyncio.to_thread(parts.check_files, part.pod.root_pid, part.private, images_of(images, number))
+        private = {part.pod.root_pid: part.private for part in others}
+        saving = open_files.Saving(job.pod.root_pid, job.apart, most, True, since, True, private)
         with workspace.opened(images) as fd:
             found = await asyncio.to_thread(open_files.save, saving, fd)
         return replace(found, logs=[log for log in found.logs if log.path not in ours])
+
+    async def _try(self, pieces: list[Piece], images: Path) -> None:
+        """Restore each and compare it, where memory allows.  Such a copy has its scratch files in memory too."""
+        for number, piece in enumerate(pieces):
+            own, generation = images_of(images, number), piece.held.machine.held.pod.generation
+            size = sum(size for _, size in await asyncio.to_thread(vault.sizes_of, own))
+            room = 2 * max(size, piece.examined.rss_bytes)  # the node's figure may be from before the job grew
+            await rehearse(piece.held, self._jobs, Epoch(generation, 1 << 30), () if number else PLACES, own, room)
 
     def _label(self, order: Order, examined: Examined, files: open_files.Found, images: int) -> Label:
         home, relay = order.home, read_relay(images)["relay"]
@@ -219,7 +221,7 @@ class FileSaver:
             kept_running=order.wish.keep_running,
             about=pack(home.about()),
             ties=pack(home.meta.ties),
-            needs=pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*PLACES, RUN)), files)),
+            needs=_needs(examined, files),
             volumes=files.volumes,
             apart=files.job.apart,
             places=scratch.places(),
@@ -234,18 +236,35 @@ class FileSaver:
         await asyncio.to_thread(home.terminal.sync, dict.fromkeys(home.terminal.logs, 0))
         await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
 
-    async def _end(self, order: Order, held: LocalCopy, label: Label) -> None:
+    async def _end(self, order: Order, pieces: list[Piece], label: Label) -> None:
         """The frozen copy is killed once the journal has its end.  A suspended job prints the rest when it resumes."""
         text = order.suspension or f"saved in {clean(order.wish.path, 150)}"
         end = End(How.EXITED, SAVED_STATUS, () if order.suspension else label.output_bytes, text)
-        held.feed(inputs.JobExited(held.machine.held.pod, end))
-        await until(self._context, lambda: order.home.end is not None, SETTLE_S)
+        for piece in pieces:
+            own = End(How.EXITED, SAVED_STATUS) if piece.home.meta.part_of else end
+            piece.held.feed(inputs.JobExited(piece.held.machine.held.pod, own))
+        await until(self._context, lambda: all(piece.home.end is not None for piece in pieces), SETTLE_S)
         await asyncio.sleep(0)  # for home's word to the copy
-        await held.buried()
+        for piece in pieces:
+            await piece.held.buried()
+        for part in pieces[1:]:
+            part.home.terminal.abandon()
 
 
-def _check_frozen(pod: Pod) -> None:
-    if pod.phase != "frozen":
+def _needs(examined: Examined, files: open_files.Found) -> bytes:
+    return pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*PLACES, RUN)), files))
+
+
+def _describe_parts(pieces: list[Piece], files: open_files.Found, images: Path) -> tuple[SavedPart, ...]:
+    numbers = {piece.home.id: number for number, piece in enumerate(pieces)}
+    return tuple(
+        parts.describe(home, numbers[home.meta.part_of], _needs(seen, files), apart, images_of(images, number))
+        for number, (home, _, _, seen, apart) in enumerate(pieces[1:], 1)
+    )
+
+
+def _check_frozen(pieces: list[Piece]) -> None:
+    if any(piece.pod.phase != "frozen" for piece in pieces):
         raise CheckpointFailed("it did not stay frozen", "Try again.")
 
 
@@ -255,9 +274,12 @@ def _check_target(path: Path) -> None:
         raise Refused(f"{clean(str(path), 300)} exists, and is not a saved job.", "Name another file.")
 
 
-def _finish_images(files: open_files.Found, images: int) -> None:
-    open_files.finish(files, images)
-    network_paths.forget_inodes(images)
+def _finish_images(files: open_files.Found, images: Path, count: int) -> None:
+    for number in range(count):
+        with workspace.opened(images_of(images, number)) as fd:
+            if not number:
+                open_files.finish(files, fd)
+            network_paths.forget_inodes(fd)
 
 
 def _commit(whole: Path, path: Path) -> int:

@@ -25,8 +25,10 @@ from omcore.recovery.keeper import holds_copy
 from omcore.recovery.protected import Protected
 from omcore.saved import workspace
 from omcore.saved.file_format import SavedFile, view_of
+from omcore.saved.gathering import SETTLE_S
+from omcore.saved.order import Order
 from omcore.saved.restoring import Choices, FileRestorer
-from omcore.saved.saving import SETTLE_S, FileSaver, Order, check_own_engine
+from omcore.saved.saving import FileSaver, check_own_engine
 from omcore.text import mib
 from omcore.types import SUSPENDED, JobId, JobWishes, NodeId, replace
 
@@ -109,7 +111,8 @@ class Suspensions:
                         return f"{name} can resume. Nothing was changed."
                     node = self._choose(home, wish.on, view_of(saved.label, 0).memory_bytes)
                     record = await self._next_record(home)
-                    note = await self._restorer.restore(unpacked, record, lambda: self._reopen(home, record))
+                    meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
+                    note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
         finally:
             home.launching = False
         with contextlib.suppress(OSError):  # then it goes with the job

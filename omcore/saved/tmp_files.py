@@ -1,4 +1,4 @@
-"""Decides which closed files in /tmp and its like are saved with a job, and which are put back.  Blocking.
+"""Decides which closed files in /tmp, /var/tmp and /dev/shm are saved with a job, and which are put back.  Blocking.
 
 A save takes all files that the user has written there since the job began, because Linux does not record who wrote a
 file.  After a reboot, or on another machine, all of them are put back.  In the very same /tmp somebody has deleted a
@@ -13,27 +13,30 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from omcore.files import scratch
-from omcore.linux.proc import tree
 from omcore.recovery.mentions import mentioned
 from omcore.saved.file_format import is_saved_job
 from omcore.saved.workspace import PREFIX
-from omcore.shim.scratch.files import PLACES, Wanted, place_of, survey
+from omcore.shim.scratch.files import place_of
 from omcore.shim.scratch.image import FILE, read, write_list
 
 _LEAST_SAVE_BYTES = 1 << 16
 
 
-def left_out(job: scratch.Question) -> list[str]:
-    """Return what other programs use there, and earlier saves: each would otherwise hold all before it."""
-    others, root = list(scratch.measure(job).others), f"/proc/{job.pid}/root"
-    wanted = Wanted(PLACES, job.since, others)
-    wanted.look(tree(job.pid), root)
-    for entry in survey(job.apart, wanted, root):
+def choose(job: scratch.Question) -> tuple[list[str], int]:
+    """Return what is left out, and the size of the rest.
+
+    Left out are the files that other programs use, and earlier saves: each would otherwise hold all before it.
+    """
+    used, entries = scratch.files_of(job)
+    others, root, size = list(used), f"/proc/{job.pid}/root", 0
+    for entry in entries:
         with contextlib.suppress(OSError):
             path, large = Path(root + entry.path), entry.size > _LEAST_SAVE_BYTES
             if path.name.startswith(PREFIX) or (large and not entry.used and is_saved_job(path)):
                 others.append(entry.path)
-    return others
+            else:
+                size += entry.takes
+    return others, size
 
 
 def mark_missing(images: Path, places: Mapping[str, str]) -> None:
@@ -43,7 +46,7 @@ def mark_missing(images: Path, places: Mapping[str, str]) -> None:
         entries, history = read(image.fileno())
         deleted = [path for path in history if place_of(path) in same and not os.path.lexists(path)]
         known = {_top_name(entry.path) for entry in entries if entry.used}
-        known |= mentioned(sorted(set(map(_top_name, deleted)) - known), sorted(images.glob("pages-*.img")))
+        known |= mentioned(sorted(set(map(_top_name, deleted)) - known), sorted(images.rglob("pages-*.img")))
         for path, seen in history.items():
             if place_of(path) not in same or _top_name(path) in known:
                 seen.append(None)

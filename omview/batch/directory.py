@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import shlex
 import shutil
 import time
 from pathlib import Path
@@ -73,8 +74,14 @@ class BatchDirectory:
         with contextlib.suppress(OSError), open(self.path / "log", "a", encoding="utf-8", errors="replace") as file:
             file.write(f"{time.strftime('%F %T')} {text}\n")
 
-    def remove(self) -> None:
-        """Delete it, except for what was cut off the job's files."""
+    def remove(self, failed: bool = False) -> None:
+        """Delete it, except for what was cut off the job's files.
+
+        The last save of a job that has `failed` gets a name under which the same command does not resume it unasked.
+        """
+        if failed and self.saved.exists():
+            kept = self.saved.replace(self.path / "failed.omview")
+            self.log(f"the job has failed. To resume it from its last save: omview resume {shlex.quote(str(kept))}")
         self._delete(self.saved.name, "job.omview.resumed", self.next.name, self.output.name, "token-*")
         if set(os.listdir(self.path)) <= {"log", self._facts.name}:
             shutil.rmtree(self.path, ignore_errors=True)

@@ -33,7 +33,7 @@ ASK_SLURM_S = 300.0  # the limit may be changed
 OUTPUT_S = 60.0
 SIGTERM_S = 20.0  # that Slurm's SIGTERM may take after a requeue
 ROUND_S = 0.3  # Slurm signals one process after the other
-GATHER_S = 60.0  # before the last save, no more processes leave the job
+KILLED = 128  # a shell adds this to the signal that has killed its command
 
 
 class Options(NamedTuple):
@@ -92,11 +92,11 @@ class BatchRun:
                         await self._requeue()
         finally:
             self._temporary.close(ended=status is not None)
-        if status is not None and status < 0 and self._directory.saved.exists():
+        if status is not None and not 0 <= status <= KILLED and self._directory.saved.exists():
             self._warn(f"the job was killed. To resume it from its last save, submit: {self._again}")
         elif status is not None:
             self._output.close()
-            self._directory.remove()
+            self._directory.remove(failed=status != 0)
         if status is None or self._terminated.is_set():
             script.end_script()
         return SAVED_STATUS if status is None else status
@@ -146,8 +146,6 @@ class BatchRun:
                 str(self._directory.saved), again=True, as_is=as_is, put_back=put_back, command=self._again
             )
             saved = await client.resume_file(wish)
-            with contextlib.suppress(OmError):  # it has ended already
-                await client.set_job(saved.job, ("together", "off"))
             attached = asyncio.create_task(terminal.attach(await dial(), attach_request(saved)))
         else:
             attached = asyncio.create_task(terminal.run(await dial(), self._temporary.spec))
@@ -184,7 +182,8 @@ class BatchRun:
                 return
             jobs = [job for job in (await client.snapshot()).jobs if job.state is not JobState.ENDED]
             if job := next((job for job in jobs if not job.part_of), None):
-                await self._look(engine, client, job, len(jobs) > 1, schedule)
+                schedule.parts = len(jobs) - 1
+                await self._look(engine, client, job, sum(one.rss_bytes or 0 for one in jobs), schedule)
             if not self._ended_by_us:
                 signalled = asyncio.create_task(self._signalled.wait())
                 awaited = {attached} if self._signalled.is_set() else {attached, signalled}
@@ -192,14 +191,12 @@ class BatchRun:
                 signalled.cancel()
 
     async def _look(
-        self, engine: AllocationEngine, client: Client, job: JobView, spread: bool, schedule: Schedule
+        self, engine: AllocationEngine, client: Client, job: JobView, size: int, schedule: Schedule
     ) -> None:
-        now, size = time.monotonic(), job.rss_bytes or 0
+        now = time.monotonic()
         last = self._signalled.is_set() or now >= schedule.last_at(size)
         try:
-            if spread and not job.wishes.together and (last or now >= schedule.last_at(size) - GATHER_S):
-                await client.set_job(job.id, ("together", "on"))
-            if last or (schedule.is_due(now, size) and not spread):
+            if last or schedule.is_due(now, size):
                 saved = await self._save(engine, client, job, last)
                 schedule.saved(time.monotonic(), took_s := time.monotonic() - now, saved.size_bytes)
                 self._directory.log(f"saved {mib(saved.size_bytes)} in {took_s:.1f} s" + ", and ended" * last)

@@ -10,6 +10,7 @@ RETRY_S, LAST_RETRY_S = 60.0, 2.0
 LEAST_LEAD_S = 20.0
 ASSUMED_RATE = 30 << 20  # bytes a second, until a save has been timed that was large enough to tell
 _TELLING_BYTES = 256 << 20
+PART_S = 2.0  # to bring a part home and freeze it
 _MARGIN = 3
 _RUN_PER_SAVE = 10  # the job runs so many times as long as it is being saved
 
@@ -19,6 +20,7 @@ class Schedule:
 
     def __init__(self, now: float, every_s: float, resumed: bool) -> None:
         self.end = math.inf  # of the allocation
+        self.parts = 0
         self._began = now
         self._every_s = every_s
         self._next = now + (every_s if resumed else min(FIRST_S, every_s))
@@ -26,7 +28,7 @@ class Schedule:
         self._took_s, self._rate = 0.0, float(ASSUMED_RATE)
 
     def _save_s(self, size: int) -> float:
-        return max(self._took_s, size / self._rate)
+        return max(self._took_s, size / self._rate + PART_S * self.parts)
 
     def last_at(self, size: int) -> float:
         """Return when the last save of a job of this size must begin.  It gets half of the allocation at most."""

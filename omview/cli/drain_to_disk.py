@@ -25,13 +25,19 @@ class DrainToDisk:
     async def suspend(self, client: Client, drained: DrainView) -> DrainView:
         """Return the drain without the jobs that are suspended now."""
         rows = {row.job: row for row in drained.rows}
+        left = {job.id: job.part_of for job in (await client.snapshot()).jobs if job.part_of}
         for row in drained.staying:
+            whole = row.job
+            for _ in left:  # a part is suspended with its job
+                whole = left.get(whole, whole)
             try:
-                self._say(await client.suspend(Suspend(row.job, reason=REASON)))
+                if whole not in self.suspended:
+                    self._say(await client.suspend(Suspend(whole, reason=REASON)))
+                    self.suspended.append(whole)
             except OmError as error:
                 rows[row.job] = replace(row, why=error.text.rstrip("."), hint=error.hint)
             else:
-                self.suspended.append(rows.pop(row.job).job)
+                del rows[row.job]
         drained = replace(drained, rows=tuple(rows.values()))
         return replace(drained, late=drained.late and bool(drained.staying))
 

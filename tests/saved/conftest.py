@@ -14,8 +14,9 @@ __all__ = ["ash", "birch", "root", "work"]
 def _without_files_of_other_tests(monkeypatch):
     """Those run beside these as the same user, and their new files would be saved too."""
 
-    def left_out(job, real=tmp_files.left_out):
+    def choose(job, real=tmp_files.choose):
+        left_out, size = real(job)
         tops = (top for place in PLACES for top in Path(place).iterdir())
-        return [*real(job), *(str(top) for top in tops if not top.name.startswith("of-saved-"))]
+        return [*left_out, *(str(top) for top in tops if not top.name.startswith("of-saved-"))], size
 
-    monkeypatch.setattr(tmp_files, "left_out", left_out)
+    monkeypatch.setattr(tmp_files, "choose", choose)

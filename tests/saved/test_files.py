@@ -247,15 +247,6 @@ async def test_connections_are_closed_only_when_asked(ash, work):
     assert await (await resume(ash, work / "job")).do("1 + 1") == "2"
 
 
-async def test_a_job_with_a_part_is_refused_unharmed(ash, birch, work):
-    await pair(ash, birch)
-    job = await start(ash, work, "import subprocess as s; child = s.Popen('cat', stdin=-1, stdout=-1, stderr=-3)")
-    await ash.client.move_part(job.id, int(await job.do("child.pid")), "birch")
-    with pytest.raises(Refused, match="have left it"):
-        await save(job, work / "job")
-    assert await job.do("child.communicate(b'x')[0]") == "b'x'"
-
-
 async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monkeypatch):
     job = await Job.start(ash, work, "import zlib; data = os.urandom(40 << 20)", restart="ask")
     before = await job.do("zlib.crc32(data)")

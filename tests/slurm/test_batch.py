@@ -109,7 +109,7 @@ def test_a_requeued_job_resumes_on_another_node_and_leaves_nothing_behind(site):
     work.requeue_elsewhere()
     work.ends_as_undisturbed("before\n")
     assert work.read("after") == "7\n"
-    assert list(work.path.glob("*.omview")) == []
+    assert [path.name for path in work.path.glob("*.omview/*.omview")] == ["failed.omview"]
     assert leftovers(site) == ""
     assert not site.path(f"{HOME}/.local").exists()
 
@@ -242,7 +242,7 @@ def test_several_nodes_are_a_cluster(site):
 
 
 @long
-def test_a_job_on_several_nodes_is_saved_when_its_parts_have_ended(site):
+def test_a_job_on_several_nodes_is_saved_with_its_parts(site):
     work = Work(site)
     spin = "import os\nwhile not os.path.exists('hurry'):\n    sum(range(10**6))\n"
     spin += "    if os.uname().nodename != os.environ['SLURMD_NODENAME']: open('away', 'w').close()\n"
@@ -251,12 +251,9 @@ def test_a_job_on_several_nodes_is_saved_when_its_parts_have_ended(site):
     work.submit("-N 2", f"taskset -c {min(os.sched_getaffinity(0))} omview batch -- sh -c '{script}'")
     work.until((work.path / "away").exists)
     work.type(f"scancel --batch --signal=USR1 {work.job}")
-    work.logged("was not saved")
-    work.type("touch hurry")
     work.logged("resumed")
-    work.type("touch end")
-    assert work.ends() == 0
-    assert [line for line in work.read("out").splitlines() if "was not saved" not in line] == ["one", "two"]
+    work.type("touch hurry end")
+    assert (work.ends(), work.read("out")) == (0, "one\ntwo\n")
 
 
 @long

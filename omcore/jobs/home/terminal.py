@@ -30,6 +30,8 @@ from omcore.protocol.frames import STREAMS
 WINDOW = 256 * 1024
 """Bytes of a stream that may be under way between two parties."""
 
+_BEHIND = 4 * WINDOW  # after a restart, `_seen` is ahead of the deputy by up to so much
+
 MOST_LOST = 1 << 30
 """More than a machine's page cache holds back of one file when it goes down."""
 
@@ -79,6 +81,7 @@ class Terminal:
         self._early: list[int] | None = [signum for seq, signum in kept if not seq]
         self.window: tuple[int, int] | None = None
         self.moving = False
+        self.saving = False  # as in a move: the saved copy of a part may not have taken what this one takes
         self.awaited = False  # a part's deputy wants every byte, also while it is not connected
         self._wanted = (0, 0)
         self._closed = (-1, -1, -1)
@@ -173,7 +176,13 @@ class Terminal:
         if offset > self._acked[stream] or again:
             self._acked[stream] = max(offset, self._acked[stream])
             self.on_ack(stream, self._acked[stream])
-        log.trim(slowest - 4 * WINDOW if self.awaited else slowest)  # after a restart `_seen` is ahead of the deputy
+        log.trim(slowest - _BEHIND if self.awaited else slowest)
+
+    def unread(self, stream: str) -> tuple[int, bytes]:
+        """All output that a part's deputy may still ask for, and its offset; raises OSError."""
+        log = self.logs[stream]
+        start = max(log.floor, self._seen[stream] - _BEHIND)
+        return start, log.read(start, log.end - start)
 
     def safe(self, stream: str) -> int:
         """What need not be sent again: all that was written, as long as somebody reads it; else what is on the disk."""
@@ -311,7 +320,7 @@ class Terminal:
 
     def took_input(self, offset: int) -> None:
         """The owner has everything typed before `offset`, under its current epoch; kept while a move is open."""
-        if self.moving or offset <= self.taken:
+        if self.moving or self.saving or offset <= self.taken:
             return
         self.taken = min(offset, self.typed)
         while self._pending and self._pending[0][0] + len(self._pending[0][1]) <= self.taken:
@@ -373,6 +382,10 @@ class Terminal:
         self.on_signal(self.signal_seq, signum)
         return True
 
+    def signals_after(self, taken: int) -> tuple[int, ...]:
+        """The signals that a copy must still get which has taken so many."""
+        return (*(signum for seq, signum in self._signals if seq > taken), *(self._early or ()))
+
     def _keep_signals(self) -> None:
         early = [(0, signum) for signum in self._early or ()]
         with contextlib.suppress(OSError):  # a full disk: they are in memory, which is as good while the engine lives
@@ -381,7 +394,7 @@ class Terminal:
     def took_signals(self, seq: int) -> None:
         """The owner has applied every signal up to `seq`; kept while a move is open."""
         before = len(self._signals)
-        while not self.moving and self._signals and self._signals[0][0] <= seq:
+        while not (self.moving or self.saving) and self._signals and self._signals[0][0] <= seq:
             self._signals.popleft()
         if len(self._signals) != before:
             self._keep_signals()

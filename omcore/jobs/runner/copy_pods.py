@@ -142,9 +142,14 @@ class CopyPods(ABC):
         self.part = None
         self.feed(inputs.CopyDied(epoch, untouched=True))
 
+    @property
+    def is_being_saved(self) -> bool:
+        """Whether it is frozen for a checkpoint or a file, or about to be."""
+        return self.checkpoint is not None and not self.checkpoint.done()
+
     async def checkpointed(self) -> None:
         """Wait while the job stands still for a checkpoint."""
-        if self.checkpoint is not None and not self.checkpoint.done():
+        if self.checkpoint and self.is_being_saved:
             await asyncio.wait({self.checkpoint})
 
     async def buried(self) -> None:
