@@ -173,13 +173,20 @@ async def test_no_part_gets_a_copy_of_a_file_that_two_write(cluster: Cluster, pl
 
 @pytest.mark.long
 async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cluster: Cluster, place: Path) -> None:
-    job = start(
-        cluster, place, "./work a sh -c 'echo part >>/tmp/two' & read; read; read; echo job >>/tmp/two; :>go; wait"
-    )
+    part = "OMVIEW_TMP=copy ./work a sh -c 'echo part >>/tmp/two'"
+    job = start(cluster, place, f"{part} & read; read; read; echo job >>/tmp/two; :>go; wait")
     cluster.migrate(await child(place, "a"), "node2")
     cluster.migrate(place.name, "node3")
     assert b"that one is /tmp/two.home now" in job.communicate(b"\n", SECONDS)[1]
     assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
+
+
+async def test_a_part_sees_tmp_live_without_a_sign_that_it_must(cluster: Cluster, place: Path) -> None:
+    part = "./work a sh -c 'echo part >>/tmp/one; mv /tmp/one /tmp/renamed'"
+    job = start(cluster, place, f"{part} & read; read; read; echo job >>/tmp/one; :>go; wait")
+    cluster.migrate(await child(place, "a"), "node2")
+    assert job.communicate(b"\n", SECONDS)[1] == b""
+    assert cluster.on("node1", "cat", "/tmp/renamed").stdout == "job\npart\n"
 
 
 @pytest.mark.long

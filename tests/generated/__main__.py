@@ -16,7 +16,7 @@ from omcore.checkpoint.criu import find_criu
 from omcore.errors import OmError
 from tests.generated.as_user import run_as
 from tests.generated.campaign import Campaign
-from tests.generated.draw import EVENTS, TOPICS, draw
+from tests.generated.draw import EVENTS, TOPICS, draw, sharing
 from tests.generated.hosts import Hosts
 from tests.generated.steps import parse, show
 from tests.pipes import wide_pipes
@@ -41,6 +41,7 @@ def options():
     add("--topics", nargs="+", choices=TOPICS, default=(), metavar="TOPIC", help=f"only these: {' '.join(TOPICS)}")
     add("--events", nargs="+", choices=EVENTS, default=(), help="cases of these kinds only")
     add("--suspend", action="store_true", help="suspend and resume the job before each move")
+    add("--sharing", action="store_true", help="children inherit all memory and leave with --share-memory")
     add("--replay", type=parse, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
     add("--shrink", type=float, default=120, metavar="SECONDS", help="for each new kind of finding; 0: do not")
@@ -77,6 +78,8 @@ def main():
     cases = ((str(seed), draw(seed, asked.topics, asked.events)) for seed in numbers)
     if asked.suspend:
         cases = ((label, list(map(suspending, steps))) for label, steps in cases)
+    if asked.sharing:
+        cases = ((label, sharing(steps)) for label, steps in cases)
     if asked.replay:
         cases = ((f"replay-{number}", steps) for number, steps in enumerate(asked.replay, 1))
     if asked.show:

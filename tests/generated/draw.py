@@ -172,4 +172,11 @@ class Drawer:
 
 
 def draw(seed, topics=(), events=()):
-    return Drawer(seed, topics, events).case()
+    steps = Drawer(seed, topics, events).case()
+    return [("start", "copy"), *steps] if seed % 3 == 0 and any(step[0] == "part" for step in steps) else steps
+
+
+def sharing(steps):
+    """The case with --share-memory, and with children that inherit all mappings."""
+    inheriting = ((*step[:3], "inheriting") if step[1:2] == ("fork",) else step for step in steps)
+    return comparable([("start", "sharing"), *(step for step in inheriting if step[0] not in ("move", "rollback"))])

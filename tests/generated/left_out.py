@@ -8,6 +8,7 @@ from tests.generated.program.table import OPERATIONS, Makes
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
 _TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
+_SETTINGS = {"copy": ("OMVIEW_TMP", "copy"), "sharing": ("OMVIEW_SHARE_MEMORY", "1")}
 _OF_WORKERS = (("capacity", "EBADF"), ("pipe_size", "EBADF"), ("map_file", "ENODEV"))
 
 
@@ -22,7 +23,8 @@ def comparable(steps):
 
 def environment(steps):
     """docs/what-is-carried.md: a job keeps its start times only if it asks, or is known to need them."""
-    return {"OMVIEW_START_TIMES": "1"} if any(step[1:2] == ("same_start",) for step in steps) else {}
+    found = {"OMVIEW_START_TIMES": "1"} if any(step[1:2] == ("same_start",) for step in steps) else {}
+    return found | dict(setting for option, setting in _SETTINGS.items() if ("start", option) in steps)
 
 
 def port_outlived_the_reboot(reason):

@@ -8,7 +8,6 @@ import pytest
 from omcore.errors import MigrationError, Refused
 from omcore.monitor.events import Kind
 from omcore.protocol import messages
-from omcore.sensors.busy_processes import Unit
 from omcore.types import Actor, JobId, LoadSample, Rule, Thought, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 
@@ -34,14 +33,8 @@ class Level:
     def swap_free(self) -> int:
         return 0
 
-    def runnable(self, root: int) -> float:
-        return self._real.runnable(root)
-
-    def units(self, root: int) -> tuple[Unit, ...]:
-        return self._real.units(root)
-
-    def close(self) -> None:
-        self._real.close()
+    def __getattr__(self, name):
+        return getattr(self._real, name)
 
 
 async def told(engine: Engine, load: float) -> None:

@@ -19,6 +19,7 @@ import pytest
 from omcore.checkpoint.preflight import DEPUTY
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
+from omcore.linux import procfs
 from omcore.linux.proc import tree
 from omcore.parts.tunnel import Tunnels
 from omcore.pod.part import Departure, inner_pid
@@ -224,16 +225,22 @@ async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Eng
 
 
 @pytest.mark.long
-async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine) -> None:
+@pytest.mark.parametrize("tmp", ["copy", "live"])
+async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine, tmp):
+    def stands():
+        """With a live /tmp it may be in a call that the deputy does not answer, and then the stop is pending."""
+        status = procfs.status(birch.node.jobs.held[the_part(ash).id].root_pid())
+        return the_part(ash).streams.stopped or (tmp == "live" and int(status["ShdPnd"], 16) >> signal.SIGSTOP - 1 & 1)
+
     await pair(ash, birch)
-    async with job(ash, root) as made:
+    async with job(ash, root, f"export OMVIEW_TMP={tmp}{SCRIPT}") as made:
         pid = await made.works("bb")
         await made.send("bb", "birch")
         os.kill(pid, signal.SIGSTOP)
-        await until(lambda: the_part(ash).streams.stopped)
+        await until(stands)
         await ash.client.migrate(made.id, "birch")
         await made.goes_on("a")
-        assert the_part(ash).streams.stopped
+        assert stands()
         await ash.client.signal(made.id, signal.SIGCONT)
         await until(lambda: not the_part(ash).streams.stopped)
         await made.goes_on("bb")

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from omcore.errors import NotMovable
 from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, PROGRAMS, job
 
@@ -64,3 +65,14 @@ async def test_pytest_xdist(root, ash, birch, monkeypatch):
             await made.send(int(name.name.removeprefix("worker-")), "birch")
         status, rest = await made.end()
     assert (status, rest[-1].split()[:2]) == (0, ["20", "passed"])
+
+
+@pytest.mark.parametrize(("name", "module"), [("data_loader", "torch"), ("mpi", "mpi4py")])
+async def test_what_cannot_leave_is_refused_unharmed(root, ash, birch, name, module):
+    needs(module)
+    await meet(ash, birch)
+    mpirun = ["mpirun", "--allow-run-as-root", "--oversubscribe", "--mca", "btl", "self,vader", "-n", "2"]
+    async with job(ash, root, *mpirun * (name == "mpi"), DEBIANS, "-u", str(PROGRAMS / "libraries.py"), name) as made:
+        with pytest.raises(NotMovable, match=r"cannot leave its job: .*(PyTorch|memory|listens|socket)"):
+            await made.send(*await made.workers(), "birch")
+        assert await made.end() == (0, ["exact"])

@@ -64,6 +64,36 @@ def process_map():
         print("away" if away else "here", pid)
 
 
+class Squares:
+    def __len__(self):
+        return 40
+
+    def __getitem__(self, number):
+        return number * number
+
+
+def data_loader():
+    import multiprocessing
+
+    from torch.utils.data import DataLoader
+
+    loader = DataLoader(Squares(), 4, num_workers=1, persistent_workers=True)
+    first = [batch.tolist() for batch in loader]
+    print("worker", multiprocessing.active_children()[0].pid)
+    while not os.path.exists("stop"):
+        assert [batch.tolist() for batch in loader] == first
+
+
+def mpi():
+    from mpi4py.MPI import COMM_WORLD
+
+    os.write(1, b"worker %d\n" % os.getpid())
+    while not COMM_WORLD.bcast(os.path.exists("stop")):
+        assert COMM_WORLD.allreduce(COMM_WORLD.rank + 1) == 3
+    if COMM_WORLD.rank:
+        sys.exit()
+
+
 if __name__ == "__main__":
     globals()[sys.argv[1]]()
     print("exact")
