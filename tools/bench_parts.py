@@ -15,6 +15,7 @@ from pathlib import Path
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, gaps, hosts, wait_for, wait_for_gaps
 
 LAB, HOSTS, CHILDREN = "bench-parts", 4, 12
+FUNCTIONS = 3000
 BALANCE = ["balance = true"]
 BURN = """import sys, time
 left, last = float(sys.argv[1]), time.thread_time()
@@ -120,3 +121,23 @@ def short() -> list[Number]:
     on, off = (statistics.median(times[word]) for word in ("on", "off"))
     why = f"{on:.1f} s, {count} moves; without {min(times['off']):.1f} to {max(times['off']):.1f} s"
     return [Number("short children, with balancing", on / off, 1.05, "x without", why)]
+
+
+def compilers(cpu: float) -> list[Number]:
+    """`make -j` with gcc, whose assembler code goes through /tmp: seen live, and as a copy."""
+    function = "int f{0}(int *a, int n) {{ int s = {0}; for (int i = 0; i < n; i++) s += a[i] * {0} ^ s; return s; }}\n"
+    times, counts = {}, {}
+    with tempfile.TemporaryDirectory(dir=Path.home(), prefix=".omview-bench-") as place:
+        Path(place, "unit.c").write_text("".join(map(function.format, range(FUNCTIONS))))
+        Path(place, "Makefile").write_text("all: 1.o 2.o 3.o 4.o\n%.o:\n\t@gcc -O2 -c -o $@ unit.c\n")
+        for view in ("copy", "live"):
+            with hosts(LAB, HOSTS, cpu, BALANCE) as made:
+                make = "env", f"OMVIEW_TMP={view}", "make", "-sBj4", "-C", place
+                times[view], counts[view] = (
+                    timed(made.words("node1", OMVIEW, "run", "--no-tty", "--", *make)),
+                    moves(made),
+                )
+            if len({path.read_bytes() for path in Path(place).glob("*.o")}) != 1:
+                raise SystemExit("the object files differ")
+    why = "; ".join(f"{view} {times[view]:.1f} s, {counts[view]} moves" for view in times)
+    return [Number("make -j4 with a live /tmp", times["live"] / times["copy"], 1.05, "x a copy", why)]

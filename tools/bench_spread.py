@@ -6,8 +6,8 @@ same minute), and beside no balancing at all (computed: all on one host).  Then 
 drained, and one whose jobs want more memory than its control group allows must send some away before the kernel
 kills one.  First of all: what balancing itself costs a node.
 
-bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [pool] [task] [tiny] [matrix]
-    [--cpu CORES] [--work SECONDS]
+bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [make] [pool] [task] [tiny]
+    [matrix] [--cpu CORES] [--work SECONDS]
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tools.balancer_cost import own_cost
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 LAB = "bench-spread"
-PARTS = "cost eight nine drain usher twelve leaving short pool task tiny matrix"
+PARTS = "cost eight nine drain usher twelve leaving short make pool task tiny matrix"
 HOSTS = 4
 BURN = "import sys\nfor n in range(int(sys.argv[1])): pass"
 CALIBRATE = 3_000_000
@@ -181,6 +181,8 @@ def main() -> int:
                 found = bench_parts.leaving()
             case "short":
                 found = bench_parts.short()
+            case "make":
+                found = bench_parts.compilers(asked.cpu)
             case "matrix":
                 found = bench_shared_memory.product(asked.cpu)
             case "pool":

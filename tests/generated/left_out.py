@@ -9,7 +9,7 @@ from tests.generated.steps import child_of, is_operation, process_of, traits, wi
 
 _TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
 _SETTINGS = {"copy": ("OMVIEW_TMP", "copy"), "sharing": ("OMVIEW_SHARE_MEMORY", "1")}
-_OF_WORKERS = (("capacity", "EBADF"), ("pipe_size", "EBADF"), ("map_file", "ENODEV"))
+_OF_WORKERS = (("capacity", "EBADF"), ("pipe_size", "EBADF"), ("map_file", "ENODEV"), ("locks", []))
 
 
 def comparable(steps):
@@ -34,7 +34,8 @@ def port_outlived_the_reboot(reason):
 
 def documented(name, expected, got, steps):
     """The row of docs/what-is-carried.md that allows this difference in an operation's answer, or ""."""
-    if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS:
+    in_tmp = name != "locks" or any(map(_in_tmp, filter(is_operation, steps)))
+    if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS and in_tmp:
         return "what is different for a worker, in docs/spread.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
@@ -141,6 +142,9 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
 
 def _what_is_different_for_a_part(step, left, leaving, steps):
     """The section of that name in docs/spread.md."""
+    if ("start", "sharing") in steps and step[1:2] + step[4:] == ("advise", "remove"):
+        # That gathers the workers, and waits for one that has since locked the memory or made it code.
+        return any(one[1:2] == ("lock_page",) or one[-1] == "rx" for one in steps)
     if "family" in traits(step):  # it cannot see or signal the other processes, nor set the terminal's mode
         return bool(left)
     if step[1] == "stop" and step[3] != "STOP":  # its parent cannot give it a process group

@@ -102,6 +102,8 @@ FOUND = (
     "/ create 10 tmp/b rw 12288 7; / map_file 0 1 private rx 10 0; move node3 plain; / write_at 10 100 3",
     "/ create 10 work/b rw 12288 7; / map_file 0 1 private rx 10 0; rollback node3 sent; / write_at 10 100 3",
     "/ fork b bare; /b nameless 11 work 20487 6; /b map_file 8 1 shared rx 11 1; move node2 plain; part /b node3",
+    "start sharing; / map_anonymous 0 2 shared 8; / fork b inheriting; part /b node2; /b store 1 0 3; part /b node3; "
+    "/b lock_page 0; part /b node2",
     "/ create 11 tmp/a rw 20487 6; / map_file 9 4 shared rx 11 0; move node3 lazy",
     "/ map_anonymous 7 4 private 1; / lock_page 8; / fork b inheriting; /b lock_page 8; move node2 plain",
     "/ listen 14 work/b datagram; / remove work/b; / listen 12 work/b datagram; / close 12; rollback node1 killed",

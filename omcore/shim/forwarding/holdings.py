@@ -101,6 +101,9 @@ def _of_mappings(pid: int, away: bool, paged: Container[str]) -> Iterator[str]:
         yield "uses semaphores without glibc's shared library"
     if not away and any(one.path.endswith("/libshm.so") for one in mappings):
         yield "has loaded PyTorch, whose tensors travel in shared memory"
+    detailed = procfs.smaps(pid) if any(one.path.startswith(PAGED) for one in mappings) else ()
+    if any(one.path.startswith(PAGED) and "lo" in one.flags.split() for one in detailed):  # a restore would fetch it
+        yield "has locked shared memory"
     for one in mappings:
         if one.path.startswith(PAGED) and (not one.shared or "x" in one.permissions):  # CRIU would read it
             yield "has mapped shared memory privately or as code"
