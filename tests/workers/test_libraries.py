@@ -73,6 +73,6 @@ async def test_what_cannot_leave_is_refused_unharmed(root, ash, birch, name, mod
     await meet(ash, birch)
     mpirun = ["mpirun", "--allow-run-as-root", "--oversubscribe", "--mca", "btl", "self,vader", "-n", "2"]
     async with job(ash, root, *mpirun * (name == "mpi"), DEBIANS, "-u", str(PROGRAMS / "libraries.py"), name) as made:
-        with pytest.raises(NotMovable, match=r"cannot leave its job: .*(PyTorch|memory|listens|socket)"):
+        with pytest.raises(NotMovable, match=r"cannot leave its job: .*(PyTorch|memory|listens|socket|/dev/pts)"):
             await made.send(*await made.workers(), "birch")
         assert await made.end() == (0, ["exact"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import select
 
 from omcore.linux import procfs
 from omcore.linux.ptrace import SeizeError
@@ -139,10 +140,19 @@ class Shared:
 
 
 def _private_pipes(pids: list[int]) -> set[str]:
-    """The pipes of which a tree has both ends, and nobody else one."""
+    """The pipes of which a tree has all ends that are open, and nobody else one."""
     ends: dict[str, set[int]] = {}
     for pid, fd, link in procfs.descriptors(pids):
         if link.startswith("pipe:["):
             ends.setdefault(link, set()).add(int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE)
+            if fd > 2 and _is_hung_up(pid, fd):
+                ends[link] |= {os.O_RDONLY, os.O_WRONLY}
     others = {link for _, _, link in procfs.descriptors(set(processes.pids()) - {*pids, os.getpid()})}
     return {link for link, modes in ends.items() if len(modes) > 1} - others
+
+
+def _is_hung_up(pid: int, fd: int) -> bool:
+    with open(processes.borrow(pid, fd), "rb", buffering=0) as end:
+        poll = select.poll()
+        poll.register(end, 0)  # a hang-up or an error is reported all the same
+        return bool(poll.poll(0))

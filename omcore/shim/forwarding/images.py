@@ -108,13 +108,18 @@ def _mappings(
 def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
     """CRIU makes a deleted file again where it was.  That place is the job's now, and the file is the worker's own.
 
-    An output that the deputy writes keeps its name, by which the restore puts a pipe in its place.
+    An output that the deputy writes is not made.  It keeps its name, by which the restore puts a pipe in its place.
     """
     if "remap-fpath.img" not in os.listdir(images):
         return
-    for remap in map(dict, podimages.messages(images, "remap-fpath.img")):
-        entry = files[remap[1]]
+    kept = []
+    for remap in podimages.entries(images, "remap-fpath.img"):
+        entry = files[dict(podimages.fields(remap))[1]]
         about = dict(podimages.fields(entry[_AS_REGULAR]))
-        if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))) and path[1:] not in carried:
+        if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))):
+            if path[1:] in carried:
+                continue
             about[_NAME] = os.fsencode(f"/run/{os.path.basename(path)}")
             entry[_AS_REGULAR] = podimages.message(about.items())
+        kept.append(remap)
+    podimages.write_entries(images, "remap-fpath.img", kept)
