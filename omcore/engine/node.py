@@ -168,7 +168,7 @@ class Node(Parts):
         state = await asyncio.to_thread(open_state, places.state, time.time())
         await refuse_copy(state)
         self.criu = await asyncio.to_thread(self._find_criu)
-        info = own_info(state, config, self.criu, serial=int(time.time()))
+        info = own_info(state, config, self.criu, int(time.time()), system=self.permissions.system)
         self.duplicate_key.said(info.serial)
         cluster = Cluster(info, places.state)
         audit = Trail(state, cluster, Audit(places.state))
@@ -287,7 +287,7 @@ class Node(Parts):
         context, old = self.context, self.context.info
         serial = max(old.serial + 1, int(time.time()))
         settings, addresses = self.node_settings.told, self.listening.addresses
-        info = own_info(context.state, context.config, self.criu, serial, settings, addresses)
+        info = own_info(context.state, context.config, self.criu, serial, settings, addresses, self.permissions.system)
         self.duplicate_key.said(serial)
         context.cluster.update_me(info)
         if info.number != old.number:
@@ -456,8 +456,9 @@ def own_info(
     serial: int,
     settings: NodeSettings = NO_SETTINGS,
     addresses: tuple[str, ...] = (),
+    system: bool = False,
 ) -> NodeInfo:
-    """What others hear of this node."""
+    """What others hear of this node.  A `system` engine cannot tell whether each of its users may open /dev/fuse."""
     entry = state.roster.entry(state.me)
     return NodeInfo(
         id=state.me,
@@ -474,6 +475,6 @@ def own_info(
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
         knows=KNOWS_PROOF,
-        live_tmp=platform.machine() == holdings.MACHINE and fuse.may_mount(),
+        live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),
     )

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.checkpoint.criu import find_criu
+from omcore.shim.forwarding import fuse
 from tests.generated.as_user import ANY_USER
 from tests.generated.draw import draw
 from tests.generated.left_out import comparable, documented
@@ -102,8 +103,6 @@ FOUND = (
     "/ create 10 tmp/b rw 12288 7; / map_file 0 1 private rx 10 0; move node3 plain; / write_at 10 100 3",
     "/ create 10 work/b rw 12288 7; / map_file 0 1 private rx 10 0; rollback node3 sent; / write_at 10 100 3",
     "/ fork b bare; /b nameless 11 work 20487 6; /b map_file 8 1 shared rx 11 1; move node2 plain; part /b node3",
-    "start sharing; / map_anonymous 0 2 shared 8; / fork b inheriting; part /b node2; /b store 1 0 3; part /b node3; "
-    "/b lock_page 0; part /b node2",
     "/ create 11 tmp/a rw 20487 6; / map_file 9 4 shared rx 11 0; move node3 lazy",
     "/ map_anonymous 7 4 private 1; / lock_page 8; / fork b inheriting; /b lock_page 8; move node2 plain",
     "/ listen 14 work/b datagram; / remove work/b; / listen 12 work/b datagram; / close 12; rollback node1 killed",
@@ -121,6 +120,18 @@ def test_what_it_has_found_stays_fixed(who):
     status, said = generate("--shrink", "0", *(word for case in FOUND for word in ("--replay", case)), *being(who))
     assert status == 0, said
     assert " in case " not in said, said
+
+
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.long
+@pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64")
+def test_a_sharer_moves_on_until_it_locks_the_memory():
+    case = "start sharing; / map_anonymous 0 2 shared 8; / fork b inheriting; part /b node2; /b store 1 0 3; "
+    status, said = generate("--shrink", "0", "--replay", f"{case}part /b node3; /b lock_page 0; part /b node2")
+    assert status == 0, said
+    assert "Refusals: 1" in said
+    assert "has locked shared memory" in said
 
 
 def test_a_seed_is_one_case_and_its_printed_form_is_that_case():
