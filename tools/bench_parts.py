@@ -132,7 +132,7 @@ def compilers(cpu: float) -> list[Number]:
         Path(place, "Makefile").write_text("all: 1.o 2.o 3.o 4.o\n%.o:\n\t@gcc -O2 -c -o $@ unit.c\n")
         for view in ("copy", "live"):
             with hosts(LAB, HOSTS, cpu, BALANCE) as made:
-                make = "env", f"OMVIEW_TMP={view}", "make", "-sBj4", "-C", place
+                make = "env", f"OMVIEW_TMP={view}", "make", "-srBj4", "-C", place
                 times[view], counts[view] = (
                     timed(made.words("node1", OMVIEW, "run", "--no-tty", "--", *make)),
                     moves(made),

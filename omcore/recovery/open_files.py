@@ -279,7 +279,10 @@ def _mount_of(path: str) -> str:
 def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
     """Return those of the files that a process of this node has open for writing, outside the pods of `beside`."""
     wanted, found = set(paths), {}
-    pods = {os.readlink(f"/proc/{pid}/ns/pid") for pid in beside if wanted}
+    pods = set()
+    for pid in beside if wanted else ():
+        with contextlib.suppress(FileNotFoundError, PermissionError):  # it has ended, and writes nothing any more
+            pods.add(os.readlink(f"/proc/{pid}/ns/pid"))
     for pid in proc.visible_pids() if wanted else ():
         with contextlib.suppress(OSError):  # it has ended, or is another user's
             if os.readlink(f"/proc/{pid}/ns/pid") not in pods:

@@ -73,7 +73,7 @@ def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
         raise CheckpointFailed(f"{clean(path, 200)} changed while its parts were frozen one by one", IN_A_MOMENT)
 
 
-def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: Path) -> HomeJob:
+def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: Path) -> Meta:
     """Make the home of a resumed part; raises OSError.  It is `launching` until it runs."""
     about = checked_about(unpack(saved.about, About))
     name = f"{of.name}/{saved.deputy}"
@@ -87,4 +87,4 @@ def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: P
         home.terminal.logs[stream].append((images / _OUTPUT.format(stream)).read_bytes())
     for signum in saved.signals:
         home.terminal.signal(signum)
-    return home
+    return meta

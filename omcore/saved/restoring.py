@@ -115,10 +115,8 @@ class FileRestorer:
         jobs, state = self._jobs, self._context.paths.state
         aside = (aside or state / ASIDE) / f"{record.job[:8]}-{time.strftime('%Y%m%d-%H%M%S')}"
         label, images = job.saved.label, Path(job.files.images)
-        records = [
-            record,
-            *(first_record(new_job_id(), self._context.me, secrets.token_bytes(16)) for _ in label.parts),
-        ]
+        records = [record]
+        records += [first_record(new_job_id(), self._context.me, secrets.token_bytes(16)) for _ in label.parts]
         metas, told = [meta], list[str]()
         done: rollback.Done = []
         async with contextlib.AsyncExitStack() as undo:
@@ -131,9 +129,7 @@ class FileRestorer:
                 told += await self._restore(job, held, records[number], images_of(images, number))
             for number, part in enumerate(label.parts, 1):
                 undo.callback(forget, jobs, records[number].job)
-                metas.append(
-                    parts.write_down(jobs, part, records[number], metas[part.of], images_of(images, number)).meta
-                )
+                metas.append(parts.write_down(jobs, part, records[number], metas[part.of], images_of(images, number)))
             await commit()
             # The job comes last: an engine that ends here must not leave it running without a part.
             for held, own in reversed(list(zip(copies, records, strict=True))):

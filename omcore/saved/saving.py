@@ -119,9 +119,15 @@ class FileSaver:
                 raise CheckpointFailed("one of its parts has just ended", IN_A_MOMENT) from error
             raise
         finally:
-            for piece in pieces:
-                if homes and self._jobs.running_pod(piece.home.id):
-                    self._jobs.events.runs(piece.home.id)  # its deputies may connect again
+            if not pieces[0].held.is_being_saved:
+                self._connect_again(pieces)
+
+    def _connect_again(self, pieces: list[Piece]) -> None:
+        """Let the parts and their deputies talk, now that they run."""
+        for piece in pieces if pieces[1:] else ():
+            piece.held.checkpoint, piece.home.terminal.saving = None, False
+            if self._jobs.running_pod(piece.home.id):
+                self._jobs.events.runs(piece.home.id)
 
     async def _check_room(self, order: Order, pieces: list[Piece]) -> Scratch:
         """Return which of the files in /tmp go along."""
@@ -145,12 +151,10 @@ class FileSaver:
             images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
             fd, stack = always.enter_context(workspace.opened(images)), always.enter_context(contextlib.ExitStack())
             ours = tuple(map(str, (images, order.path, mark_of(order.path))))
+            along = replace(scratch_files, others=(*scratch_files.others, *ours))
             for number, piece in reversed(list(enumerate(pieces))):
                 frozen.push_async_callback(piece.held.let_go, piece.held.machine.held.pod, "frozen")
-                along = (
-                    Scratch(piece.apart) if number else replace(scratch_files, others=(*scratch_files.others, *ours))
-                )
-                await self._dump(order, piece, images_of(images, number), along)
+                await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
             files = await self._save_files(pieces, images, scratch_files.since, ours)
             label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
             label = replace(label, parts=_describe_parts(pieces, files, images))
@@ -159,6 +163,7 @@ class FileSaver:
             _check_frozen(pieces)
             if wish.keep_running:
                 await frozen.aclose()
+                self._connect_again(pieces)
             elif wish.trial:
                 await self._try(pieces, images)
             await asyncio.to_thread(_finish_images, files, images, len(pieces))

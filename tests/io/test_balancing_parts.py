@@ -11,6 +11,8 @@ from omcore.balance import Candidate
 from omcore.linux.proc import tree
 from omcore.protocol import requests
 from omcore.scheduling import busy_processes
+from omcore.scheduling.busy_processes import old_enough
+from omcore.sensors.busy_processes import Unit
 from omcore.types import replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, root, spec, until
 from tests.io.test_balancing import balanced
@@ -89,3 +91,9 @@ async def test_what_must_stay_together_moves_whole(ash: Engine, birch: Engine, w
     await balanced(ash, 6.0)
     await until(lambda: ash.node.jobs.homes[started.job].owner == birch.node.me)
     assert list(ash.node.jobs.homes) == [started.job]
+
+
+def test_one_that_a_crowded_node_has_hardly_served_is_as_old_as_its_sibling():
+    lucky, starved, young = (Unit(1, 0, 1.0, cpu_s, 0, busy_s) for cpu_s, busy_s in ((0.2, 5), (0.07, 5), (0.2, 3)))
+    assert old_enough((lucky, starved, young)) == [lucky, starved]
+    assert old_enough((starved, young)) == []

@@ -262,3 +262,11 @@ async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monke
     await job.lost()
     await job.restore()
     assert await job.do("zlib.crc32(data)") == before
+
+
+async def test_the_jobs_files_count_for_the_room_in_memory(ash, work, monkeypatch):
+    job = await start(ash, work, "file = open('large', 'wb'); file.truncate(200 << 30)")
+    monkeypatch.setattr("omcore.saved.saving.is_tmpfs", lambda _: True)
+    with pytest.raises(Refused, match=r"it needs|is in memory"):
+        await save(job, work / "job")
+    assert await job.do("1 + 1") == "2"
