@@ -6,7 +6,7 @@ from tools.bench_parts import BALANCE, moves, timed
 from tools.bench_pools import DEBIANS
 from tools.benchlab import OMVIEW, Number, hosts, wait_for
 
-LAB, SIDE = "bench-memory", 3400
+LAB, SIDE = "bench-memory", 2600
 PRODUCT = """
 import multiprocessing, numpy, sys
 side = int(sys.argv[1])
