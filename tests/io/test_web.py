@@ -143,8 +143,13 @@ async def test_a_real_browser_shows_the_app_of_an_ordinary_user_and_its_keys_wor
             first = await until_tab(page, 0)
             await page.press("3")
             assert await until_tab(page, first) > first
-            loaded = await page.run("performance.getEntriesByType('resource').filter(e => e.duration).map(e => e.name)")
-            assert {URL(name).host for name in loaded} == {ADDRESS}
+            loaded = await page.run("performance.getEntriesByType('resource').map(e => e.name)")
+            await page.run(
+                "blocked = []; note = all => blocked.push(...all.map(one => one.body.blockedURL));"
+                "reports = new ReportingObserver(note, {types: ['csp-violation'], buffered: true}); reports.observe()"
+            )
+            blocked = await page.run("note(reports.takeRecords()); blocked")
+            assert {URL(name).host for name in loaded if name not in blocked} == {ADDRESS}
     finally:
         server.terminate()
         await server.wait()
