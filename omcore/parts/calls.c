@@ -136,12 +136,18 @@ static L make(struct slot *s) {
     return result;
 }
 
-/* Most reads and writes need not wait, and waking a thread costs more than they do.  Above 0: it was made. */
+/* Most reads and writes need not wait, and waking a thread costs more than they do.  0: it was not made. */
 static L without_waiting(struct slot *s) {
     if ((s->ask.number != READ && s->ask.number != WRITE) || s->ask.pointers != 2) return 0;
     L *a = s->ask.arguments, piece[2] = {(L)s->buffer + a[1], a[2]};
     if (s->ask.number == WRITE && a[2] > 4096) return 0;  /* a pipe takes so much whole or not at all */
-    return call6(s->ask.number == READ ? PREADV2 : PWRITEV2, a[0], (L)piece, 1, -1, 0, NOWAIT);
+    L result = call6(s->ask.number == READ ? PREADV2 : PWRITEV2, a[0], (L)piece, 1, -1, 0, NOWAIT);
+    /* Any other error stands, because a socket reports a reset only once.  EPERM can be that of a seccomp filter. */
+    enum { EPERM_ = 1, EINVAL_ = 22, ENOSYS_ = 38, EOPNOTSUPP_ = 95 };
+    switch (-result) {
+    case EAGAIN_: case EINTR_: case EPERM_: case EINVAL_: case ENOSYS_: case EOPNOTSUPP_: return 0;
+    default: return result;
+    }
 }
 
 static void conclude(struct slot *s, L result) {
@@ -186,7 +192,7 @@ static int take_call(void) {  /* 0: the line is broken */
     s->ask = ask;
     s->cancelled = 0;
     L result = ask.kind == AT_ONCE ? make(s) : without_waiting(s);
-    if (ask.kind == AT_ONCE || result > 0) { conclude(s, result); return 1; }
+    if (ask.kind == AT_ONCE || result) { conclude(s, result); return 1; }
     __atomic_store_n(&s->busy, 1, __ATOMIC_SEQ_CST);
     if (!s->thread && (s->thread = (int)start_thread(serve_slot, s, s->buffer - sizeof s->answer)) < 0) end(-SIGKILL_);
     call(FUTEX, (L)&s->busy, WAKE | PRIVATE, 1, 0, 0);
