@@ -80,8 +80,11 @@ class BatchDirectory:
         The last save of a job that has `failed` gets a name under which the same command does not resume it unasked.
         """
         if failed and self.saved.exists():
-            kept = self.saved.replace(self.path / "failed.omview")
-            self.log(f"the job has failed. To resume it from its last save: omview resume {shlex.quote(str(kept))}")
+            # The mark says that the job has run since this save, so that a resume checks its logs.
+            with contextlib.suppress(FileNotFoundError):
+                (self.path / "job.omview.resumed").replace(self.path / "failed.omview.resumed")
+            kept = shlex.quote(str(self.saved.replace(self.path / "failed.omview")))
+            self.log(f"the job has failed. To resume it from its last save: omview resume --again {kept}")
         self._delete(self.saved.name, "job.omview.resumed", self.next.name, self.output.name, "token-*")
         if set(os.listdir(self.path)) <= {"log", self._facts.name}:
             shutil.rmtree(self.path, ignore_errors=True)

@@ -109,7 +109,7 @@ def test_a_requeued_job_resumes_on_another_node_and_leaves_nothing_behind(site):
     work.requeue_elsewhere()
     work.ends_as_undisturbed("before\n")
     assert work.read("after") == "7\n"
-    assert [path.name for path in work.path.glob("*.omview/*.omview")] == ["failed.omview"]
+    assert {path.name for path in work.path.glob("*.omview/*.omview*")} == {"failed.omview", "failed.omview.resumed"}
     assert leftovers(site) == ""
     assert not site.path(f"{HOME}/.local").exists()
 
