@@ -21,6 +21,6 @@ async def wait_for_family(jobs: Jobs, home: HomeJob, examined: Examined, track: 
     needs, until = unpack(examined.needs, Needs), jobs.context.now() + LONGEST_S
     while (needs.worker or needs.has_workers) and track.running and jobs.context.now() < until:
         others = [jobs.homes.get(home.meta.part_of)] if needs.worker else jobs.parts_of(home.id)
-        if not any(one and one.moving and not one.saving for one in others):
+        if not any(one and one.migrating for one in others):
             return
         await asyncio.sleep(LOOK_S)

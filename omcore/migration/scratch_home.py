@@ -68,7 +68,7 @@ class ScratchHome:
         if whole is None or whole.given_up:
             account = account_for(self._jobs, self._context.me, Actor(home.meta.uid, home.meta.user), home.id)
             door = await self._receive(question, sender, account)
-        elif whole.moving and not whole.saving:
+        elif whole.migrating:
             await asyncio.sleep(MOVING_S)
             return ParkDoor()
         else:  # sooner than the sender gives up, so that it learns which node is silent

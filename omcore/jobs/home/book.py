@@ -135,6 +135,11 @@ class HomeBook(ABC):
         open_move = self.machine.journal is not None and self.machine.journal.move is not None
         return open_move or self.saving or any(track.running for track in self._tracks.values())
 
+    @property
+    def migrating(self) -> bool:
+        """Whether it is `moving` to another node, and not to a file."""
+        return self.moving and not self.saving
+
     def with_remark(self, text: str) -> str:
         """Add to a text about the job what there is to say of its checkpoints."""
         return "; ".join(filter(None, (text, self.checkpoints.remark if self.checkpoints else "")))
