@@ -72,6 +72,7 @@ class Restart(msgspec.Struct, frozen=True):
     older: tuple[Saved, ...] = ()  # stands in for `SavedFiles.inputs`
     running: bool = False  # the job is not lost, so it has its files open itself
     at_ns: int = 0  # the cut, by this node's clock
+    rested: bool = False  # the job has not run since, so whatever has changed is the work of others
 
 
 class Planner:
@@ -104,6 +105,8 @@ class Planner:
         busy = {} if restart.running else writers(self.now(file.path) for file in saved.files if file.use != "reads")
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
+        if restart.rested and not restart.put_back:
+            steps = [step for step in steps if self._spares_others(step)]
         steps += self._closed_files()
         for path in saved.sockets:
             self._check_socket(path, steps)
@@ -265,6 +268,13 @@ class Planner:
             yield from self._exchange(file, "", "")
         else:
             self._insist_on_log(file)
+
+    def _spares_others(self, step: Step) -> bool:
+        """A log keeps what others have appended.  Only a person has any other work of theirs set aside."""
+        if step.deed in ("replace", "remove") and not self.fits(step):
+            text = f"Another program has changed {clean(step.file.path, 200)}, which the job had open for writing."
+            raise Refused(text, f"To set that version aside: {self._command('--put-back')}")
+        return step.deed != "cut"
 
     def _insist_on_log(self, file: Saved) -> None:
         if self._restart.as_is:

@@ -71,7 +71,9 @@ class FileRestorer:
         beside = await asyncio.to_thread(os.access, saved.path.parent, os.W_OK)
         async with workspace.images_in(saved.path.parent if beside else state, state) as images:
             mounted = {file.path for file in changed}
-            listed = await asyncio.to_thread(_lay_out, saved, images, mounted, beside)
+            resumed = await asyncio.to_thread(marks.resumed, saved)
+            rested = beside and not (label.kept_running or resumed)
+            listed = await asyncio.to_thread(_lay_out, saved, images, mounted, rested)
             hidden += await asyncio.to_thread(_ours_and_slurms, saved, listed)
             planned = mounted | {file.path for file in listed.inputs or ()} | listed.nodes.keys()
             for needs in every:
@@ -79,7 +81,7 @@ class FileRestorer:
                 directories = tuple(set(needs.directories) - planned)
                 await self._check_node(saved, replace(needs, files=left, directories=directories), choices)
             files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
-            files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9))
+            files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested)
             if not (files.same_node or choices.as_is):
                 await asyncio.to_thread(_check_volumes, saved, listed, choices)
             await asyncio.to_thread(rollback.check, files)
@@ -186,13 +188,13 @@ def forget(jobs: Jobs, job: JobId) -> None:
     jobs.homes_store.forget(job)
 
 
-def _lay_out(saved: SavedFile, images: Path, mounted: set[str], markable: bool) -> SavedFiles:
+def _lay_out(saved: SavedFile, images: Path, mounted: set[str], rested: bool) -> SavedFiles:
     """Return the list of the job's files.  Those that are mounted in its pod need not be put back."""
     saved.lay_out(images)
     tmp_files.mark_missing(images, saved.label.places)
     listed = unpack((images / LIST).read_bytes(), SavedFiles)
     listed = replace(listed, inputs=tuple(file for file in listed.inputs or () if file.path not in mounted))
-    if markable and not (saved.label.kept_running or marks.resumed(saved)):
+    if rested:
         listed = replace(listed, logs=(), searched=(), sizes={})  # it has not run since, so others have written these
     (images / LIST).write_bytes(pack(listed))
     return listed

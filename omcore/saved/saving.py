@@ -24,6 +24,7 @@ from omcore.jobs.home.lost_runner import until
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.rehearsal import rehearse
+from omcore.jobs.runner.source import holds_what_others_wait_for
 from omcore.migration.migrate import Migrator
 from omcore.migration.preflight import Preflight
 from omcore.migration.retry import with_looks, with_retries
@@ -156,6 +157,8 @@ class FileSaver:
                 frozen.push_async_callback(piece.held.let_go, piece.held.machine.held.pod, "frozen")
                 await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
             files = await self._save_files(pieces, images, scratch_files.since, ours)
+            if order.unasked:
+                await asyncio.to_thread(_check_alone, files, images, len(pieces))
             label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
             label = replace(label, parts=_describe_parts(pieces, files, images))
             read = files.read if wish.libraries else ()
@@ -271,6 +274,15 @@ def _describe_parts(pieces: list[Piece], files: open_files.Found, images: Path) 
 def _check_frozen(pieces: list[Piece]) -> None:
     if any(piece.pod.phase != "frozen" for piece in pieces):
         raise CheckpointFailed("it did not stay frozen", "Try again.")
+
+
+def _check_alone(files: open_files.Found, images: Path, count: int) -> None:
+    """Others would take the locks of a suspended job, and change the files that it must find as they were."""
+    if any(holds_what_others_wait_for(images_of(images, number)) for number in range(count)):
+        raise CheckpointFailed("it holds a file lock, or has bytes in a named pipe")
+    written = (one.path for one in files.saved if one.use == "writes")
+    for path in open_files.writers(written, beside=(files.job.pid, *files.job.parts)):
+        raise CheckpointFailed(f"another program writes to {clean(path, 200)} too")
 
 
 def _check_target(path: Path) -> None:
