@@ -13,7 +13,7 @@ PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -85,6 +85,10 @@ bench-spread: venv apt criu ## The balancer and a drain with real jobs and moves
 bench-checkpoint: venv apt criu ## What checkpoints cost: freeze, CPU, and the time to go on after a reboot
 	@$(BIN)/python -m tools.bench_checkpoint
 
+bench-queue: venv apt criu ## What the queue costs, beside GNU parallel and task-spooler: PARTS="waiting mixed owner trivial long"
+	@bash tools/apt.sh parallel tsp=task-spooler
+	@$(BIN)/python -m tools.bench_queue $(PARTS)
+
 bench-shares: venv apt criu ## What one user can do to another, and what jobs leave in an engine (root): PARTS="abuse short sleeping"
 	@$(BIN)/python -m tools.bench_shares $(PARTS)
 
@@ -153,6 +157,7 @@ fuzz: venv ## Random input for all that reads bytes of peers or text of users, a
 chaos: venv apt criu ## Real moves while engines, shims, criu, links, memory and disks fail: SEEDS=500 LABS=3
 	@$(BIN)/python -m tools.chaos --runs $(or $(SEEDS),500) --labs $(or $(LABS),3)
 	@$(BIN)/python -m tests.chaos.power
+	@$(BIN)/python -m tests.chaos.lists
 
 screenshots: venv apt criu ## Make screenshots/*.svg from the real app in a lab: SHOTS="node drain"
 	@$(BIN)/python -m tools.screenshots screenshots $(SHOTS)

@@ -164,6 +164,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Address and port where Prometheus gets the figures, without a login; "": nowhere."""
     gpus: bool = True
     """Read the graphics cards. That keeps NVIDIA's driver in use."""
+    queue_gpus: Annotated[tuple[Count, ...], Meta(max_length=64)] | Literal["auto"] = "auto"
+    """The cards that `run --gpus` hands out here; `auto` means all of NVIDIA's."""
+    lend_idle_s: Annotated[float, Meta(ge=10, le=86400)] = 300.0
+    """With `lend idle`: how long after the last key at a terminal this node takes guests again."""
 
 
 ALLOWED = {
@@ -179,6 +183,8 @@ ALLOWED = {
     "pass_days": "a whole number of days from 0 (never) to 3650",
     "balance": "true or false",
     "suspend_for_memory": "true or false",
+    "queue_gpus": '"auto", or a list of numbers as nvidia-smi shows them, e.g. [0, 2]',
+    "lend_idle_s": "seconds from 10 to 86400",
     "adopt": '"manual" or "auto"',
     "adopt_users": 'a list of user names, e.g. ["ana", "ben"]; none named: all ordinary users',
     "adopt_programs": 'a list of names of programs, e.g. ["blender"]; none named: all',

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import TypeVar
 
+from omcore.client.waiting import watch
 from omcore.errors import ProtocolError
 from omcore.protocol import requests
 from omcore.types import (
@@ -19,6 +20,7 @@ from omcore.types import (
     HardwareView,
     JobId,
     JobOutput,
+    JobView,
     KeysView,
     MatrixView,
     MoveChoice,
@@ -40,6 +42,8 @@ from omcore.types import (
     SecurityView,
     Series,
     StoppedView,
+    TaskState,
+    TaskView,
 )
 
 T = TypeVar("T")
@@ -145,7 +149,7 @@ class Client:
     # -- jobs
 
     async def start(self, spec: RunSpec) -> requests.Attached:
-        """Start a job that nobody waits for (`spec.detach`); answers once it runs."""
+        """Start a job that nobody waits for (`spec.detach`); answers once it runs, or is queued (`spec.queue`)."""
         return await self._one(requests.Run(spec), requests.Attached)
 
     async def checkpoint(self, job: JobId) -> str:
@@ -201,6 +205,33 @@ class Client:
         async for said in self._items(requests.Signal(job, signum), requests.Text):
             waits = said.text
         return waits
+
+    def watch(self, *jobs: JobId) -> AsyncIterator[dict[JobId, JobView]]:
+        """Follow these jobs or lists until all have ended, or are lost for good."""
+        return watch(self.snapshot, jobs)
+
+    async def wait(self, job: JobId) -> JobView:
+        """Return a job or list when it has ended."""
+        async for found in self.watch(job):
+            last = found[job]
+        return last
+
+    # -- lists of tasks; `SocketClient.submit` makes one
+
+    async def tasks(self, job: JobId, state: TaskState | None = None, after: int = 0) -> AsyncIterator[TaskView]:
+        """The tasks of a list in their order, beginning after this number."""
+        while page := (await self._one(requests.AskTasks(job, after, state), requests.Tasks)).found:
+            for task in page:
+                yield task
+            after = page[-1].number
+
+    async def task_output(self, job: JobId, number: int, offsets: tuple[int, int, int] = (0, 0, 0)) -> JobOutput:
+        """The next piece of what a task has printed in its latest run."""
+        return await self._one(requests.AskTaskOutput(job, number, offsets), JobOutput)
+
+    async def retry(self, job: JobId) -> str:
+        """Queue the failed and cancelled tasks of a list again; answers a sentence."""
+        return (await self._one(requests.Retry(job), requests.Text)).text
 
     # -- moves
 

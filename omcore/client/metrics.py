@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import get_args
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import choose_encoder
 
-from omcore.types import Gauges, JobView, NodeState, NodeView
+from omcore.types import Gauges, JobView, NodeState, NodeView, TaskState
 
 OPENMETRICS = "application/openmetrics-text; version=1.0.0"
 
@@ -50,6 +51,7 @@ def _of_node(node: NodeView) -> Iterator[Sample]:
     yield "node_up", "1 while the node is heard.", heard, labels
     yield "node_age_seconds", "Age of the node's figures.", node.age_s, labels
     yield "node_drained", "1 while the node is drained.", node.info.settings.drain, labels
+    yield "node_reclaimed", "1 while `lend` keeps guests away.", node.info.settings.reclaimed, labels
     if not heard:
         return
     yield "node_load", "Runnable tasks per core.", sample.load, labels
@@ -73,6 +75,11 @@ def _of_gauges(gauges: Gauges, node: dict[str, str]) -> Iterator[Sample]:
     for result, count in (("moved", gauges.moves_done), ("failed", gauges.moves_failed)):
         yield "moves_total", "Ended moves of jobs with this home.", count, {**node, "result": result}
     yield "frozen_seconds_total", "Time that jobs with this home stood still in moves.", gauges.frozen_s, node
+    if (reserved := gauges.reserved) is not None:
+        yield "queue_waiting", "Jobs and tasks with this home that wait for room.", gauges.waiting, node
+        yield "node_reserved_cores", "Cores that jobs have reserved.", reserved.cores, node
+        yield "node_reserved_memory_bytes", "Memory that jobs have reserved.", reserved.mem_bytes, node
+        yield "node_reserved_gpus", "GPUs that jobs have reserved.", reserved.gpus, node
     for disk in gauges.disks:
         labels = {**node, "path": disk.path}
         yield "disk_free_bytes", "Free space of a file system.", disk.free_bytes, labels
@@ -88,6 +95,10 @@ def _of_gauges(gauges: Gauges, node: dict[str, str]) -> Iterator[Sample]:
 
 def _of_job(job: JobView, node: str) -> Iterator[Sample]:
     labels = {"node": node, "id": job.id, "name": job.name, "user": job.user}
+    if job.queue is not None:
+        for state in get_args(TaskState) if job.queue.is_list else ():
+            yield "list_tasks", "Tasks of a list.", getattr(job.queue, state), {**labels, "state": state}
+        return
     yield "job_cpu_seconds_total", "CPU time of a job, on all nodes.", job.cpu_s, labels
     yield "job_memory_bytes", "Resident memory of a job.", job.rss_bytes, labels
     yield "job_moves_total", "How often a job has moved.", job.moves, labels

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from omcore import errors
 from omcore.client.api import Client
-from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused
+from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused, UsageError
 from omcore.protocol import requests
 from omcore.runtime.control_socket import frame, peer_pid, read_frame
 from omcore.types import ClusterView, JobId, RunSpec, replace
+from omcore.types.queue import LONGEST_COMMAND
 
 if TYPE_CHECKING:
     from omcore.ssh import Session
@@ -158,6 +159,18 @@ class SocketClient(Client):
         """Start a job: `Attached` first, then its terminal unless `spec.detach`."""
         return self.open(requests.Run(spec))
 
+    async def submit(
+        self, spec: RunSpec, commands: Iterable[str], retries: int = 0, at_once: int = 0
+    ) -> requests.Attached:
+        """Queue shell commands as one list; answers when all are on the disk.  After an error none of them runs."""
+        stream, pieces = self.open(requests.SubmitList(spec, retries, at_once)), _pieces(commands)
+        try:
+            while not isinstance(item := await anext(stream), requests.Attached):
+                stream.send(requests.Piece(next(pieces, b"")))
+            return item
+        finally:
+            stream.cancel()
+
     def attach(self, request: requests.Attach) -> Stream:
         """Connect a terminal to a job."""
         return self.open(request)
@@ -178,6 +191,20 @@ class SocketClient(Client):
             await self._task
         if self._session is not None:
             await self._session.close()
+
+
+def _pieces(commands: Iterable[str]) -> Iterator[bytes]:
+    piece = bytearray()
+    for number, command in enumerate(commands, 1):
+        if len(data := command.encode()) > LONGEST_COMMAND:
+            raise UsageError(f"Command {number} is longer than 128 KiB. Nothing was queued.", "Put it into a script.")
+        if not data or b"\0" in data:
+            raise UsageError(f"Command {number} is empty, or has a NUL byte. Nothing was queued.", "Remove it.")
+        piece += b"\0" + data
+        if len(piece) > LONGEST_COMMAND:
+            yield bytes(piece[1:])
+            piece.clear()
+    yield bytes(piece[1:])
 
 
 _GONE = requests.Failed("EngineUnreachable", "The engine went away.", "Start it again: omview serve --daemon")

@@ -48,6 +48,7 @@ from omcore.monitor.overview import Overview
 from omcore.monitor.processes import ProcessLists
 from omcore.monitor.sessions import Sessions
 from omcore.paths import Paths
+from omcore.queueing.lending import Lending
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Answers, Handlers
 from omcore.scheduling.balancer import Balancing
@@ -118,6 +119,7 @@ class Parts(ABC):
             self.reachability,
             place=lambda *wished: self.placement.find(*wished),  # another number makes another one
         )
+        self.lending = Lending(self.jobs.jobs, self.node_settings, self.jobs.evictions)
         self._look_around(rules)
         self.build_on_number()
         self._answer_by()
@@ -179,7 +181,14 @@ class Parts(ABC):
         self.hardware = Hardware(context, self.host)
         self.journal = Journal(context, self.past, self.recorder, jobs.moving.moves)
         self.gauging = Gauging(context, jobs.jobs.roots)
-        self.news = News(context, self.permissions, self.journal, self.gauging, self.sessions.users)
+        self.news = News(
+            context,
+            self.permissions,
+            self.journal,
+            self.gauging,
+            self.sessions.users,
+            queue=lambda: (jobs.reservations.reserved(), jobs.queue.waiting()),
+        )
         self.busiest = LookingBack(context, self.permissions, self.past, self.recorder, jobs.jobs, self.journal)
         self.diagnostics = Insight(
             context,
@@ -205,7 +214,7 @@ class Parts(ABC):
         """Take up what each part answers; `_build_on_number` does so for those that are made anew."""
         context, permissions, jobs = self.context, self.permissions, self.jobs
         to_home = ToHome(jobs.jobs, jobs.at_home, jobs.heirs, self.overview)
-        self.attach = Attach(jobs.jobs, jobs.starting, self.sessions, to_home.home_name)
+        self.attach = Attach(jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name)
         self.answers.add(
             self,
             self.membership,

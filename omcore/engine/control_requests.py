@@ -44,5 +44,5 @@ class FrontEnds:
         if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
             text = f"This program {sandbox}, so the engine of all users lets it only look."
             raise Refused(text, "Run the command in an ordinary login.")
-        if isinstance(request, requests.Run | requests.Adopt):
+        if isinstance(request, requests.Run | requests.SubmitList | requests.Adopt):
             self._permissions.check_runs(actor)

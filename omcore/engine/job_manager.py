@@ -25,8 +25,10 @@ from omcore.jobs.guests import reserve
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.network_options import terms_of
 from omcore.jobs.ownership import account_for, keep_cgroups
 from omcore.jobs.registry import Jobs
+from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
@@ -54,9 +56,13 @@ from omcore.protocol.messages import (
     Owner,
     PieceOut,
     Progressed,
+    RoomFree,
     Stranded,
     StreamOut,
+    Unreserve,
 )
+from omcore.queueing.eviction import Evictions
+from omcore.queueing.queue import Queue
 from omcore.recovery.orders import Orders
 from omcore.recovery.supervisor import Supervisor
 from omcore.runtime.context import Context
@@ -108,7 +114,9 @@ class JobManager:
         self.homes, self.held, self.records = jobs.homes, jobs.held, jobs.records
         self.job_settings = JobSettings(jobs)
         self.networks = HomeNetworks(jobs)
-        self.starting = JobStarter(jobs, self.job_settings, self.networks, place)
+        self.reservations = Reservations(jobs)
+        self.evictions = Evictions(jobs, self.reservations)
+        self.starting = JobStarter(jobs, self.job_settings, self.networks, self.reservations, place)
         self.home_files = HomeFiles(jobs)
         self.door_calls = DoorCalls(jobs)
         self.examining = Preflight(jobs, reachability)
@@ -131,6 +139,7 @@ class JobManager:
         self.saved = SavedJobs(jobs, self.job_settings, saver, restorer)
         self.suspensions = Suspensions(jobs, saver, restorer, self.moving, place)
         self.memory_guard = MemoryGuard(jobs, self.suspensions)
+        self.queue = Queue(jobs, self.job_settings, self.starting, self.suspensions, self.moving)
         self.at_home = AtHome(
             jobs,
             self.job_settings,
@@ -140,6 +149,7 @@ class JobManager:
             self.heirs,
             self.parting,
             self.suspensions,
+            self.queue.obey,
         )
 
     # -- life
@@ -173,6 +183,7 @@ class JobManager:
                     self.ended(home.id)
         self.deputies.recovered()
         self.suspensions.rescue()
+        await self.queue.start()
         self._forget_old()
 
     def _journal(self, meta: Meta) -> Journal | None:
@@ -197,6 +208,7 @@ class JobManager:
     async def close(self) -> None:
         """The engine ends; shims and jobs go on."""
         self._closed = True
+        await self.queue.close()
         await self.adopting.settle()
         await self.recovery.close()
         await self.part_runner.close()
@@ -240,6 +252,9 @@ class JobManager:
         self.examining.tick(now)
         self.recovery.tick(now)
         self.memory_guard.tick(now)
+        self.queue.tick(now)
+        self.reservations.tick(now)
+        self.evictions.tick(now)
         self.jobs.pod_fork_server.reap()
         self._forget_old()
         for spent in self._spent.surplus(now):
@@ -275,7 +290,15 @@ class JobManager:
     # -- messages
 
     def received(self, sender: NodeId, message: Any) -> None:
-        """A handoff or stream message from the network or from ourselves."""
+        """A message about jobs, from the network or from ourselves."""
+        if isinstance(message, RoomFree):
+            self.queue.dispatcher.called(sender, message.ticket)
+        elif isinstance(message, Unreserve):
+            self.reservations.release(sender, message)
+        else:
+            self._about_one(sender, message)
+
+    def _about_one(self, sender: NodeId, message: Any) -> None:
         job = getattr(message, "job", None)
         if not isinstance(job, str) or not valid_job_id(job):
             raise RemoteProtocolError("a message without a job")
@@ -285,6 +308,10 @@ class JobManager:
             for_home, for_holder = receivers(message, home.machine.book.generation if home else None)
             if home is None and isinstance(message, handoff.Superseded):
                 self._context.post(sender, handoff.Clean(job=message.job, epoch=message.epoch))  # no journal to close
+            if home is None and isinstance(message, handoff.Ended) and job in self.jobs.forgotten:
+                self._context.post(sender, handoff.EndedAck(job=message.job, epoch=message.epoch))
+            if held is None and isinstance(message, handoff.Probe):  # it counts as lost, and must not start late
+                self.reservations.release(sender, Unreserve(message.job))
             if home is not None and for_home:
                 home.feed(Received(sender, message))
             if for_holder:
@@ -334,6 +361,9 @@ class JobManager:
             self.recovery.restorer,
             Orders(self.jobs, self.recovery),
             self.saved,
+            self.reservations,
+            self.queue,
+            self.queue.displaced,
         )
 
     # -- what jobs report, see `JobEvents`
@@ -358,6 +388,8 @@ class JobManager:
 
     def reserve(self, prepare: handoff.Prepare) -> None:
         reserve(self.jobs, prepare)
+        home = self.held[prepare.job].home() or self._context.me
+        self.reservations.admit_move(prepare.job, home, terms_of(prepare.spec), prepare.rss_bytes)
 
     def home_door(self, job: JobId, token: bytes) -> HomeDoor:
         self.door_calls.listen()
@@ -381,7 +413,11 @@ class JobManager:
     def stream_broke(self, source: NodeId) -> None:
         self._reachability.forget(source)
 
+    def left(self, job: JobId) -> None:
+        self.reservations.settled(job)
+
     def runs(self, job: JobId) -> None:
+        self.reservations.settled(job)
         if job in self.homes and self.jobs.permissions.system:
             try:  # an adopted process brings its own
                 keep_cgroups(self.jobs, job, self.records.owner(job))
@@ -402,6 +438,7 @@ class JobManager:
         self.records.drop(job)
 
     async def going_down(self) -> set[JobId]:
+        self.jobs.going_down = True
         return await self.recovery.going_down()
 
     def unfinished_claim(self, record: Record) -> Journal | None:

@@ -49,6 +49,7 @@ from omcore.runtime.control_socket import ControlServer
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.rpc import Calls
 from omcore.scheduling.crowding import Crowding
+from omcore.sensors.gpus import cuda_devices
 from omcore.sensors.host import HostSensor
 from omcore.sensors.speed import known_speed
 from omcore.shim.forwarding import fuse, holdings
@@ -60,7 +61,7 @@ from omcore.trust.guard import Verdict
 from omcore.trust.keys import NODE_KEY
 from omcore.trust.state import State, open_state
 from omcore.types import (
-    KNOWS_PROOF,
+    KNOWS_QUEUE,
     Drop,
     LoadSample,
     NodeId,
@@ -225,6 +226,7 @@ class Node(Parts):
         """Stop: peers see us leave, shims and jobs go on."""
         await file_server.answers(math.inf)  # the rest writes files, and until then the others must hear us
         self._watching.close()
+        self.jobs.queue.stop()
         await self.control.close()
         await self.deputies.close()
         await self.context.tasks.end()
@@ -399,6 +401,7 @@ class Node(Parts):
             self.context.audit.refused(refusal.key, refusal.address)
         self.context.audit.dropped(self.guard.dropped)
         await self._crowding.tick(self.node_settings.balances, now)
+        self.lending.tick()
         self.balancer.tick(now)
         self.alerts.tick(now)
         self.sessions.tick(now)
@@ -474,7 +477,8 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_PROOF,
+        knows=KNOWS_QUEUE,
+        queue_gpus=len(cuda_devices(config.queue_gpus)),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),
     )

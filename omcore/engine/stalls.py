@@ -29,7 +29,7 @@ NEED_FILES = frozenset((
     messages.AskAdmit, messages.AskForget, messages.BeginPart, messages.BringFiles, messages.CheckNeeds,
     messages.KeepCheckpoint, messages.Launch, messages.OfferHome, messages.ParkImages, messages.PrepareRestart,
     messages.SendCheckpoint, messages.SendFiles, messages.SumFiles, messages.TakeCheckpoint, messages.TakeFiles,
-    messages.TakeKey,
+    messages.TakeKey, requests.SubmitList, requests.AskTasks, requests.AskTaskOutput, requests.Retry,
 ))  # fmt: skip
 _LOADED_LATE = (
     "cryptography.exceptions",

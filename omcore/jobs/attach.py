@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from omcore.errors import RemoteProtocolError, UsageError
@@ -12,12 +12,11 @@ from omcore.jobs.checkpoint_options import start_notice
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
-from omcore.jobs.start import JobStarter
 from omcore.linux import systemd
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import CHUNK, UPDATE
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import Actor, JobId
+from omcore.types import Actor, JobId, RunSpec
 
 LOG_S = 3.0
 REPLAY = 8192
@@ -71,10 +70,17 @@ class Seat:
 class Attach:
     """Seats deputies at the terminals of jobs whose home is here; `home_name` tells where another job's home is."""
 
-    def __init__(self, jobs: Jobs, starting: JobStarter, sessions: Sessions, home_name: Callable[[JobId], str]) -> None:
+    def __init__(
+        self,
+        jobs: Jobs,
+        start: Callable[[Caller, RunSpec], Awaitable[HomeJob | None]],
+        sessions: Sessions,
+        home_name: Callable[[JobId], str],
+    ) -> None:
+        """`start`: see `Queue.run`."""
         self._context = jobs.context
         self._jobs = jobs
-        self._starting = starting
+        self._start = start
         self._sessions = sessions
         self._home_name = home_name
 
@@ -92,7 +98,8 @@ class Attach:
 
     async def _run(self, caller: Caller, request: requests.Run) -> None:
         line = caller.channel
-        job = await self._starting.run(request.spec, caller.actor, line.gid, line.confinement)
+        if (job := await self._start(caller, request.spec)) is None:
+            return
         await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True))
         if request.spec.checkpoints:
             node = self._context.cluster.name(job.owner)
@@ -150,10 +157,9 @@ class Attach:
         return "\n\n".join(found)
 
     def _here(self, job: JobId, actor: Actor) -> HomeJob:
-        found = self._jobs.homes.get(job)
-        if found is not None:
+        if job in self._jobs.homes or job in self._jobs.queued:
             check_owner(self._jobs, job, actor)
-            return found
+            return self._jobs.home_of(job)
         home = self._home_name(job)
         raise UsageError(f"The terminal of that job is at its home, {home}.", f"Run this on {home}.")
 

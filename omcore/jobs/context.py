@@ -99,6 +99,10 @@ class JobEvents(Protocol):
         """Note that the job runs on this node now."""
         ...
 
+    def left(self, job: JobId) -> None:
+        """Note that the job takes no room on this node any more."""
+        ...
+
     def may_hear(self, job: JobId, message: Message) -> bool:
         """Whether the word of the other end may count already; else it comes again."""
         ...
@@ -169,6 +173,7 @@ class JobContext:
         self.reserved: dict[JobId, tuple[str, int]] = {}  # guests on their way: user, and promised bytes of memory
         self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # a user can stop his CRIU
         self.probed: set[Path] = set()  # where it is known what CRIU found out about this kernel
+        self.going_down = False  # the machine, with all that still runs here
         self._criu = criu
         self._machine: asyncio.Task[Machine] | None = None
 

@@ -8,7 +8,7 @@ import msgspec
 
 from omcore.runtime.foreign_words import plain_name
 from omcore.text import clean
-from omcore.types import CheckpointPolicy, Files, replace
+from omcore.types import CheckpointPolicy, Files, Resources, replace
 
 NAME_CHARS = 64
 COMMAND_CHARS = 512
@@ -33,6 +33,7 @@ class About(msgspec.Struct, frozen=True):
     noted: float = 0.0  # seconds since 1970 when it came, by the clock of who keeps it
     checkpoints: CheckpointPolicy | None = None
     uid: Annotated[int, msgspec.Meta(ge=-1, lt=1 << 32)] = -1  # of its owner; told with checkpoints only
+    request: Resources | None = None  # what is reserved for it wherever it runs
 
 
 def checked_about(about: About) -> About:

@@ -60,6 +60,10 @@ class KnownSettings:
         """Return the settings of a job that runs here; the defaults until its home has told them."""
         return self._known.get(job, NOTHING)
 
+    def is_known(self, job: JobId) -> bool:
+        """Whether its home has told them."""
+        return job in self._known
+
     def forget(self, job: JobId) -> None:
         """Forget the settings of a job that has left."""
         self._known.pop(job, None)

@@ -69,6 +69,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     about: About = msgspec.field(default_factory=About)
     scratch: Scratch | None = None  # of its files in /tmp and its like; None: an engine is too old to take them along
     ahead: AheadTerms | None = None  # None: a plain or lazy move
+    may_crowd: bool = False  # it may arrive although all cores are reserved
 
 
 def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:

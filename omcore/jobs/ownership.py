@@ -10,7 +10,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.network_options import Ties
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import replace_file, valid_job_id
+from omcore.jobs.store import Meta, replace_file, valid_job_id
 from omcore.protocol.codec import pack, unpack
 from omcore.text import clean
 from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
@@ -66,9 +66,10 @@ def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:
 
 def check_owner(jobs: Jobs, job: JobId, actor: Actor) -> None:
     """Return if this user may signal, lock and move the job, whose home is here; raises `Refused`."""
-    home = jobs.home_of(job)
-    if jobs.permissions.system and not owns(actor, home.meta.uid):
-        raise Refused(f"{home.meta.name} is a job of {home.meta.user}, not yours.", "Its owner may, and root.")
+    known = jobs.queued.get(job) or jobs.home_of(job).meta
+    if jobs.permissions.system and not owns(actor, known.uid):
+        user = known.user if isinstance(known, Meta) else known.view().user
+        raise Refused(f"{known.name} is a job of {user}, not yours.", "Its owner may, and root.")
 
 
 def check_holder(jobs: Jobs, job: JobId, actor: Actor) -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import count
 from pathlib import Path
 from random import Random
+from typing import Protocol
 
 from omcore.checkpoint.criu import Criu
-from omcore.errors import UsageError
+from omcore.errors import OmError, UsageError
 from omcore.file_server import bounded
 from omcore.handoff.records import CopyState
 from omcore.jobs.context import JobContext, JobEvents
@@ -30,6 +31,21 @@ MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
 COMING = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
 
 
+MOST_FORGOTTEN = 10_000
+
+
+class Queued(Protocol):
+    """A list, or a job that has not started; see `omcore.queueing`."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def uid(self) -> int: ...
+    @property
+    def ended(self) -> bool: ...
+    def view(self) -> JobView: ...
+
+
 class Jobs(JobContext):
     """Finds and counts them; what is done with them is elsewhere."""
 
@@ -45,6 +61,8 @@ class Jobs(JobContext):
         super().__init__(context, permissions, host, images, criu, events, self.busy)
         self.homes: dict[JobId, HomeJob] = {}
         self.held: dict[JobId, LocalCopy] = {}
+        self.queued: Mapping[JobId, Queued] = {}
+        self.forgotten: deque[JobId] = deque(maxlen=MOST_FORGOTTEN)  # tasks, whose runners may repeat their ends
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
         self._begun: deque[int] = deque(maxlen=64)  # where the last jobs began to count; some are just starting
 
@@ -55,9 +73,22 @@ class Jobs(JobContext):
         home = self.homes.get(job)
         if home is None and job in self._unreadable:
             raise UsageError(f"That job is {self._unreadable[job].note}.", "omview ps shows its processes, if any")
+        if home is None and job in self.queued:
+            raise self.has_no_process(self.queued[job].view(), UsageError)
         if home is None:
             raise UsageError("That job is not known here.", "See: omview jobs")
         return home
+
+    def is_queued(self, job: JobId) -> bool:
+        """Whether the queue answers for this id.  A single job keeps its id when it starts."""
+        return job in self.queued and (job not in self.homes or self.homes[job].launching)
+
+    @staticmethod
+    def has_no_process(view: JobView, kind: type[OmError]) -> OmError:
+        """The answer to what only a running job can do."""
+        if view.queue and view.queue.is_list:
+            return kind(f"{view.name} is a list of tasks.", f"Name one of them: omview tasks {view.name}")
+        return kind(f"{view.name} has not started.", f"See: omview why {view.name}")
 
     def is_stored(self, job: JobId) -> bool:
         """Test if this home has anything of a job, even if it cannot read it."""
@@ -67,6 +98,8 @@ class Jobs(JobContext):
         """Remove a job from its home, with its kept output."""
         home.close()
         self.homes.pop(home.id, None)
+        if home.meta.batch:
+            self.forgotten.append(home.id)
         self.homes_store.forget(home.id)
 
     def parts_of(self, job: JobId) -> list[HomeJob]:
@@ -95,27 +128,36 @@ class Jobs(JobContext):
         """Return the name of the job whose lock holds this one: its own, or one of which it is a part."""
         return next((one.meta.name for one in self.ancestry(home) if one.meta.locked), None)
 
+    def names(self) -> set[str]:
+        """The names of all that runs or waits at this home."""
+        running = {job.meta.name for job in self.homes.values() if not job.ended.is_set()}
+        return running | {entry.name for entry in self.queued.values() if not entry.ended}
+
     def free_name(self, program: str) -> str:
         """A name after a program that no running job of this home has."""
         wanted = name_of(program)
-        taken = {job.meta.name for job in self.homes.values() if not job.ended.is_set()}
+        taken = self.names()
         if wanted not in taken:
             return wanted
         return next(name for n in range(2, 10_000) if (name := f"{wanted}-{n}") not in taken)
+
+    def _listed(self) -> Iterator[HomeJob | Queued]:
+        """The ended tasks of a list are in its counts."""
+        yield from (entry for job, entry in self.queued.items() if job not in self.homes)
+        yield from (job for job in self.homes.values() if job.listed and not (job.meta.task_of and job.ended.is_set()))
 
     def home_views(self) -> tuple[JobView, ...]:
         """The jobs whose home is here."""
         here = self.context.info.number
         unread = [view for job, view in self._unreadable.items() if job not in self.homes and self.is_stored(job)]
-        views = (job.view() for job in self.homes.values() if job.listed)
+        views = (job.view() for job in self._listed())
         return (*views, *(replace(view, home=here, node=here) for view in unread))
 
     def views_for_peers(self) -> tuple[JobView, ...]:
         """Return as many of this home's jobs as fit one message; those that ended longest ago are left out."""
-        listed = (job for job in self.homes.values() if job.listed)
-        ordered = sorted(listed, key=lambda job: (job.ended.is_set(), -job.meta.ended))
+        ordered = sorted(self._listed(), key=lambda job: _rank(job)[:2])
         turns: defaultdict[int, Iterator[int]] = defaultdict(count)
-        ordered.sort(key=lambda job: (job.ended.is_set(), next(turns[job.meta.uid])))  # no user fills it alone
+        ordered.sort(key=lambda job: (_rank(job)[0], next(turns[_rank(job)[2]])))  # no user fills it alone
         room, views = MAX_VIEWS_BYTES, []
         for job in ordered:
             view = job.view()
@@ -186,3 +228,10 @@ class Jobs(JobContext):
         """How many jobs of this home run elsewhere."""
         me = self.context.me
         return sum(job.end is None and job.owner != me for job in self.homes.values())
+
+
+def _rank(job: HomeJob | Queued) -> tuple[bool, float, int]:
+    """Whether it has ended, a key that puts running before queued and recent before old, and its user."""
+    if isinstance(job, HomeJob):
+        return job.ended.is_set(), -job.meta.ended, job.meta.uid
+    return job.ended, 1.0, job.uid

@@ -8,6 +8,7 @@ import os
 import secrets
 import time
 from collections.abc import Callable
+from typing import NamedTuple
 
 from omcore.errors import OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.files import scratch
@@ -16,6 +17,7 @@ from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.guests import refuse_guest, refuse_job
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.lost_runner import until
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
@@ -24,26 +26,30 @@ from omcore.jobs.network_options import Ties, ties_for
 from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
+from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
 from omcore.linux.user_name import user_name
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
-from omcore.protocol.messages import Launch, Launched
+from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.shim.caches.network_mounts import refresh
 from omcore.text import clean
+from omcore.trust.private_files import sync_path
 from omcore.types import (
+    KNOWS_QUEUE,
     Account,
     Actor,
     JobId,
     JobWishes,
     NodeId,
+    Resources,
     RunSpec,
     replace,
 )
 from omcore.users.confinement import FREE, Confinement, within
 
-LAUNCH_S = 20.0
+LAUNCH_S, RESERVE_S = 20.0, 5.0
 LIFE_COST = 10.0
 """A job's start and end cost the loop about so many times as much as to write it down.  Its user pays at once."""
 COMMAND_CHARS = 2048
@@ -51,42 +57,107 @@ COMMAND_CHARS = 2048
 MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
 
 
+class Granted(NamedTuple):
+    """A node has reserved `RunSpec.queue` for this job."""
+
+    job: JobId
+    node: NodeId
+    wishes: JobWishes
+    entry: JobId = JobId("")  # see `Meta`
+
+
+class Checked(NamedTuple):
+    """What a valid `RunSpec` asks for."""
+
+    ties: Ties
+    wishes: JobWishes
+    account: Account | None
+
+
 class JobStarter:
     """The jobs that begin on this node, or whose home is here."""
 
     def __init__(
-        self, jobs: Jobs, settings: JobSettings, networks: HomeNetworks, place: Callable[[str, int, JobWishes], NodeId]
+        self,
+        jobs: Jobs,
+        settings: JobSettings,
+        networks: HomeNetworks,
+        reservations: Reservations,
+        place: Callable[[str, int, JobWishes], NodeId],
     ) -> None:
         """`place`: the node that a person means, or the best one for so many bytes and such wishes."""
         self._jobs = jobs
         self._context = jobs.context
         self._settings = settings
         self._networks = networks
+        self._reservations = reservations
         self._place = place
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={Launch: self._launch})
 
-    async def run(self, spec: RunSpec, actor: Actor, gid: int, caller: Confinement = FREE) -> HomeJob:
-        """Start a job of this user whose home is here, here or on the node `spec.on`, which may be "best".
+    def owner(self, actor: Actor) -> Actor:
+        """Whose job it is if this user starts it."""
+        uid = actor.uid if self._jobs.permissions.system else os.getuid()
+        return Actor(uid, user_name(uid))
 
-        `gid`: his group, as the kernel tells it.  Raises `OmError`.
-        """
+    def check(self, spec: RunSpec, actor: Actor, gid: int, wishes: JobWishes | None = None) -> Checked:
+        """Make the checks that do not depend on the node; raises `OmError`."""
         ties = ties_for(spec, self._context.config.net)
         if spec.checkpoints:
             check_checkpoints(self._jobs, spec.checkpoints, ties)
-            spec = replace(spec, wishes=(*spec.wishes, "together", "on"))
+        if (gpus := spec.queue and spec.queue.gpus) and spec.checkpoints:
+            raise UsageError("A job with --gpus cannot have checkpoints.", "Leave out --checkpoint.")
         account = self._jobs.permissions.account(actor, gid)
         if account is not None:
             check_request(self._jobs, spec, ties)
-            account = replace(account, cgroups=caller.cgroups)
-            spec = replace(spec, limits=within(spec.limits, caller.limits))
         if not spec.command or not spec.command[0] or any("\0" in word for word in spec.command):
             raise UsageError("There is no command to run.", "omview run -- COMMAND ARG...")
-        ties = await self._tied(ties)
+        together = ("together", "on") if spec.checkpoints or gpus else ()
+        return Checked(ties, wishes or self._settings.wishes((*spec.wishes, *together)), account)
+
+    async def run(
+        self, spec: RunSpec, actor: Actor, gid: int, caller: Confinement = FREE, granted: Granted | None = None
+    ) -> HomeJob:
+        """Start a job of this user whose home is here: where it is granted, or on `spec.on`, which may be "best".
+
+        `gid`: the user's group, as the kernel tells it.  Raises `OmError`.
+        """
+        checked = self.check(spec, actor, gid, granted.wishes if granted else None)
+        if checked.account is not None:
+            checked = checked._replace(account=replace(checked.account, cgroups=caller.cgroups))
+            spec = replace(spec, limits=within(spec.limits, caller.limits))
+        if granted is not None:
+            return await self._run(spec, actor, checked._replace(ties=await self._tied(checked.ties)), granted)
+        if spec.on == "best" and spec.mem_bytes > 0:
+            spec = replace(spec, queue=Resources(mem_bytes=spec.mem_bytes))
+        granted = await self._choose(spec, self.owner(actor), checked.wishes)
+        try:
+            checked = checked._replace(ties=await self._tied(checked.ties))
+            return await self._run(replace(spec, name=self.name(spec)), actor, checked, granted)
+        except OmError:
+            if spec.queue and self._reserves(granted.node):
+                self._context.post(granted.node, Unreserve(granted.job))
+            raise
+
+    async def _choose(self, spec: RunSpec, actor: Actor, wishes: JobWishes) -> Granted:
+        """Find the node for a job that does not wait, and reserve its memory; raises `OmError` when none is left."""
+        job, left = new_job_id(), wishes
+        while self._reserves(node := self._place(spec.on, spec.mem_bytes, left)) and spec.queue:
+            with contextlib.suppress(PeerUnreachable):
+                question = Reserve(job, spec.queue, actor, wishes.priority)
+                if (await self._context.ask(node, question, Reserved, RESERVE_S)).granted:
+                    break
+            left = replace(left, never=f"{left.never},{self._context.cluster.number(node)}".lstrip(","))
+        return Granted(job, node, wishes)
+
+    def _reserves(self, node: NodeId) -> bool:
+        info = self._context.cluster.infos.get(node)
+        return info is not None and info.knows >= KNOWS_QUEUE
+
+    async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
+        (ties, wishes, account), (job, owner, _, entry), user = checked, granted, self.owner(actor)
         spec = replace(spec, net=f"own={ties.address}" if ties.address else ties.net)
-        wishes = self._settings.wishes(spec.wishes)
-        owner = self._place(spec.on, spec.mem_bytes, wishes)
         spec = replace(spec, processor=mode_for(self._context, spec, owner))
         if owner == self._context.me and self._context.settings.drain:
             name = self._context.info.name
@@ -94,13 +165,13 @@ class JobStarter:
                 f"{name} is drained: nothing starts on it.", f"omview run --on NODE; or: omview undrain {name}"
             )
         refuse_job(self._jobs, actor.uid)
-        job, token = new_job_id(), secrets.token_bytes(16)
+        token = secrets.token_bytes(16)
         meta = Meta(
             id=job,
-            name=self._name(spec),
+            name=spec.name,
             command=shown_command(spec.command),
-            user=user_name(actor.uid if self._jobs.permissions.system else os.getuid()),
-            uid=actor.uid if self._jobs.permissions.system else os.getuid(),
+            user=user.name,
+            uid=user.uid,
             cwd=spec.cwd,
             started=time.time(),
             tty=spec.tty,
@@ -110,6 +181,9 @@ class JobStarter:
             batch=spec.batch,
             gid=account.gid if account else -1,
             checkpoints=spec.checkpoints,
+            lasting=bool(entry),
+            request=spec.queue,
+            entry=entry,
         )
         share = self._context.cpu.of(actor.uid)
         try:
@@ -136,6 +210,8 @@ class JobStarter:
     ) -> None:
         """Start it where it shall run; only what certainly did not start is forgotten."""
         try:
+            if home.meta.entry:
+                await self._make_lasting(home)
             await self._networks.open(home)
             if owner == self._context.me:
                 await self._start_here(home.id, spec, owner, token, account)
@@ -157,8 +233,17 @@ class JobStarter:
         home.launching = False
         home.streams.started = True
         self._context.audit.started(actor, home.id, home.meta.name, owner)
-        self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(owner)}")
+        if not home.meta.task_of:
+            self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(owner)}")
         self._context.changed()
+
+    async def _make_lasting(self, home: HomeJob) -> None:
+        """A queued job that a power failure made its home forget would be started twice."""
+        with contextlib.suppress(OSError):
+            await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
+            if await until(self._context, lambda: home.durable, LAUNCH_S):
+                return
+        raise PodError(f"The job cannot be written down in {self._context.paths.state}.", "Is the disk full?")
 
     async def _tied(self, ties: Ties) -> Ties:
         """The same with an address, if it is to have one; raises `UsageError` or `Refused`."""
@@ -175,11 +260,12 @@ class JobStarter:
                 return replace(ties, address=address)
         raise Refused("All addresses set aside for jobs are taken.", "Widen job_addresses in config.toml.")
 
-    def _name(self, spec: RunSpec) -> str:
+    def name(self, spec: RunSpec) -> str:
+        """The name for a new job or list; raises `UsageError`."""
         if not spec.name:
             return self._jobs.free_name(spec.command[0])
         wanted = checked_name(spec.name)
-        if any(job.meta.name == wanted and not job.ended.is_set() for job in self._jobs.homes.values()):
+        if wanted in self._jobs.names():
             raise UsageError(f"A job called {wanted} runs already.", "Choose another --name.")
         return wanted
 
@@ -189,7 +275,7 @@ class JobStarter:
         try:
             if spec.own_tmp and home == self._context.me:
                 self._jobs.records.write_files(job, PodFiles(apart=("/tmp",)))
-            pid = await held.start(spec, home, token, account)
+            pid = await held.start(self._reservations.admit(job, home, spec), home, token, account)
         except (OmError, OSError) as error:
             self._jobs.events.dropped(held.id)
             if isinstance(error, OSError):
@@ -247,9 +333,9 @@ def _apart(launch: Launch) -> tuple[str, ...]:
     return tuple(place for place in scratch.apart(launch.places) if place not in map(scratch.place_below, named))
 
 
-def shown_command(command: tuple[str, ...]) -> tuple[str, ...]:
+def shown_command(command: tuple[str, ...], room: int = COMMAND_CHARS) -> tuple[str, ...]:
     """The words of a command line as they are shown: harmless, and cut where there are too many of them."""
-    words, room = [], COMMAND_CHARS
+    words = []
     for word in command:
         if room <= 0:
             words.append("…")

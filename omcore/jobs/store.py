@@ -30,7 +30,7 @@ from omcore.pod.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
 from omcore.shim.images import RELAY
 from omcore.trust.private_files import sync_path
-from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes
+from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources
 
 META = "job.json"
 FILES = "files"
@@ -41,6 +41,7 @@ RECORD = "record"
 TIES = "ties"
 PARKS = "parks"
 ABOUT = "about"
+GPUS = "gpus"
 INCARNATION = "incarnation"
 GONE = ".gone"
 _JOB_ID = re.compile("[0-9a-f]{32}")
@@ -75,8 +76,15 @@ class Meta(msgspec.Struct, frozen=True):
     deputy: int = 0  # of a part: that PID
     checkpoints: CheckpointPolicy | None = None
     batch: bool = False  # a line of `omview run --each`
-    lasting: bool = False  # it was suspended, so it must outlive a power failure
+    lasting: bool = False  # it was queued or suspended, so it must outlive a power failure
     known_as: JobId = JobId("")  # of a part that was saved and resumed: the id that its deputy has for it
+    request: Resources | None = None  # what is reserved for it wherever it runs
+    entry: JobId = JobId("")  # of the queue: the list that has started it, or its own id
+
+    @property
+    def task_of(self) -> JobId:
+        """The list of which it is a task, or ""."""
+        return self.entry if self.entry != self.id else JobId("")
 
 
 class PodFiles(msgspec.Struct, frozen=True):
@@ -343,6 +351,18 @@ class RecordStore:
             return unpack((self.root / job / ABOUT).read_bytes(), About)
         except (OSError, RemoteProtocolError):
             return About()
+
+    def write_gpus(self, job: JobId, gpus: tuple[str, ...]) -> None:
+        """Note which cards a job has got; raises OSError."""
+        (self.root / job).mkdir(mode=0o700, exist_ok=True)
+        replace_file(self.root / job / GPUS, pack(gpus))
+
+    def gpus(self, job: JobId) -> tuple[str, ...]:
+        """Return the cards of a job."""
+        try:
+            return unpack((self.root / job / GPUS).read_bytes(), tuple[str, ...])
+        except FileNotFoundError:
+            return ()
 
     def write_files(self, job: JobId, files: PodFiles) -> None:
         """Note what came along with a guest; a guest that brought nothing has no note."""

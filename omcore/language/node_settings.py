@@ -2,13 +2,14 @@
 
     balance on   together on   stay on   lstay off   block on   quiet off
     speed 1.5   speed auto   max-guests 3   max-guests auto
-    price 3:0.25:110   price auto
+    price 3:0.25:110   price auto   lend idle   lend 19:00-07:00   lend always
 
 The old words `nostay`, `nolstay`, `noblock` and `noquiet` mean the same as `... off`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from math import isfinite
 
@@ -22,7 +23,13 @@ SPEED_LEAST, SPEED_MOST = 0.01, 1000.0
 GUESTS_MOST = 4096
 PRICES_MOST = 4096
 MOST_WORDS, MOST_CHARS = 32, 64
-HINT = "balance|together|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto, price NUMBER:S:MB|auto"
+HINT = (
+    "balance|together|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto, price NUMBER:S:MB|auto, "
+    "lend idle|19:00-07:00|always"
+)
+IDLE = "idle"
+_TIME = r"([01]?[0-9]|2[0-3]|24(?!:(?!00)))(?::([0-5][0-9]))?"
+_DAY = 24 * 60
 
 
 def changed(settings: NodeSettings, words: Sequence[str]) -> NodeSettings:
@@ -44,6 +51,8 @@ def how_to_open(name: str, settings: NodeSettings) -> str:
         return f"omview undrain {name}"
     if settings.isolated:
         return f"omview node {name} rejoin"
+    if settings.reclaimed and not settings.block:
+        return f"omview node {name} lend always"
     return f"omview node {name} {'block off' if settings.block else 'max-guests auto'}"
 
 
@@ -52,7 +61,31 @@ def checked(settings: NodeSettings) -> bool:
     speed = settings.speed
     if not isfinite(speed) or (speed and not SPEED_LEAST <= speed <= SPEED_MOST):
         return False
+    if settings.lend not in ("", IDLE) and _hours(settings.lend) is None:
+        return False
     return -1 <= settings.guests_most <= GUESTS_MOST and all(map(_possible, settings.prices))
+
+
+def is_within(hours: str, minute: int) -> bool:
+    """Whether a minute of the day is within hours such as "19:00-07:00"."""
+    begin, end = _hours(hours) or (0, 0)
+    return (minute - begin) % _DAY < (end - begin) % _DAY
+
+
+def _hours(word: str) -> tuple[int, int] | None:
+    if not (found := re.fullmatch(f"{_TIME}-{_TIME}", word)):
+        return None
+    begin, end = ((int(found[at]) * 60 + int(found[at + 1] or 0)) % _DAY for at in (1, 3))
+    return (begin, end) if begin != end else None
+
+
+def _lend(word: str) -> str:
+    if word in (IDLE, "always"):
+        return IDLE if word == IDLE else ""
+    if (hours := _hours(word)) is None:
+        text = f"lend takes idle, always, or two different times such as 19:00-07:00, not {_shown(word)}."
+        raise UsageError(text, "To take no guests at all: block on")
+    return "-".join(f"{minute // 60:02}:{minute % 60:02}" for minute in hours)
 
 
 def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
@@ -63,7 +96,7 @@ def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
         name = rest.pop(0)
         if name.removeprefix("no") in FLAGS and name not in FLAGS:
             pairs.append((name.removeprefix("no"), "off"))
-        elif name not in (*FLAGS, "speed", "max-guests", "price"):
+        elif name not in (*FLAGS, "speed", "max-guests", "price", "lend"):
             raise UsageError(f"A node has no setting {_shown(name)}.", HINT)
         elif not rest:
             raise UsageError(f"{name} needs a word after it.", HINT)
@@ -78,6 +111,9 @@ def _with(settings: NodeSettings, name: str, value: str) -> NodeSettings:
             return replace(settings, speed=0.0 if value == "auto" else _speed(value))
         case "max-guests":
             return replace(settings, guests_most=-1 if value == "auto" else _guests(value))
+        case "lend":
+            lend = _lend(value)
+            return replace(settings, lend=lend, reclaimed=settings.reclaimed and bool(lend))
         case "price":
             return replace(settings, prices=() if value == "auto" else _priced(settings.prices, value))
     if value not in ("on", "off"):

@@ -61,7 +61,10 @@ class AtHome:
         heirs: Takeovers,
         parts: Parts,
         suspensions: Suspensions,
+        queued: Callable[[JobId, object], Awaitable[object]],
     ) -> None:
+        """`queued` answers for lists, and for jobs that have not started."""
+        self._queued = queued
         self._jobs = jobs
         self._settings = settings
         self._networks = networks
@@ -78,10 +81,15 @@ class AtHome:
         else:
             check_owner(self._jobs, message.job, actor)
 
-    async def obey(self, message: Any, actor: Actor) -> MovePlan | MoveResult | requests.Text | None:
+    async def obey(self, message: Any, actor: Actor) -> object:
         """Carry out a request about a job whose home is here, or shall be.  Raises `OmError`."""
         self.check(message, actor)
+        if self._jobs.is_queued(message.job):
+            return await self._queued(message.job, message)
         match message:
+            case requests.AskTasks() | requests.AskTaskOutput() | requests.Retry():
+                name = self._jobs.home_of(message.job).meta.name
+                raise UsageError(f"{name} is not a list of tasks.", "To make one: omview run -d --each FILE")
             case requests.AskPlan():
                 return await self._moving.plan(message.job, message.choice)
             case requests.Migrate():

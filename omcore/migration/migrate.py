@@ -14,7 +14,7 @@ from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.progress import BY_ITSELF, Track
+from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, Track
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
 from omcore.jobs.network_options import MoveTerms, Ties, checked_pace, checked_tcp
@@ -28,7 +28,7 @@ from omcore.migration.forecast import Target, crowding, forecast, plan_targets
 from omcore.migration.home_files import HomeFiles
 from omcore.migration.left_behind import left_behind
 from omcore.migration.move_times import MoveTimes
-from omcore.migration.options import check_options
+from omcore.migration.options import HAS_GPUS, check_options
 from omcore.migration.past_times import NOTHING, PastTimes
 from omcore.migration.queue import Queue
 from omcore.migration.reachability import Reachability
@@ -155,6 +155,8 @@ class Migrator:
         name = home.meta.name
         if (locked := self._jobs.locker(home)) is not None:
             yield Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
+        if home.meta.request and home.meta.request.gpus:
+            yield Check(False, True, "gpus", *HAS_GPUS)
         if home.moving:
             yield Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
         if self._is_lost(home.owner):
@@ -276,6 +278,7 @@ class Migrator:
         lazy = ties.lazy if lazy is None else lazy
         user = home.meta.user
         terms = MoveTerms(ties, checked_tcp(tcp or ties.tcp), pace=checked_pace(pace), lazy=lazy, user=user, park=park)
+        terms = replace(terms, may_crowd=by not in NEED_CORES)
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
         return await with_retries(
             lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s, allow_unknown),

@@ -8,9 +8,13 @@ from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.registry import Jobs
 from omcore.types import KNOWS_PROOF, NodeId
 
+HAS_GPUS = "it has reserved GPUs of its node", "Wait until it has ended."
+
 
 def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> None:
     """Raise `Refused` with the option to leave out."""
+    if home.meta.request and home.meta.request.gpus:
+        raise Refused(f"{home.meta.name} cannot move: {HAS_GPUS[0]}.", HAS_GPUS[1])
     if terms.park and (terms.lazy or jobs.permissions.system):
         why = "memory that follows is in two places" if terms.lazy else "one engine serves all users"
         raise Refused(f"Where {why} no images are parked.", "Move it without --park-images.")

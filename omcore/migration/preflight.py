@@ -110,7 +110,8 @@ class Preflight:
         """What is measured of the jobs here; somebody looks, so whether they can move is looked up too."""
         measuring = self._jobs.measuring
         self._look_again(measuring.jobs(), EXAMINE_AGAIN_S)
-        return measuring.all()
+        paused = {job for job, held in self._jobs.held.items() if held.pods and held.paused}
+        return tuple(replace(one, frozen=True) if one.job in paused else one for one in measuring.all())
 
     # -- can they move?
 

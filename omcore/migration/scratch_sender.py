@@ -98,7 +98,7 @@ class ScratchSender:
         async with asyncio.timeout(None) as limit:
             watch = asyncio.create_task(cut_short(GRACE_S * self._context.patience(home)))
             try:
-                told = await self._send(home, *image)
+                told = await self._send(home, *image) if image[1] else ()
             finally:
                 watch.cancel()
         self._ending.note = self._ending.notice = ""

@@ -232,6 +232,7 @@ def meta_of(job: JobId, about: About, ties: Ties, settings: JobSettings) -> Meta
         ties=replace(ties, home_ports=()),  # they were services of its old home
         files=about.files,
         checkpoints=about.checkpoints,
+        request=about.request,
     )
 
 

@@ -31,6 +31,9 @@ SAID_AT_HOME = (
     requests.Signal,
     requests.Suspend,
     requests.Resume,
+    requests.AskTasks,
+    requests.AskTaskOutput,
+    requests.Retry,
 )
 
 
@@ -90,6 +93,8 @@ class ToHome:
         return marked(CONTROL.decode(answer.answer), context.cluster.name(home)) if answer.answer else None
 
     def _home_of(self, job: JobId) -> NodeId:
+        if job in self._jobs.queued:
+            return self._context.me
         ours = self._jobs.homes.get(job)
         if ours is not None and (ours.end is None or ours.end.how is not How.SUPERSEDED):
             return self._context.me
@@ -119,6 +124,9 @@ class ToHome:
         cluster = self._context.cluster
         actor = self._permissions.admitted(question.actor, sender, cluster)
         self._at_home.check(request, actor)
+        reads = isinstance(request, requests.AskTasks | requests.AskTaskOutput)
+        if reads and not self._permissions.may_pull(sender, cluster.number(sender)):
+            raise Refused(f"{cluster.me.name} does not show its tasks on other nodes.", f"Look on {cluster.me.name}.")
         moves = isinstance(request, requests.Migrate | requests.MovePart)
         if moves and request.to != "home":
             dest = cluster.find(request.to)

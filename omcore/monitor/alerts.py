@@ -151,7 +151,11 @@ class Alerting:
     def _at_home(self) -> list[JobView]:
         """Return the jobs whose home is here."""
         here = self._context.info.number
-        return [job for job in self._overview.jobs() if job.home == here and job.state is not JobState.ENDED]
+        return [
+            job
+            for job in self._overview.jobs()
+            if job.home == here and job.state is not JobState.ENDED and not job.queue
+        ]
 
     def _seen(self, proc: ProcView, job: JobView | None) -> Seen:
         return Seen(proc, job, self._name(proc.key.node), self._name(job.home) if job else "")

@@ -59,7 +59,7 @@ class Gauging:
 
 def checked(told: Gauges) -> Gauges:
     """Check and clean another node's gauges; raises `RemoteProtocolError` if they cannot be true."""
-    figures: list[float | None] = [told.users, told.moves_done, told.moves_failed, told.frozen_s]
+    figures: list[float | None] = [told.users, told.moves_done, told.moves_failed, told.frozen_s, told.waiting]
     for gpu in told.gpus:
         figures += gpu.mem_used_bytes, gpu.mem_total_bytes, gpu.temperature_c, gpu.power_w
     for disk in told.disks:

@@ -24,7 +24,7 @@ from omcore.runtime.foreign_words import plain_name
 from omcore.runtime.handlers import Handlers
 from omcore.text import NODE_LIMIT, USER_LIMIT, clean
 from omcore.trust.passes import Role
-from omcore.types import KNOWS_NEWS, DecisionView, EventView, Gauges, JobId, MoveView, NodeId, Step, replace
+from omcore.types import KNOWS_NEWS, DecisionView, EventView, Gauges, JobId, MoveView, NodeId, Resources, Step, replace
 from omcore.users.permissions import Permissions
 from omcore.users.visibility import gauges_seen
 
@@ -47,7 +47,10 @@ class News:
         journal: Journal,
         gauging: gauges.Gauging,
         users: Callable[[], int],
+        queue: Callable[[], tuple[Resources, int]],
     ) -> None:
+        """`queue`: what is reserved here, and how many jobs wait."""
+        self._queue = queue
         self._context, self._permissions = context, permissions
         self._journal, self._gauging, self._users = journal, gauging, users
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
@@ -78,8 +81,11 @@ class News:
 
     def _own(self) -> Gauges | None:
         latest, journal = self._gauging.latest, self._journal
+        reserved, waiting = self._queue()
         return latest and replace(
             latest,
+            reserved=reserved,
+            waiting=waiting,
             users=self._users(),
             moves_done=journal.moves_done,
             moves_failed=journal.moves_failed,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
@@ -52,13 +53,16 @@ class JobOutputs:
         if question.last_bytes < 0:
             raise RemoteProtocolError("a size below zero")
         check_owner(self._jobs, question.job, actor)
-        home = self._jobs.home_of(question.job)
-        logs = [home.terminal.logs[name] for name in STREAMS]
-        starts = [
-            min(log.end, max(offset, log.floor, log.end - question.last_bytes))
-            for log, offset in zip(logs, question.offsets, strict=True)
-        ]
-        out, err, tty = ((start, log.read(start, CHUNK)) for log, start in zip(logs, starts, strict=True))
-        more = any(start + CHUNK < log.end for log, start in zip(logs, starts, strict=True))
-        ended = home.ended.is_set()
-        return JobOutput((out, err, tty), more, ended, home.status if ended else None)
+        return read_output(self._jobs.home_of(question.job), question.offsets, question.last_bytes)
+
+
+def read_output(home: HomeJob, offsets: tuple[int, int, int], last_bytes: int) -> JobOutput:
+    """The next piece of each stream, at most `last_bytes` before its end."""
+    logs = [home.terminal.logs[name] for name in STREAMS]
+    starts = [
+        min(log.end, max(offset, log.floor, log.end - last_bytes)) for log, offset in zip(logs, offsets, strict=True)
+    ]
+    out, err, tty = ((start, log.read(start, CHUNK)) for log, start in zip(logs, starts, strict=True))
+    more = any(start + CHUNK < log.end for log, start in zip(logs, starts, strict=True))
+    ended = home.ended.is_set()
+    return JobOutput((out, err, tty), more, ended, home.status if ended else None)

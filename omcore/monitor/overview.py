@@ -220,4 +220,6 @@ def merge_figures(job: JobView, figures: messages.Figures | None) -> JobView:
         cpu_s=max(0.0, figures.cpu_s),
         movable=job.movable if job.locked else figures.movable,
         why_not=job.why_not or figures.why_not,
+        frozen=figures.frozen,
+        note="it is frozen, because its node is not lent now" if figures.frozen else job.note,
     )

@@ -114,6 +114,7 @@ class PodConnection:
         self.fetching = False  # it was restored lazily, and its memory is not all here
         self.copies_ahead = False  # the shim of an older omview does not
         self.has_deputies = False  # a process has left its job
+        self.paused = False  # see `Pod.pause`
         self.knows_workers = self.knows_paging = False  # the shim of an older omview does not
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
@@ -358,6 +359,7 @@ class PodConnection:
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
         self.copies_ahead = state.get("ahead", False)
+        self.paused = state.get("paused") is True
         self.has_deputies = state.get("deputies", False)
         self.knows_workers, self.knows_paging = state.get("workers", False), state.get("paging", False)
         self.is_worker, self.lender = state.get("is_worker", False), state.get("lender", "")

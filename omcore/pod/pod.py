@@ -4,7 +4,7 @@ The shim is a small program of its own (`shim/main.py`) that outlives the engine
 it again, and talks to it in the frames of `protocol/frames.py`.  Which call is legal in which phase:
 
     empty      configure, start, restore, retire           a pod may wait here, prepared, for as long as one likes
-    running    feed..., signal, resize, acknowledge, system_v, dump, retire
+    running    feed..., signal, resize, acknowledge, system_v, pause, dump, retire
     frozen     undo, acknowledge, retire         the job is stopped; its relay state is in the images
     restored   resume, retire                    stopped; says nothing of its output before resume
     ended      acknowledge, end, retire
@@ -199,6 +199,13 @@ class Pod(PodConnection):
         segments, queues, semaphores = map(int, answer["counts"])
         return segments, queues, semaphores
 
+    async def pause(self, seconds: int) -> None:
+        """Freeze the running job for this long, or with 0 resume it; raises OmError.
+
+        It also resumes for a signal, for any call that needs it, and when this connection ends.
+        """
+        await self._simple("pause", seconds=seconds)
+
     async def memory(self, count: str = "") -> tuple[int, int]:
         """Bytes that could be copied ahead; with `count` "touched", also those used since "anew".  Raises OmError."""
         answer = await self._simple("memory", count=count)
@@ -330,14 +337,14 @@ class Pod(PodConnection):
         return float(answer["criu_s"]) / 1e6
 
     async def bring(self, images: Path) -> int:
-        """Write the private scratch files of an ended job into this directory; return their bytes.
+        """Write the private scratch files of an ended job into this directory; return their bytes, or 0 for no news.
 
         Raises CheckpointFailed.
         """
         answer = await self._call("bring", images=str(images))
         if not answer["ok"]:
             raise _checkpoint_error(answer)
-        return int(answer["bytes"])
+        return 0 if answer.get("empty") is True else int(answer["bytes"])
 
     async def resume(self) -> None:
         """Let the restored job go on.  Raises CheckpointFailed when it is not restored."""

@@ -199,6 +199,10 @@ def _words(message: Any) -> dict[str, str | int] | None:
             return {"what": "checkpoint", "target": message.job}
         case requests.Restore(dry=False):
             return {"what": "restore", "target": message.job, "to": message.on}
+        case requests.SubmitList():
+            return {"what": "queue", "target": clean(message.spec.name, 64) or "a list"}
+        case requests.Retry():
+            return {"what": "retry", "target": message.job}
         case requests.Save():
             return {"what": "save", "target": message.job}
         case requests.Suspend():

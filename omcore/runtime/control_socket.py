@@ -36,7 +36,7 @@ USER_CONNECTIONS = 64
 """Of each user of a system engine: a job in his terminal needs one."""
 ASSURED_CONNECTIONS = 8
 """A user gets so many although others hold `MAX_CONNECTIONS`, until there are three times as many."""
-TERMINALS = (requests.Run, requests.Attach, requests.AskLogs, requests.ServeDescriptors)
+TERMINALS = (requests.Run, requests.Attach, requests.AskLogs, requests.ServeDescriptors, requests.SubmitList)
 TYPED = (requests.Consumed, requests.Input, requests.Resize, requests.SendSignal, requests.CloseOutput, requests.Piece)
 """All that may follow a request, and only one of `TERMINALS`."""
 HELLO_S = 30.0

@@ -17,7 +17,12 @@ HELD_BYTES = 16 << 20
 UNREAD_BYTES = 32 << 20
 """Answers that wait for a user: enough for the windows of all his terminals."""
 ITEM_BYTES = 80  # what Python needs for a short string in a tuple
-_LARGE: dict[type, int] = {requests.Run: MAX_CONTROL_BYTES, requests.Input: 1 << 20, requests.Piece: 1 << 20}
+_LARGE: dict[type, int] = {
+    requests.Run: MAX_CONTROL_BYTES,
+    requests.SubmitList: MAX_CONTROL_BYTES,
+    requests.Input: 1 << 20,
+    requests.Piece: 1 << 20,
+}
 
 asking: ContextVar[list[int] | None] = ContextVar("asking", default=None)
 """Holds the user for whom this task works; see `working_for`."""

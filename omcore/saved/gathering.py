@@ -9,9 +9,12 @@ from collections.abc import AsyncIterator
 from omcore.errors import MigrationError, NotMovable, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.lost_runner import until
+from omcore.jobs.home.progress import BY_SUSPENSION
 from omcore.jobs.registry import Jobs
 from omcore.migration.migrate import Migrator
+from omcore.migration.options import HAS_GPUS
 from omcore.saved.order import Order
+from omcore.types import PACE, replace
 
 SETTLE_S = 10.0
 
@@ -70,16 +73,21 @@ class Gathering:
             raise NotMovable(f"{name} has ended.", "See: omview jobs --all")
         if home.meta.part_of:
             raise Refused(f"{failure}: it is only a part of a job.", "Name the whole job.")
+        if home.meta.request and home.meta.request.gpus:
+            raise Refused(f"{failure}: {HAS_GPUS[0]}.", HAS_GPUS[1])
         if home.meta.ties.net not in ("host", "none"):
             text = f"{failure}: its network (--net {home.meta.ties.net}) cannot be stored."
             raise Refused(text, "Start it with --net host or --net none.")
 
     async def _fetch(self, one: HomeJob) -> None:
         order = self._order
+        by, pace = (BY_SUSPENSION, replace(PACE, ahead=False)) if order.unasked else ("you", PACE)
         await self._await_rest(one)
         if one.owner != self._context.me and one.end is None:
             try:
-                await self._moving.migrate(one.id, "home", tcp="" if order.wish.keep_running else order.wish.tcp)
+                await self._moving.migrate(
+                    one.id, "home", by, "" if order.wish.keep_running else order.wish.tcp, pace=pace
+                )
             except MigrationError as error:
                 if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, 1.0)):
                     text = f"{order.failure}, because it must come home first. {error.text}"

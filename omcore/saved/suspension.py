@@ -31,8 +31,10 @@ from omcore.saved.restoring import Choices, FileRestorer
 from omcore.saved.saving import FileSaver, check_own_engine
 from omcore.text import mib
 from omcore.types import SUSPENDED, JobId, JobWishes, NodeId, replace
+from omcore.types.saved import FOR_ROOM
 
 FILE = "suspended.omview"
+UNASKED = ("for lack of memory", FOR_ROOM)
 
 
 class Suspensions:
@@ -73,7 +75,7 @@ class Suspensions:
         check_own_engine(self._jobs)
         home = self._jobs.home_of(wish.job)
         save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=wish.tcp)
-        order = Order(home, save, f"{SUSPENDED} {wish.reason}", unasked=wish.reason == "for lack of memory")
+        order = Order(home, save, f"{SUSPENDED} {wish.reason}", unasked=wish.reason in UNASKED)
         view = await self._once(object(), lambda: self._saver.save(order))
         return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}."
 
@@ -84,7 +86,7 @@ class Suspensions:
     async def discard(self, job: JobId) -> None:
         """End a suspended job as SIGKILL would."""
         home = self._suspended(job)
-        home.reopen(replace(home.machine.book, end=End(How.KILLED, -signal.SIGKILL)))
+        home.reopen(replace(home.machine.book, end=End(How.KILLED, -signal.SIGKILL, text="discarded")))
         await self._written(home)
         await asyncio.to_thread(self.file_of(job).unlink, True)
 

@@ -47,6 +47,11 @@ def tell(context: Context, departed: Departed) -> None:
         )
 
 
+def is_farewell(text: str) -> bool:
+    """Whether the text of a job's end is from `farewell`."""
+    return text.startswith("ended as ") and " went down" in text
+
+
 def farewell(me: str, why: str) -> str:
     """Why a job ended that could not leave in time."""
     return f"ended as {me} went down" + (f", for it could not leave: {why}" if why else "")

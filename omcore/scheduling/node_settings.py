@@ -54,7 +54,7 @@ class NodeSettingsStore:
         path = self._context.paths.state / FILE
         found = stored.read(path, NodeSettings) or NodeSettings()
         if checked(found):
-            self._context.settings = found
+            self._context.settings = replace(found, reclaimed=bool(found.lend))  # until it has looked
         else:
             stored.put_aside(path, stored.DAMAGED)
 
@@ -123,6 +123,14 @@ class NodeSettingsStore:
         self.tell()
         context.cluster.event("set", context.cluster.name(context.me), ", ".join(self._words()) or "nothing set")
         context.changed()
+
+    def reclaim(self, why: str) -> None:
+        """Close this node to guests for this reason, or with "" open it again."""
+        if bool(why) != self.settings.reclaimed:
+            self._context.settings = replace(self.settings, reclaimed=bool(why))
+            self.tell()
+            self._context.cluster.event("set", self._context.info.name, f"takes no guests: {why}" if why else "is lent")
+            self._context.changed()
 
     def _write(self, settings: NodeSettings) -> None:
         path = self._context.paths.state / FILE

@@ -6,8 +6,9 @@ import os
 import re
 import time
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from omcore.linux.proc import read_bytes
 from omcore.text import PROGRAM_LIMIT, clean
@@ -18,6 +19,13 @@ _VENDORS = {"0x1002": "AMD", "0x8086": "Intel"}
 _IDLE_FILES = ("gt/gt0/rc6_residency_ms", "power/rc6_residency_ms", "device/tile0/gt0/gtidle/idle_residency_ms")
 _NVIDIA_SIGNS = ("proc/driver/nvidia", "dev/dxg")  # the second is WSL's
 _SAMPLES_US = 4_000_000  # how far back NVIDIA's samples of processes count
+
+
+@cache
+def cuda_devices(chosen: tuple[int, ...] | Literal["auto"]) -> tuple[str, ...]:
+    """The cards that jobs can reserve, numbered as by nvidia-smi: the chosen ones, or else all of NVIDIA's."""
+    found = range(len(list(Path("/proc/driver/nvidia/gpus").glob("*")))) if chosen == "auto" else sorted(set(chosen))
+    return tuple(map(str, found))
 
 
 class GpuSensor:

@@ -77,7 +77,7 @@ class HostSensor:
             load_guest=raw_guest * part,
             cpu_percent=min(100.0, 100.0 * busy / cores),
             wait_percent=self._pressure(),
-            mem_used_bytes=self._memory_used(),
+            mem_used_bytes=self.memory_used(),
             mem_total_bytes=self.limits.mem_total_bytes,
             cores=cores,
             uptime_s=float(self._read("/proc/uptime").split()[0]),
@@ -203,7 +203,8 @@ class HostSensor:
 
     # -- memory and network -------------------------------------------------------------------------------
 
-    def _memory_used(self) -> int:
+    def memory_used(self) -> int:
+        """Return the bytes that are in use now."""
         if self.limits.memory == "namespace":
             return self._meter.rss_bytes
         if self.limits.memory == "cgroup":

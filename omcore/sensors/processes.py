@@ -20,7 +20,7 @@ from omcore.sensors.process_io import Traffic, TrafficSensor
 from omcore.text import COMMAND_LIMIT, PROGRAM_LIMIT, clean
 from omcore.types import JobId, ProcKey, ProcView, replace
 
-_KERNEL_THREAD = 0x00200000  # PF_KTHREAD
+KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 _SAME_CPU = 0.5  # shown without decimals
 _SAME_RSS = 0.01
 _SAME_RSS_BYTES = 512 * 1024
@@ -195,7 +195,7 @@ class ProcessSensor:
         """Read user, command line and container."""
         pid, stat = entry.view.key.pid, entry.stat
         command = container = ""
-        if not stat.flags & _KERNEL_THREAD:
+        if not stat.flags & KERNEL_THREAD:
             data = read_bytes(f"/proc/{pid}/cmdline", COMMAND_LIMIT) or b""
             command = data.rstrip(b"\0").replace(b"\0", b" ").decode(errors="surrogateescape")
             container = found if (found := container_of(pid)) != self._container else ""

@@ -55,6 +55,7 @@ _NEEDED = {
     "system_v": "running",
     "address": "empty",
     "probe": "empty",
+    "pause": "running",
     "memory": "running",
     "ahead": "running",
     "quick_images": "running",
@@ -82,6 +83,7 @@ class Copy(Dumping, Restoring):
     senders: frozenset[int] = frozenset()  # the forks that send parts off
     unreaped = False  # `reap` has made way for other work
     last_status: int | None = None  # of a worker whose server still delivers, or of a job that has lost memory
+    paused, pause_until = False, 0.0  # for the owner of the machine: see `main.py`
     semaphore_files = SemaphoreFiles()
 
     def call(self, call: dict[str, Any]) -> None:
@@ -320,11 +322,11 @@ class Copy(Dumping, Restoring):
                 raise Refused(str(error), "Move all of the job.") from error
 
     def _deputies(self, call: dict[str, Any]) -> None:
-        self._answer(
-            call,
-            ok=True,
-            states="".join(part.deputy_state(self.tracer.as_untraced(procfs.stats([pid]))) for pid in call["pids"]),
-        )
+        def state(pid: int) -> str:
+            found = part.deputy_state(self.tracer.as_untraced(procfs.stats([pid])))
+            return "S" if found == "T" and self.paused and pid not in self.carried.asleep else found
+
+        self._answer(call, ok=True, states="".join(map(state, call["pids"])))
 
     def _merge(self, call: dict[str, Any]) -> None:
         """Put the scratch files of a part that has ended where this job sees them."""
@@ -339,7 +341,12 @@ class Copy(Dumping, Restoring):
 
     def state(self) -> dict[str, Any]:
         knows = {"ahead": True, "workers": True, "paging": True}
-        return {**super().state(), "deputies": os.path.exists(DEPUTY), **knows}
+        return {
+            **super().state(),
+            "deputies": os.path.exists(DEPUTY),
+            "paused": self.pause_until > time.monotonic(),
+            **knows,
+        }
 
     def pages_ready(self) -> None:
         """The criu that sends pages has written the images; or the one that fetches them can be asked for some."""

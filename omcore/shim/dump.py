@@ -285,7 +285,8 @@ class Dumping(JobCopy):
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
             listed = network_paths.save(images, [], [*self.named, *self.watch.changed(self.made_at)])
-            self._answer(call, ok=True, bytes=listed + self.scratch.save(images, Wanted(), ended=True))
+            size = listed + self.scratch.save(images, Wanted(), ended=True)
+            self._answer(call, ok=True, bytes=size, empty=not listed and self.scratch.is_empty)
         finally:
             os.close(images)
 

@@ -11,13 +11,14 @@ import struct
 import sys
 import time
 
-from omcore.linux import syscalls
+from omcore.linux import procfs, syscalls
 from omcore.processor.kind import Kind, kind_of
 from omcore.protocol import frames
 from omcore.shim.copy import Copy
 from omcore.shim.engine_link import Link
 from omcore.shim.inherited.channels import Channels
 from omcore.shim.input_demand import Demand
+from omcore.shim.job import Refused
 from omcore.shim.namespaces import Hardening, Host, enter, lock
 
 TYPE_CHECKING = False
@@ -29,6 +30,7 @@ _MAX_WAITING_SIGNALS = 256
 _ALONE_MS = 30_000  # an empty pod that no engine looks after is of no use to anybody
 _STANDS_MS = 1_000  # a restored copy that waits longer than this for its word is held
 _ENDS_S = 5.0  # that a job has to end by itself, where all ends and no engine looks after it
+_WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
 
 
 class Pod(Copy):
@@ -47,12 +49,15 @@ class Pod(Copy):
         self.blocked = False
         self.all_ends = False
         self.last = 0.0  # 0: it was not asked to end yet
+        self.after_pause: list[tuple[int, bytes]] = []  # frames for which the job must run
 
     # -- the loop
 
     def run(self) -> None:
         """Serve until killed; returns only from an empty pod that nobody wants."""
         while True:
+            if self.pause_until:
+                self._stay_paused()
             look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
             channels_ms = self._look_at_channels()
             tracer_ms = self.tracer.tick() if self.phase == "running" else None
@@ -181,6 +186,44 @@ class Pod(Copy):
             self.link.close()
             self.link = None
 
+    # -- frozen for the machine's owner
+
+    def _pause(self, call: dict[str, Any]) -> None:
+        busy = self.senders or self.pages.fetching or self.rounds.fd >= 0 or self.last_status is not None
+        if busy or self.shared_memory.paged or self.forwarder.pages:
+            raise Refused("others wait for it")
+        self.pause_until = time.monotonic() + call["seconds"]
+        self._answer(call, ok=True)
+
+    def _stay_paused(self) -> None:
+        """The main loop rests meanwhile, so nothing else has to know of this state."""
+        try:
+            if self.phase == "running" and self._pause_ms() and self.forwarder.pid:
+                self._change_worker(lambda _: self._wait_paused())
+            elif self.phase == "running" and self._pause_ms():
+                self._while_stopped(self._wait_paused)
+        except (Refused, OSError):  # the engine asks again
+            pass
+        waiting, self.after_pause, self.pause_until, self.paused = self.after_pause, [], 0.0, False
+        self.reap()
+        for kind, payload in waiting:
+            self._obey(kind, payload)
+
+    def _pause_ms(self) -> int:
+        return 0 if self.after_pause else max(0, int((self.pause_until - time.monotonic()) * 1000))
+
+    def _wait_paused(self) -> None:
+        self.paused = True
+        self._push()
+        while self.link and (left_ms := self._pause_ms()):
+            poll = select.poll()
+            poll.register(self.listener, select.POLLIN)
+            poll.register(self.link.fd, select.POLLIN | (select.POLLOUT if self.blocked else 0))
+            if self.listener in dict(poll.poll(left_ms)) or procfs.state(self.root) in "ZX":
+                return
+            self._hear()
+            self._push()
+
     # -- the engine's connection
 
     def _accept(self) -> None:
@@ -210,7 +253,10 @@ class Pod(Copy):
                 self._drop()
                 return
             for kind, payload in link.splitter.feed(data):
-                self._obey(kind, payload)
+                if self.after_pause or (self.pause_until and _needs_the_job(kind, payload)):
+                    self.after_pause.append((kind, payload))
+                else:
+                    self._obey(kind, payload)
         except BlockingIOError:
             return
         except (struct.error, KeyError, TypeError, ValueError) as error:
@@ -262,6 +308,12 @@ class Pod(Copy):
                 self.link.greet(self.state())  # it came while criu ran, and knows nothing of this call
             else:
                 self.link.reply({"id": call["id"], "ok": ok, "state": self.state(), **more})
+
+
+def _needs_the_job(kind: int, payload: bytes) -> bool:
+    if kind == frames.K_CALL:
+        return frames.unpack(payload)["op"] not in _WHILE_PAUSED
+    return kind in (frames.K_SIGNAL, frames.K_RESIZE)
 
 
 def main(given: tuple[int, int] | None = None) -> None:

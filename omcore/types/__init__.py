@@ -62,6 +62,7 @@ from omcore.types.nodes import (
     KNOWS_GPUS,
     KNOWS_NEWS,
     KNOWS_PROOF,
+    KNOWS_QUEUE,
     VIEW_ONLY,
     DiskView,
     DoctorLine,
@@ -83,6 +84,7 @@ from omcore.types.nodes import (
 )
 from omcore.types.past import EventView, NodeThen, PastEvent, PastProgram, PastSeries, PastView, Series
 from omcore.types.processes import JobOutput, ProcDelta, ProcSection, ProcView
+from omcore.types.queue import QueueView, Resources, TaskState, TaskView
 from omcore.types.saved import SAVED_STATUS, SUSPENDED, SavedView, SuspendReason
 from omcore.types.sessions import Connection, SessionEvent, SessionProc, SessionView
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
@@ -118,6 +120,7 @@ __all__ = [
     "KNOWS_GPUS",
     "KNOWS_NEWS",
     "KNOWS_PROOF",
+    "KNOWS_QUEUE",
     "Files",
     "Forecast",
     "HomeDoor",
@@ -179,6 +182,10 @@ __all__ = [
     "Rule",
     "RuleView",
     "RunSpec",
+    "QueueView",
+    "Resources",
+    "TaskState",
+    "TaskView",
     "SecurityView",
     "Series",
     "SAVED_STATUS",

@@ -9,6 +9,7 @@ import msgspec
 
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
+from omcore.types.queue import QueueView, Resources
 from omcore.types.saved import SUSPENDED
 
 SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
@@ -133,10 +134,18 @@ class JobView(msgspec.Struct, frozen=True):
     home_ports: tuple[int, ...] = ()  # services of home's 127.0.0.1 that it may use
     checkpoints: Protection | None = None  # None: it was started without
     suspended: str = ""  # a `SuspendReason`.  Its state is then STOPPED, which older engines know
+    request: Resources | None = None  # what is reserved for it, or for each task of a list
+    queue: QueueView | None = None  # of a list, or a job that has not started: no process, and STARTING until its end
+    task_of: JobId = JobId("")  # it is a task of that list
+    frozen: bool = False  # because its node is not lent now
 
     @property
     def state_word(self) -> str:
         """Its state as the user sees it."""
+        if self.queue is not None and self.state is JobState.STARTING:
+            return "running" if self.queue.is_list and self.queue.running else "waiting"
+        if self.frozen and self.state is JobState.RUNNING:
+            return "frozen"
         return SUSPENDED if self.suspended else self.state.value
 
     @property
@@ -200,7 +209,7 @@ class RunSpec(msgspec.Struct, frozen=True):
     files: Files = "check"
     lazy: bool = False  # with a move its memory follows after it runs again
     wishes: tuple[str, ...] = ()  # words of `omcore.language.job_settings`
-    mem_bytes: int = 0  # that it will need: where `on` is "best", the node must have it to spare
+    mem_bytes: int = 0  # that it will need: where `on` is "best", the node reserves it
     net_chosen: bool = False  # "host" is meant, whatever the setting `net` says
     ports: tuple[str, ...] = ()  # with the net "home": words of `omcore.language.ports`
     home_ports: tuple[int, ...] = ()
@@ -212,3 +221,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     descriptors: tuple[Descriptor, ...] = ()
     processor: str = ""  # "auto", "any", "common" or "own"; "": as the setting says
     own_tmp: bool = False  # even at home it has an empty /tmp of its own, whose files reach the node's when it ends
+    queue: Resources | None = None  # it waits until a node reserves this much; `on` "" then means any node

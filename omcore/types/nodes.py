@@ -11,6 +11,7 @@ from omcore.types.balance import Price
 from omcore.types.ids import NodeId
 from omcore.types.moves import Check
 from omcore.types.past import PastProgram
+from omcore.types.queue import Resources
 
 KNOWS_NEWS = 1
 """From this `NodeInfo.knows` on an engine answers questions for news and job output, and renices."""
@@ -18,6 +19,8 @@ KNOWS_GPUS = 2
 """From this one on it reads GPUs in messages of the load board."""
 KNOWS_PROOF = 3
 """From this one on it compares a restored copy with the original."""
+KNOWS_QUEUE = 4
+"""From this one on it has a queue, and reserves room."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""
@@ -121,6 +124,8 @@ class Gauges(msgspec.Struct, frozen=True):
     moves_done: int = 0  # of jobs with this home, since the engine started
     moves_failed: int = 0
     frozen_s: float = 0.0  # in all those moves together
+    reserved: Resources | None = None  # None: an older omview
+    waiting: int = 0  # jobs and tasks with this home
 
     @property
     def gpu_percent(self) -> float | None:
@@ -162,6 +167,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
     isolated: bool = False  # on its own for now: guests left, its own jobs came home
     together: bool = False  # balancing takes no single processes out of the jobs that run on it
     prices: tuple[Price, ...] = ()  # of moves from it, for its own balancer: they are not spread
+    lend: str = ""  # when it takes guests: "idle", or hours such as "19:00-07:00"; "": always
+    reclaimed: bool = False  # `lend` does not hold now; the node sets this itself
 
     @property
     def takes_part(self) -> bool:
@@ -177,6 +184,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
             return "it is isolated"
         if self.block:
             return "it takes no guests (block)"
+        if self.reclaimed:
+            return "it is in use by its owner" if self.lend == "idle" else f"it is lent only {self.lend}"
         return "it takes no guests (max-guests 0)" if self.guests_most == 0 else ""
 
     @property
@@ -185,7 +194,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
         names = ("drain", "isolated", "stay", "lstay", "block", "quiet", "together")
         flags = tuple(name for name in names if getattr(self, name))
         speed = (f"speed {self.speed:g}",) if self.speed else ()
-        return flags + speed + ((f"max-guests {self.guests_most}",) if self.guests_most >= 0 else ())
+        lend = (f"lend {self.lend}{' (not now)' * self.reclaimed}",) if self.lend else ()
+        return flags + speed + lend + ((f"max-guests {self.guests_most}",) if self.guests_most >= 0 else ())
 
 
 class NodeInfo(msgspec.Struct, frozen=True):
@@ -207,6 +217,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     knows: int = 0  # which later questions it answers, see `KNOWS_NEWS`; others would count them as nonsense
     processor: str = ""  # see `omcore.processor.kind`; "": no x86-64, or an older omview
     live_tmp: bool = False  # a part can see its job's /tmp live here
+    queue_gpus: int = 0  # that jobs can reserve
 
 
 class NodeView(msgspec.Struct, frozen=True):

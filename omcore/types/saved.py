@@ -11,7 +11,8 @@ from omcore.types.ids import JobId
 SAVED_STATUS = 75
 """The exit status of a job that was saved and ended: EX_TEMPFAIL."""
 SUSPENDED = "suspended"
-SuspendReason = Literal["by the user", "for a drain", "for lack of memory"]
+SuspendReason = Literal["by the user", "for a drain", "for lack of memory", "until there is room"]
+FOR_ROOM: SuspendReason = "until there is room"
 
 
 class SavedView(msgspec.Struct, frozen=True):

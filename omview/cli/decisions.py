@@ -11,7 +11,18 @@ from omcore.client import Client
 from omcore.errors import UsageError
 from omcore.protocol.requests import Decisions
 from omcore.text import clean
-from omcore.types import BY_PROCESSOR, ClusterView, Considered, DecisionView, MoveView, Step, Thought, Weighed, replace
+from omcore.types import (
+    BY_PROCESSOR,
+    ClusterView,
+    Considered,
+    DecisionView,
+    JobView,
+    MoveView,
+    Step,
+    Thought,
+    Weighed,
+    replace,
+)
 from omview import format as fmt
 from omview.cli.connect import first_view, view_with, with_client
 from omview.cli.find import find_job, node_name
@@ -118,6 +129,8 @@ def _line(view: ClusterView, one: DecisionView) -> str:
 def why(job: str, until: str, as_json: bool) -> None:
     """Explain the last decisions about a job: what was known of each node, how old, and what spoke against it.
 
+    For a job or list in the queue: what it waits for.
+
     Also why this job and not another one there, and what came of the move beside what was expected of it.
     Moves that a person or a drain asked for are named, too. The job may have ended up to 30 days ago.
     """
@@ -130,8 +143,8 @@ def why(job: str, until: str, as_json: bool) -> None:
         print_json([decision_fields(view, one, _move(view, one)) for one in lately])
         return
     if note:
-        click.echo(f"{name}: {clean(note, 1000).rstrip('.')}.\n")
-    if not lately:
+        click.echo(f"{name}: {clean(note, 1000).rstrip('.')}." + "\n" * bool(lately or found.moves))
+    if not (lately or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
         click.echo(f"No balancer decided anything about {name} lately; `omview decisions` shows the others.")
     story: list[tuple[float, DecisionView | MoveView]] = [(one.age_s, one) for one in lately]
     story += [(move.started_age_s, move) for move in found.moves if move.by != "balancer"][:SHOWN]
@@ -153,7 +166,16 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
         return view, found, found.moves[0].name, ""
     found = await client.decisions(job=job.id, age_s=age_s)
     own = tuple(one for one in found.decisions if one.job == job.id)  # an older engine tells all
-    return view, replace(found, decisions=own), job.name, job.note if job.part_of else ""
+    return view, replace(found, decisions=own), job.name, _note(job)
+
+
+def _note(job: JobView) -> str:
+    """Why a job does not compute now, or what there is to say of a part."""
+    if job.queue is not None:
+        return "; ".join(filter(None, (job.queue.words * job.queue.is_list, job.note))) or "it is about to start"
+    if job.suspended:
+        return f"it is suspended {job.suspended}" + (f"; {job.note}" if job.note.startswith("it waits") else "")
+    return job.note if job.part_of or job.frozen else ""
 
 
 def _ago(age_s: float) -> str:

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 from omcore.errors import UsageError
 from omcore.language.hostlist import expand
-from omcore.types import ClusterView, JobState, JobView, NodeView
+from omcore.types import ClusterView, JobState, JobView, NodeView, replace
+from omcore.types.queue import MOST_TASKS
 from omview.model.cluster import node_name as node_name
 
 SHORTEST_PREFIX = 2  # characters of an id; one would be luck
@@ -26,13 +27,32 @@ def find_job(view: ClusterView, word: str) -> JobView:
         [job for job in jobs if len(word) >= SHORTEST_PREFIX and job.id.startswith(word.lower())],
     ):
         live = [job for job in fits if job.state is not JobState.ENDED] or fits
+        if live and all(job.queue and job.state is JobState.ENDED and job.name == word for job in live):
+            return max(live, key=lambda job: job.queue.submitted if job.queue else 0.0)
         if len(live) == 1:
             return live[0]
         if live:
             ids = ", ".join(job.id[:SHORT_ID] for job in live[:6])
             raise UsageError(f"{ascii(word)} may be any of {len(live)} jobs.", f"name one by its id: {ids}")
+    if task := _task(view, word):
+        raise UsageError(f"Task {task[1]} of {task[0].name} is not running.", f"See: omview tasks {task[0].name}")
     names = [job.name for job in jobs if job.name]
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
+
+
+def find_task(view: ClusterView, word: str) -> tuple[JobView, int | None]:
+    """As `find_job`; but for a task that does not run, its list and its number."""
+    return _task(view, word) or (find_job(view, word), None)
+
+
+def _task(view: ClusterView, word: str) -> tuple[JobView, int] | None:
+    name, _, number = word.rpartition(".")
+    if not (number.isdecimal() and len(number) < 8) or any(job.name == word for job in view.jobs):
+        return None
+    lists = tuple(
+        job for job in view.jobs if job.queue and job.queue.is_list and name in (job.name, job.id, job.id[:SHORT_ID])
+    )
+    return (find_job(replace(view, jobs=lists), name), min(int(number), MOST_TASKS)) if lists else None
 
 
 def names_live_job(view: ClusterView, word: str) -> bool:

@@ -63,6 +63,7 @@ def kill(number: int, job: tuple[str, ...]) -> int:
 
     Where the job's node is not heard of the signal waits and arrives when it is; the exit code is 1 then.
     KILL does not wait for a lost node, or for a decision about a move: it gives the job up.
+    TERM, KILL, INT, HUP and QUIT also cancel a job that waits, and the waiting tasks of a list.
     """
     try:
         said = signal.Signals(number).name
@@ -80,7 +81,7 @@ def settings(job: str, words: tuple[str, ...]) -> None:
     \b
     only LIST|any       it runs on these nodes and no others: gpu[1-4],birch
     not LIST|none       not on these
-    priority -9..9      jobs with more move first to a better node, and last where memory is short
+    priority -9..9      higher starts first, moves first to a better node, and last where memory is short
     max-moves N|any     so often an hour it may be moved by itself; by hand it may more
     hint cpu|io|none    it will always compute; or it should stay near its files
     together on|off     balancing moves it whole, not process by process

@@ -9,6 +9,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Sequence
+from typing import get_args
 
 import click
 import msgspec
@@ -16,7 +17,19 @@ import msgspec
 from omcore.client import Client
 from omcore.language.fields import NODES, PROCESSES, Seen, root_of
 from omcore.language.query import parse
-from omcore.types import ClusterView, JobState, JobView, Movable, NodeState, NodeView, ProcKey, ProcView, Protection
+from omcore.types import (
+    ClusterView,
+    JobState,
+    JobView,
+    Movable,
+    NodeState,
+    NodeView,
+    ProcKey,
+    ProcView,
+    Protection,
+    QueueView,
+    TaskState,
+)
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts
 from omview.cli.find import SHORT_ID, find_node, node_name
@@ -65,7 +78,9 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
 
 @click.command()
 @filtered
-@click.option("--all", "everything", is_flag=True, help="Also the jobs that have ended.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Also the jobs that have ended, and the running tasks of lists."
+)
 @as_json
 def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """List the jobs of the cluster: where each started (HOME) and where it runs now (ON).
@@ -76,6 +91,8 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     view = with_client(first_view)
     families = Families(view)
     chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED]
+    if not (everything or words or as_json):  # a task has a row of its own only if it needs attention
+        chosen = [job for job in chosen if not job.task_of or job.state_word not in ("starting", "running", "moving")]
     chosen = [job for job in chosen if test is None or test(_seen(view, root_of(families.summed(job)), job))]
     chosen = families.with_parts(chosen)
     if as_json:
@@ -204,6 +221,7 @@ def node_fields(node: NodeView) -> Json:
         "speed": round(sample.speed, 3) if heard else None,
         "settings": settings_fields(node),
         **({"gpus": msgspec.to_builtins(list(node.gauges.gpus))} if node.gauges and node.gauges.gpus else {}),
+        **({"reserved": msgspec.to_builtins(node.gauges.reserved)} if node.gauges and node.gauges.reserved else {}),
     }
 
 
@@ -221,6 +239,7 @@ def settings_fields(node: NodeView) -> Json:
         "speed": settings.speed or None,
         "max_guests": settings.guests_most if settings.guests_most >= 0 else None,
         **({"together": True} if settings.together else {}),  # programs compare the rest as a whole
+        **({"lend": settings.lend, "reclaimed": settings.reclaimed} if settings.lend else {}),
     }
 
 
@@ -252,7 +271,16 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "ports": [{"address": port.address, "home": port.home, "job": port.job} for port in job.ports],
         "home_ports": list(job.home_ports),
         "checkpoints": _checkpoint_fields(job.checkpoints) if job.checkpoints else None,
+        "status": job.status,
+        "request": msgspec.to_builtins(job.request),
+        "task_of": job.task_of or None,
+        "tasks": _list_fields(job.queue) if job.queue and job.queue.is_list else None,
     }
+
+
+def _list_fields(queue: QueueView) -> Json:
+    counts = {name: getattr(queue, name) for name in ("total", *get_args(TaskState))}
+    return {**counts, "left_s": None if queue.left_s is None else round(queue.left_s, 1)}
 
 
 def _checkpoint_fields(one: Protection) -> Json:
@@ -379,12 +407,14 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
         Column("MOVABLE", keep=4),
         *([Column("CHECKPOINT")] if saved else []),
         *([Column("PORTS", cut=True)] if with_ports else []),
-        Column("COMMAND", cut=True),
+        Column("COMMAND", cut=True, least=max(len(job.queue.words) if job.queue else 0 for job in chosen)),
     )
     print_table(columns, [_job_row(view, families, job, with_ports, saved) for job in chosen])
 
 
 def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool, saved: bool) -> list[Cell | str]:
+    if job.queue is not None:
+        return _queued_row(view, job, job.queue, with_ports + saved)
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.state in (JobState.MOVING, JobState.STOPPED)
     state = job.state_word if job.status is None else f"{job.state.value} {ending(job.status)}"
@@ -409,6 +439,25 @@ def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bo
         *([_checkpoint_cell(job.checkpoints)] if saved else []),
         *([",".join(port.word for port in job.ports) or "·"] if with_ports else []),
         shlex.join(job.command),
+    ]
+
+
+def _queued_row(view: ClusterView, job: JobView, queue: QueueView, blanks: int) -> list[Cell | str]:
+    """A list has its counts in the place of a command."""
+    tasks = [one for one in view.jobs if one.task_of == job.id and not one.suspended] if queue.running else []
+    nodes = sorted({node_name(view, one.node) for one in tasks})
+    state = job.state_word if job.status is None else f"ended {ending(job.status)}"
+    return [
+        job.id[:SHORT_ID],
+        Cell(job.name, "bold"),
+        job.user,
+        node_name(view, job.home),
+        f"{nodes[0]} +{len(nodes) - 1}" if nodes[1:] else "".join(nodes) or "·",
+        Cell(state, "busy" if state == "waiting" else ""),
+        percent(sum(one.cpu_percent or 0.0 for one in tasks)) if tasks else "·",
+        memory(sum(one.rss_bytes or 0 for one in tasks)) if tasks else "·",
+        *"·" * (2 + blanks),
+        Cell(queue.words, "bad" if queue.failed else "") if queue.is_list else shlex.join(job.command),
     ]
 
 

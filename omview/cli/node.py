@@ -46,6 +46,7 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
     speed N|auto       of a core; 1 is the standard one
     max-guests N|auto  guests at the same time
     price N:S:MB|auto  a move to node number N takes S seconds, and MB go a second
+    lend WHEN          takes guests only while idle, at hours (19:00-07:00), or always
     expel              block on, and all guests leave now
     bring              lstay on, and its own jobs come home now
     isolate            on its own: guests leave, its jobs come home, none go or come
@@ -100,5 +101,7 @@ def lines(found: NodeView) -> list[str]:
     said.append(
         f"{'max-guests':<11} {most:<6} {'set by hand' if settings.guests_most >= 0 else 'as its config.toml says'}"
     )
+    if settings.lend:
+        said.append(f"{'lend':<11} {settings.lend:<6} {settings.guests_why_not or 'it takes guests now'}")
     together = "on" if settings.together else "off"
     return [*said, f"{'together':<11} {together:<6} balancing sends its jobs away whole, not process by process"]

@@ -27,6 +27,7 @@ class Column(msgspec.Struct, frozen=True):
     keep: int = 0
     cut: bool = False  # cut in the middle where the line is too long
     wrap: bool = False  # goes on below, in its column, where the line is too long
+    least: int = 0  # cells that it keeps when it is cut
 
 
 class Cell(msgspec.Struct, frozen=True):
@@ -101,7 +102,7 @@ def _fit(columns: Sequence[Column], widths: list[int], width: int | None) -> lis
 
     for at in shown:
         if (columns[at].cut or columns[at].wrap) and excess() > 0:
-            widths[at] = max(min(widths[at], NARROWEST), widths[at] - excess())
+            widths[at] = max(min(widths[at], max(NARROWEST, columns[at].least)), widths[at] - excess())
     while excess() > 0:
         spare = [at for at in shown if columns[at].keep]
         if not spare:

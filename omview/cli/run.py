@@ -18,9 +18,11 @@ from omcore.protocol import requests
 from omcore.text import clean, lines_of
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
+from omcore.types.queue import MOST_CORES, MOST_RETRIES, Resources
 from omview import net_consent
-from omview.cli.find import find_job
+from omview.cli.find import find_job, find_task
 from omview.cli.run_each import MOST_AT_ONCE, read_commands, run_each
+from omview.cli.run_queue import connect_to_queue, submit, without_pipes
 from omview.cli.sizes import seconds, size
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment, end_like
@@ -40,10 +42,20 @@ from omview.terminal.delivery import DIFFERS, Deliveries
 @click.option("--hint", type=click.Choice(["cpu", "io"]), help="It will always compute, or it stays near its files.")
 @click.option("--together", is_flag=True, help="Balancing moves it whole, not process by process.")
 @click.option("--share-memory", is_flag=True, help="Processes that share memory may leave too; a lost node ends it.")
-@click.option("--mem", callback=size, metavar="SIZE", help="Memory it will need (2G): --on best looks for it.")
+@click.option("--mem", callback=size, metavar="SIZE", help="Memory that it needs (2G); -q and --on best reserve it.")
+@click.option("--queue", "-q", is_flag=True, help="Wait until a node has room for it, and reserve that.")
+@click.option("--cores", type=click.IntRange(1, MOST_CORES), metavar="N", help="With -q: cores it needs; 1 by default.")
+@click.option("--gpus", type=click.IntRange(0, MOST_CORES), metavar="N", help="With -q: whole GPUs that it needs.")
 @click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), on the best node each.")
 @click.option("-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: N at a time.")
 @click.option("--failed", default="", metavar="FILE", help="With --each: where lines that failed go; FILE.failed.")
+@click.option(
+    "--retries",
+    type=click.IntRange(0, MOST_RETRIES),
+    default=0,
+    metavar="N",
+    help="With --each: repeat a failed line up to N times.",
+)
 @click.option("--detach", "-d", is_flag=True, help="Leave it in the background and print its id.")
 @click.option(
     "--fd",
@@ -138,6 +150,10 @@ def run(
     together: bool,
     share_memory: bool,
     mem: int,
+    queue: bool,
+    cores: int | None,
+    gpus: int | None,
+    retries: int,
     each: str | None,
     at_once: int | None,
     failed: str,
@@ -151,7 +167,19 @@ def run(
     With --each every line of FILE is a command for the shell, run without input. A command may continue over several
     lines, as in a script. As many run at a time as -j says, else as the cluster has cores. Commands that failed are
     written to a file that --each takes again; then the status is 1.
+
+    With -d and --each the engine keeps the list, also over a logout or a reboot, and each line waits for room as
+    with -q. See: omview help queue
+
+    \b
+    Examples:
+      omview run -- ./simulate
+      omview run -q --cores 8 --mem 16G -- ./simulate
+      omview run -d --name sweep --each runs.txt
     """
+    request = Resources(cores or 1, mem, gpus or 0) if queue or (detach and each is not None) else None
+    if request is None and (cores or gpus):
+        raise click.UsageError("--cores and --gpus are reserved by the queue: add -q.")
     fill_standard_fds()
     given = {"only": only, "not": never, "priority": priority, "max-moves": max_moves, "hint": hint}
     given["together"] = "on" if together else None
@@ -164,30 +192,40 @@ def run(
 
     def with_all(spec: RunSpec) -> RunSpec:
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
-        spec = replace(spec, processor=processor or "")
+        spec = replace(spec, processor=processor or "", queue=request)
         if share_memory:
             others = (one for one in spec.env if not one.startswith(f"{SHARE_MEMORY}="))
             spec = replace(spec, env=(*others, f"{SHARE_MEMORY}=1"))
         return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
 
     if each is not None:
-        if command or detach or name or ports:
-            raise click.UsageError(
-                "--each takes its commands from a file: no COMMAND, --detach, --name or --port with it."
-            )
+        if command or ports:
+            raise click.UsageError("--each takes its commands from a file: no COMMAND or --port with it.")
+        if name and not detach:
+            raise click.UsageError("Only a list that the engine keeps has a --name: add -d.")
+        if failed and detach:
+            raise click.UsageError("--failed does not go with -d; omview retry runs the failed lines of such a list.")
         lines = read_commands(each)
-        spec = with_all(make_spec((), name="", on=on or "best", detach=False, tty=False))
+        spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
-        status = run_each(each, lines, _with_descriptors(spec, passing), at_once or 0, failed, connect_or_start)
+        if detach:
+            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), retries, at_once or 0))
+            return 0
+        if mem and not queue and spec.on == "best":
+            spec = replace(spec, queue=Resources(mem_bytes=mem))
+        engine = connect_to_queue if queue else connect_or_start
+        status = run_each(each, lines, _with_descriptors(spec, passing), at_once or 0, failed, engine, retries)
         _say(passing.afterthought() if status == 1 else "")
         return status
     if at_once or failed:
         raise click.UsageError("-j and --failed go with --each.")
+    if retries:
+        raise click.UsageError("--retries goes with --each.")
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
     passing = descriptors.plan(spec, fds)
-    spec = _with_descriptors(spec, passing)
+    spec = _with_descriptors(spec, without_pipes(passing) if queue and detach else passing)
     if detach:
         started = asyncio.run(_start(spec))
         courier.serve_in_background(spec.descriptors, connect, started)
@@ -245,7 +283,7 @@ def _ask_consent() -> None:
 
 
 async def _engine_for(spec: RunSpec) -> SocketClient:
-    client = await connect_or_start()
+    client = await (connect_to_queue if spec.queue else connect_or_start)()
     if not spec.on:
         _say(held_back_by(client.peer_pid()))
     return client
@@ -293,7 +331,10 @@ async def _attach(word: str) -> int:
 @click.option("--follow", "-f", is_flag=True, help="Go on printing until the job ends.")
 @click.option("--criu", is_flag=True, help="Print instead what CRIU said where a move of JOB failed.")
 def logs(job: str, follow: bool, criu: bool) -> None:
-    """Print the kept output of JOB: its standard output and terminal on ours, its errors on our errors."""
+    """Print the kept output of JOB: its standard output and terminal on ours, its errors on our errors.
+
+    JOB may be a list, or one of its tasks: sweep.17
+    """
     with contextlib.suppress(BrokenPipeError):
         asyncio.run(_criu_log(job) if criu else _logs(job, follow))
 
@@ -307,8 +348,15 @@ async def _criu_log(word: str) -> None:
 
 async def _logs(word: str, follow: bool) -> None:
     async with await connect() as client:
-        found = find_job(await client.snapshot(), word)
-        await _print(client, found.id, follow)
+        found, number = find_task(await client.snapshot(), word)
+        if not (found.queue and found.queue.is_list):
+            await _print(client, found.id, follow)
+        elif follow and found.status is None:
+            raise UsageError("Only a running task can be followed.", f"See: omview tasks {found.name}")
+        else:
+            from omview.cli.tasks import print_output  # here: it would slow the start of every job
+
+            await print_output(client, found, number)
 
 
 async def _print(client: SocketClient, job: JobId, follow: bool) -> None:

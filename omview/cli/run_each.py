@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import signal
 import sys
 import time
@@ -28,6 +27,7 @@ from omcore.text import NotText, clean, decode
 from omcore.types import Descriptor, NodeState, RunSpec, replace
 from omcore.users.own_files import write_file
 from omview import format as fmt
+from omview.cli import progress
 from omview.cli.errors import INTERRUPTED
 from omview.cli.input_files import read_at_most
 from omview.terminal.courier import Courier
@@ -37,9 +37,7 @@ MOST_AT_ONCE = 200
 PER_CONNECTION = 32  # an engine takes 64 requests on one
 MOST_LINES = 1_000_000
 MOST_BYTES = 512 << 20
-BAR = 24
 LINE_MOST = 1 << 20  # a line without an end is passed on in pieces of so much
-CLEAR = "\r\x1b[K"
 FDS = {"out": 1, "err": 2, "tty": 1}
 
 Connect = Callable[[], Awaitable[SocketClient]]
@@ -51,6 +49,7 @@ class Tally(msgspec.Struct):
 
     total: int
     running: int = 0
+    waiting: int = 0  # of those, in the engine's queue
     done: int = 0
     bad: dict[int, str] = {}  # place in the file -> the line
     began: float = msgspec.field(default_factory=time.monotonic)
@@ -63,9 +62,11 @@ class Tally(msgspec.Struct):
     def bar(self) -> str:
         """Return the progress in a line."""
         ended = self.done + len(self.bad)
-        full = BAR * ended // max(1, self.total)
+        left_s = (time.monotonic() - self.began) * (self.total - ended) / ended if ended else None
         bad = f", {len(self.bad)} failed" if self.bad else ""
-        return f"{'━' * full}{'─' * (BAR - full)} {ended}/{self.total} ended{bad}, {self.running} running"
+        return progress.bar(
+            ended, self.total, f"{ended}/{self.total} ended{bad}, {self.running - self.waiting} running", left_s
+        )
 
     def summary(self, where: str) -> str:
         """Return the result."""
@@ -74,10 +75,12 @@ class Tally(msgspec.Struct):
         return words + (f", they are in {where}" if where else "")
 
 
-def run_each(path: str, lines: Sequence[str], spec: RunSpec, at_once: int, failed: str, connect: Connect) -> int:
+def run_each(
+    path: str, lines: Sequence[str], spec: RunSpec, at_once: int, failed: str, connect: Connect, retries: int = 0
+) -> int:
     """Run the commands of the file `path`, each as `spec` says; return 0 if all succeeded."""
     for_failed = Path(failed or ("failed" if path == "-" or path.startswith(("/dev/", "/proc/")) else f"{path}.failed"))
-    work = Each(lines, lambda line: replace(spec, command=("/bin/sh", "-c", line)), at_once, spec.descriptors)
+    work = Each(lines, lambda line: replace(spec, command=("/bin/sh", "-c", line)), at_once, spec.descriptors, retries)
     lost = asyncio.run(work.run(connect))
     tally = work.tally
     where = ""
@@ -127,14 +130,18 @@ def _read(file: BinaryIO, where: str) -> bytes:
 class Each:
     """Runs the commands.  `make(line)` returns how to start one; `at_once` 0 means one for each core of the cluster."""
 
-    def __init__(self, lines: Sequence[str], make: Make, at_once: int, descriptors: Sequence[Descriptor] = ()) -> None:
+    def __init__(
+        self, lines: Sequence[str], make: Make, at_once: int, descriptors: Sequence[Descriptor] = (), retries: int = 0
+    ) -> None:
+        self._retries = retries
+        self._waiting: set[Stream] = set()
         self._descriptors = descriptors
         self._queue = list(reversed(list(enumerate(lines))))
         self._make = make
         self._at_once = at_once
         self._streams: set[Stream] = set()
         self._lost: EngineUnreachable | None = None
-        self._bar = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+        self._told = False  # why lines wait
         self.stopping = False
         self.tally = Tally(len(lines))
 
@@ -155,7 +162,7 @@ class Each:
                     group.create_task(self._work(clients[number // per_connection], courier))
         finally:
             loop.remove_signal_handler(signal.SIGINT)
-            self._clear()
+            progress.show()
             for client in clients:
                 await client.close()
         self.tally.bad.update(self._queue)  # never begun
@@ -174,7 +181,9 @@ class Each:
             self._draw()
             why = ""
             try:
-                why = await self._one(client, line, courier)
+                for _ in range(1 + self._retries):
+                    if not (why := await self._one(client, line, courier)) or self.stopping:
+                        break
             except EngineUnreachable as error:
                 self._lost, why = error, error.text
             except OmError as error:
@@ -182,7 +191,7 @@ class Each:
             self.tally.running -= 1
             if why:
                 self.tally.bad[number] = line
-                self._clear()
+                progress.show()
                 click.echo(f"omview: {clean(line, 200)}: {clean(why, 400)}", err=True)
             else:
                 self.tally.done += 1
@@ -197,7 +206,13 @@ class Each:
         try:
             async for item in stream:
                 match item:
+                    case requests.Waiting():
+                        self._waits(stream, True)
+                        if item.text and not self._told and self.tally.waiting == self.tally.running:
+                            self._told = True
+                            self._say(f"the next line {item.text.partition(' ')[2]}")
                     case requests.Attached():
+                        self._waits(stream, False)
                         stream.send(requests.Input(0, b"", True))
                         errand = courier.begin(client, item)
                     case requests.Output():
@@ -214,31 +229,30 @@ class Each:
                         return _ending(item) or ("a restart changed output that was printed" if lines.differs else "")
         finally:
             self._streams.discard(stream)
+            self._waits(stream, False)
             if errand:
                 errand.cancel()
             lines.flush()
         return "the engine stopped telling"
 
+    def _waits(self, stream: Stream, waits: bool) -> None:
+        (self._waiting.add if waits else self._waiting.discard)(stream)
+        self.tally.waiting = len(self._waiting)
+        self._draw()
+
     def _write(self, name: str, data: bytes) -> None:
-        self._clear()
+        progress.show()
         target = sys.stderr.buffer if FDS[name] == 2 else sys.stdout.buffer
         target.write(data)
         target.flush()
         self._draw()
 
     def _say(self, text: str) -> None:
-        self._clear()
+        progress.show()
         click.echo(f"omview: {clean(text, 400)}", err=True)
 
     def _draw(self) -> None:
-        if self._bar:
-            sys.stderr.write(CLEAR + self.tally.bar())
-            sys.stderr.flush()
-
-    def _clear(self) -> None:
-        if self._bar:
-            sys.stderr.write(CLEAR)
-            sys.stderr.flush()
+        progress.show(self.tally.bar())
 
 
 class _Lines:

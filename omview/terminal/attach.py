@@ -103,7 +103,7 @@ class Attachment:
         self._eof = False
         self._reading = False
         self._look: asyncio.TimerHandle | None = None
-        self._alone = False  # no engine for so long that the caller may leave
+        self._alone = False  # the caller may leave: the job is queued, or no engine has answered for long
         self._size: tuple[int, int] | None = None  # of the window, as the engine was told last
         self._early: list[int] = []  # signals that came while nobody was there to take them
         self._watched: tuple[int, ...] = ()
@@ -188,6 +188,8 @@ class Attachment:
             match item:
                 case requests.Attached():
                     self._attached(item)
+                case requests.Waiting():
+                    self._waits(item.text)
                 case requests.Output():
                     self._output(item)
                 case requests.Rewound():
@@ -210,7 +212,16 @@ class Attachment:
                     pass
         raise EngineUnreachable("The engine ended the terminal.", "omview attach JOB connects again")
 
+    def _waits(self, text: str) -> None:
+        """Until the job has left the queue, signals are meant for this command."""
+        self._alone = True
+        while self._early:
+            self._signalled(self._early.pop(0))
+        if text:
+            self._say(text)
+
     def _attached(self, item: requests.Attached) -> None:
+        self._alone = False
         first = self._job is None
         self._job, self._tty = item.job, item.tty
         for name in self._broken:

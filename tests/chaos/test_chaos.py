@@ -10,6 +10,8 @@ import pytest
 from omcore.checkpoint.criu import find_criu
 from omcore.errors import LabError
 from omcore.paths import SHARED_MEMORY
+from tests.chaos import lists
+from tests.chaos.hosts import ChaosLab
 from tests.chaos.plan import draw
 from tests.tiers import long_except
 from tools.chaos import chaos
@@ -55,3 +57,9 @@ async def test_nothing_is_lost_or_done_twice(seeds: tuple[int, ...]) -> None:
     assert {result.plan.seed for result in results} == set(seeds)
     assert not [str(result) for result in results if result.problems]
     assert any(result.fired for result in results)
+
+
+@pytest.mark.long
+async def test_no_task_is_forgotten_or_repeated() -> None:
+    async with ChaosLab() as lab:
+        await lists.play(lab, 1)

@@ -9,6 +9,7 @@ from omcore.errors import CheckpointFailed, OmError
 from omcore.protocol.requests import Resume, Save, Suspend
 from omcore.saved import parts
 from omcore.saved.saving import FileSaver
+from omview.cli.drain_to_disk import DrainToDisk
 from tests.io.enginekit import meet, until
 from tests.saved.kit import kill, resume, save, start
 from tests.tiers import long_except
@@ -133,3 +134,19 @@ async def test_a_pool_is_suspended_and_spreads_again(ash, birch, work, words):
             for part in ash.node.jobs.jobs.parts_of(made.id):
                 await ash.client.migrate(part.id, "birch")
         assert await made.end() == (0, ["exact"])
+
+
+@long
+async def test_a_drain_suspends_a_job_for_a_part_that_cannot_leave(ash, birch, work):
+    job = await with_child(ash, birch, work, "print(input())")
+    await ash.client.migrate(job.part, "ash")
+    await ash.client.lock(job.id, True)
+    *_, drained = [view async for view in ash.client.drain_node("ash", "drain")]
+    assert len(drained.staying) == 2
+    assert not (await (to_disk := DrainToDisk(quiet=True)).suspend(ash.client, drained)).staying
+    await ash.reboot()
+    assert [view async for view in ash.client.drain_node("ash", "undrain")]
+    await to_disk.resume(ash.client, 1)
+    assert to_disk.suspended == to_disk.resumed == [job.id]
+    await until(lambda: job.home.streams.heard)
+    assert await job.do("child.communicate(b'x')[0].strip()") == "b'x'"

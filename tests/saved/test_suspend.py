@@ -127,3 +127,28 @@ async def test_lack_of_memory_suspends_the_least_urgent_job_until_it_fits(ash, w
     monkeypatch.setattr(ash.node.jobs.jobs, "room", lambda: total)
     await until(lambda: job.runs_on(ash))
     assert await job.do("n + 1") == "42"
+
+
+async def test_what_others_wrote_meanwhile_is_not_undone(ash, work):
+    job = await start(ash, work, "log, table = open('log', 'ab', 0), open('table', 'wb', 0)")
+    await job.do("log.write(b'a'), table.write(b'a')")
+    await ash.client.suspend(Suspend(job.id))
+    for name in ("log", "table"):
+        (work / name).write_text("ab")
+    with pytest.raises(Refused, match="Another program has changed .*table"):
+        await ash.client.resume(Resume(job.id))
+    assert (work / "table").read_text() == "ab"
+    (work / "table").write_text("a")
+    await ash.client.resume(Resume(job.id))
+    await job.do("log.write(b'c')")
+    assert (work / "log").read_text() == "abc"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("more", "words"), [("__import__('fcntl').flock(file, 2)", "file lock"), ("", "table too")])
+async def test_a_job_that_shares_a_file_is_not_suspended_automatically(ash, work, more, words):
+    job = await start(ash, work, f"file = open('table', 'w'); {more}")
+    await start(ash, work, "file = open('table', 'w')", name="other")
+    with pytest.raises(OmError, match=words):
+        await ash.client.suspend(Suspend(job.id, reason="until there is room"))
+    assert await job.do("6 * 7") == "42"

@@ -77,6 +77,7 @@ class HomeBook(ABC):
             if not meta.ended:  # the engine died between the two: it must not count as one that ended ages ago
                 self.write_down(replace(meta, ended=time.time()))
         self.launching = False
+        self.in_queue = bool(meta.entry)  # the queue has not written its result yet
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
         self._told_of_files = ""

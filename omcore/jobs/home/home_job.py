@@ -31,6 +31,7 @@ from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
 from omcore.types import DoubtView, JobState, JobView, Movable, NodeId, Step, replace
+from omcore.types.saved import FOR_ROOM
 
 log = logging.getLogger(__name__)
 
@@ -66,6 +67,7 @@ class HomeJob(HomeBook):
         """What the node that runs it should know of it."""
         meta = self.meta
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
+        about = replace(about, request=meta.request)
         age_s = max(0.0, time.time() - meta.started)
         wishes = tuple(" ".join(meta.wishes.words).split())
         return checked_about(replace(about, locked=meta.locked, wishes=wishes, moves=meta.moves, age_s=age_s))
@@ -248,6 +250,7 @@ class HomeJob(HomeBook):
             or self.terminal.awaited
             or self.lost_and_parked
             or attested
+            or self.in_queue
             or (self.checkpoints is not None and self.checkpoints.needed)
             or any(
                 left.duty is not Duty.DEPOSE or (recent and self.context.cluster.number(left.node))
@@ -408,7 +411,7 @@ class HomeJob(HomeBook):
             self.context.cluster.event("home", self.meta.name, self.note)
         elif self.launching and end.status == -signal.SIGKILL and not self.meta.part_of:  # its empty pod was removed
             self.context.cluster.event("ended", self.meta.name, "did not start")
-        elif not self.meta.part_of:
+        elif not (self.meta.part_of or (self.meta.task_of and not end.status)):  # a list has one event for those
             self.note = end.text
             self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {end.text}" if end.text else ""))
         self.context.changed()
@@ -420,6 +423,8 @@ class HomeJob(HomeBook):
 
     def _epitaph(self) -> str:
         """Return `farewell` for a list, with what can still be done."""
+        if self.suspended == FOR_ROOM and self.note:  # says what it waits for
+            return self.note
         parked = f"; its images are parked here: omview resolve {self.meta.name} salvage"
         return self.farewell + (parked if self.lost_and_parked else "")
 
@@ -478,6 +483,8 @@ class HomeJob(HomeBook):
             ports=() if self.given_up else meta.ties.ports,
             home_ports=meta.ties.home_ports,
             suspended=self.suspended,
+            request=meta.request,
+            task_of=meta.task_of,
         )
 
     def close(self) -> None:

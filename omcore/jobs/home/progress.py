@@ -19,7 +19,10 @@ def _future() -> asyncio.Future[None]:
     return asyncio.get_running_loop().create_future()
 
 
-BY_ITSELF = ("balancer", "alert")
+BY_QUEUE, BY_OWNER, BY_SUSPENSION = "queue", "owner", "suspension"
+NEED_CORES = ("balancer", "alert", BY_QUEUE, BY_OWNER)
+"""These move a job only to where its cores are free.  For the user or a drain, a crowded node is better than none."""
+BY_ITSELF = (*NEED_CORES, BY_SUSPENSION)
 """Who moves jobs without being asked each time: what owners allow an hour holds for these."""
 
 

@@ -47,6 +47,7 @@ log = logging.getLogger(__name__)
 
 RECONNECT_S = 2.0
 _ALIVE = (CopyState.RUNNING, CopyState.FROZEN)
+_OVER = (CopyState.ENDED, CopyState.GONE)
 
 
 class LocalCopy(CopyPods):
@@ -88,7 +89,7 @@ class LocalCopy(CopyPods):
         self._jobs.records.write_ties(self.id, ties)
         self._jobs.records.write_owner(self.id, account)
         try:
-            pod = await self.create(record.pod)
+            pod = await self.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
             await self.address(pod, self._jobs.addresses.answer)
             await self.network.join(pod, home)
             self._jobs.records.write(record)
@@ -272,6 +273,8 @@ class LocalCopy(CopyPods):
             log.error("record not written job=%s error=%s", self.id[:8], error)
             return False
         faults.recording(record, "after")
+        if record.state in _OVER:
+            self._jobs.events.left(self.id)
         return True
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -442,6 +445,18 @@ class LocalCopy(CopyPods):
         record = self.machine.record
         pod = self.pods.get(record.pod) if record is not None and record.state in _ALIVE else None
         return 0 if pod is None else pod.root_pid
+
+    @property
+    def takes_room(self) -> bool:
+        """Whether its reservation holds on this node."""
+        if (record := self.machine.record) is None:
+            return bool(self.pods) or not self._recovered
+        return record.state not in _OVER and (bool(self.pods) or record.state is not CopyState.INVITED)
+
+    @property
+    def paused(self) -> bool:
+        """True while it is frozen for the machine's owner."""
+        return self.pod is not None and self.pod.paused
 
     @property
     def streaming(self) -> bool:

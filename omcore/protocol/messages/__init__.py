@@ -13,7 +13,19 @@ import msgspec
 
 from omcore.handoff import messages as handoff
 from omcore.protocol.codec import MAX_PEER_BYTES, Codec
-from omcore.protocol.messages import calls, checkpoints, jobs, members, moves, nodes, parts, processes, terminal, views
+from omcore.protocol.messages import (
+    calls,
+    checkpoints,
+    jobs,
+    members,
+    moves,
+    nodes,
+    parts,
+    processes,
+    queue,
+    terminal,
+    views,
+)
 from omcore.protocol.messages.calls import *
 from omcore.protocol.messages.checkpoints import *
 from omcore.protocol.messages.jobs import *
@@ -22,6 +34,7 @@ from omcore.protocol.messages.moves import *
 from omcore.protocol.messages.nodes import *
 from omcore.protocol.messages.parts import *
 from omcore.protocol.messages.processes import *
+from omcore.protocol.messages.queue import *
 from omcore.protocol.messages.terminal import *
 from omcore.protocol.messages.views import *
 from omcore.types import JobOutput
@@ -123,6 +136,12 @@ TABLE = (
     Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
     Row(237, jobs.Network, WORK, TALK),
     Row(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is
+    # room for jobs
+    Row(150, queue.Reserve, WORK, JOB, begins=True),
+    Row(151, queue.Reserved, WORK, JOB),
+    Row(152, queue.Unreserve, WORK, JOB),
+    Row(153, queue.RoomFree, WORK, JOB),
+    Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # taken from the job's runner only
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),

@@ -26,6 +26,7 @@ class Figures(msgspec.Struct, frozen=True):
     why_not: str = ""
     load: float = 0.0  # runnable tasks on average
     cpu_s: float = 0.0  # CPU time so far, on all nodes
+    frozen: bool = False  # see `JobView`
 
 
 class Jobs(msgspec.Struct, frozen=True):

@@ -13,7 +13,19 @@ from enum import Enum
 import msgspec
 
 from omcore.protocol.codec import MAX_CONTROL_BYTES, Codec
-from omcore.protocol.requests import calls, checkpoints, jobs, members, moves, nodes, processes, saved, terminal, views
+from omcore.protocol.requests import (
+    calls,
+    checkpoints,
+    jobs,
+    members,
+    moves,
+    nodes,
+    processes,
+    queue,
+    saved,
+    terminal,
+    views,
+)
 from omcore.protocol.requests.calls import *
 from omcore.protocol.requests.checkpoints import *
 from omcore.protocol.requests.jobs import *
@@ -21,6 +33,7 @@ from omcore.protocol.requests.members import *
 from omcore.protocol.requests.moves import *
 from omcore.protocol.requests.nodes import *
 from omcore.protocol.requests.processes import *
+from omcore.protocol.requests.queue import *
 from omcore.protocol.requests.saved import *
 from omcore.protocol.requests.terminal import *
 from omcore.protocol.requests.views import *
@@ -123,6 +136,11 @@ TABLE = (
     Row(187, saved.ResumeFile, KERNEL),
     Row(188, saved.Suspend, OWNER),
     Row(189, saved.Resume, OWNER),
+    # lists of tasks
+    Row(191, queue.SubmitList, ANYBODY),
+    Row(192, queue.AskTasks, OWNER, looks=True),
+    Row(193, queue.AskTaskOutput, OWNER, looks=True),
+    Row(194, queue.Retry, OWNER),
     # terminals
     Row(12, terminal.Attach, OWNER),
     Row(13, terminal.AskLogs, OWNER, looks=True),
@@ -182,6 +200,8 @@ ITEMS: dict[int, type] = {
     183: checkpoints.Checkpoints,
     184: RestorePlan,
     190: SavedView,
+    195: queue.Tasks,
+    196: queue.Waiting,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

@@ -76,6 +76,11 @@ class Scratch:
         self.apart = apart
         self._history: History = {}
 
+    @property
+    def is_empty(self) -> bool:
+        """After the last `save`: the job has no files for its home, and has deleted none."""
+        return not self._history
+
     def save(self, images: int, wanted: Wanted, ended: bool = False) -> int:
         """Write all of it into the image; returns its bytes.  Raises OSError."""
         self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}

@@ -1,0 +1,41 @@
+"""Waiting for the end of jobs.  It looks at the cluster now and then, which works for the jobs of any home."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+from omcore.errors import UsageError
+from omcore.types import ClusterView, JobId, JobState, JobView, NodeState
+
+FIRST_S, LONGEST_S = 0.1, 1.0
+MOST_MISSES = 10  # an engine that has just started does not know all jobs yet
+
+
+async def watch(
+    look: Callable[[], Awaitable[ClusterView]], jobs: Sequence[JobId]
+) -> AsyncIterator[dict[JobId, JobView]]:
+    """Yield the latest view of each job until all have ended.  Raises `UsageError` for one that nobody knows."""
+    found: dict[JobId, JobView] = {}
+    left, misses, pause_s = set(jobs), Counter[JobId](), FIRST_S
+    while left:
+        view = await look()
+        seen = {job.id: job for job in view.jobs if job.id in left}
+        silent = {node.number for node in view.nodes if node.state is not NodeState.UP}
+        missing = (job for job in left - seen.keys() if job not in found or found[job].home not in silent)
+        misses = Counter({job: misses[job] + 1 for job in missing})
+        if gone := [job for job, count in misses.items() if count > MOST_MISSES]:
+            raise UsageError(f"Job {gone[0][:8]} is not known any more, nor is its status.", "See: omview jobs --all")
+        found |= seen
+        left -= {job.id for job in seen.values() if has_ended(job)}
+        if found.keys() >= set(jobs):
+            yield dict(found)
+        await asyncio.sleep(pause_s if left else 0)
+        pause_s = min(LONGEST_S, 1.5 * pause_s)
+
+
+def has_ended(job: JobView) -> bool:
+    """A lost job has not ended while it can be restored from a checkpoint."""
+    restorable = job.checkpoints is not None and job.checkpoints.age_s is not None
+    return job.state is JobState.ENDED or (job.state is JobState.LOST and not restorable)

@@ -1,0 +1,59 @@
+"""Requests about lists of tasks.  A single job is queued by `Run`, with `RunSpec.queue`."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from omcore.types import JobId, RunSpec, TaskState, TaskView
+from omcore.types.queue import MOST_RETRIES, Count
+
+_Offset = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
+
+
+class SubmitList(msgspec.Struct, frozen=True):
+    """Queue shell commands, each of which runs as `spec` says.  `spec.command` is only shown.
+
+    The engine asks for each `Piece` with a `Text`.  A piece is commands in UTF-8 with NUL between them, and an empty
+    one is the last.  `Attached` says that all are on the disk.
+    """
+
+    names_files: ClassVar[bool] = True
+    spec: RunSpec
+    retries: Annotated[int, msgspec.Meta(ge=0, le=MOST_RETRIES)] = 0
+    at_once: Count = 0  # 0: as many as there is room for
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """Before `Attached`: the job is in the queue.  Cancelling the request takes it out."""
+
+    text: str  # "" until it is known that it has to wait
+
+
+class AskTasks(msgspec.Struct, frozen=True):
+    """Answers `Tasks`: the next ones after this number, or none."""
+
+    job: JobId
+    after: Count = 0
+    state: TaskState | None = None
+
+
+class Tasks(msgspec.Struct, frozen=True):
+    """Answer to `AskTasks`."""
+
+    found: tuple[TaskView, ...]
+
+
+class AskTaskOutput(msgspec.Struct, frozen=True):
+    """Answers a `JobOutput` with the next piece of what a task has printed."""
+
+    job: JobId
+    number: Count
+    offsets: tuple[_Offset, _Offset, _Offset] = (0, 0, 0)
+
+
+class Retry(msgspec.Struct, frozen=True):
+    """Queue the failed and cancelled tasks of a list again; answers one `Text`."""
+
+    job: JobId

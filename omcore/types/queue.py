@@ -1,0 +1,94 @@
+"""Jobs that wait for room, and lists of tasks."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from omcore.types.ids import JobId
+
+MOST_TASKS = 1_000_000
+MOST_RETRIES = 100
+MOST_CORES = 1 << 16
+LONGEST_COMMAND = (128 << 10) - 1
+"""In bytes: the kernel's limit for one argument."""
+
+TaskState = Literal["waiting", "running", "done", "failed", "cancelled"]
+Count = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
+
+
+class Resources(msgspec.Struct, frozen=True):
+    """What a job asks for, or what a node has."""
+
+    cores: Annotated[int, msgspec.Meta(ge=0, le=MOST_CORES)] = 0
+    mem_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 60)] = 0
+    gpus: Annotated[int, msgspec.Meta(ge=0, le=MOST_CORES)] = 0
+
+    def __add__(self, other: Resources) -> Resources:
+        return Resources(self.cores + other.cores, self.mem_bytes + other.mem_bytes, self.gpus + other.gpus)
+
+    def __sub__(self, other: Resources) -> Resources:
+        """Nothing goes below zero, so `request - free` is what is lacking."""
+        return Resources(
+            max(0, self.cores - other.cores), max(0, self.mem_bytes - other.mem_bytes), max(0, self.gpus - other.gpus)
+        )
+
+    def __bool__(self) -> bool:
+        return bool(self.cores or self.mem_bytes or self.gpus)
+
+    def __str__(self) -> str:
+        """For example "2 cores, 1.5 GiB and 1 GPU"."""
+        mib = -(-self.mem_bytes >> 20)
+        words = [f"{self.cores} core{'s' * (self.cores > 1)}"] * bool(self.cores)
+        words += [f"{round(mib / 1024, 1):,.12g} GiB" if mib >= 1024 else f"{mib} MiB"] * bool(mib)
+        words += [f"{self.gpus} GPU{'s' * (self.gpus > 1)}"] * bool(self.gpus)
+        return " and ".join(filter(None, (", ".join(words[:-1]), *words[-1:]))) or "nothing"
+
+    def share_of(self, whole: Resources) -> float:
+        """The largest fraction that this is of any one resource."""
+        return max(
+            self.cores / max(1, whole.cores), self.mem_bytes / max(1, whole.mem_bytes), self.gpus / max(1, whole.gpus)
+        )
+
+
+class QueueView(msgspec.Struct, frozen=True):
+    """The counts of a list.  A single job that has not started has one task."""
+
+    is_list: bool
+    waiting: Count = 0
+    running: Count = 0
+    done: Count = 0
+    failed: Count = 0
+    cancelled: Count = 0
+    left_s: float | None = None  # at the pace so far
+    submitted: float = 0.0  # seconds since 1970
+
+    @property
+    def ended(self) -> int:
+        return self.done + self.failed + self.cancelled
+
+    @property
+    def total(self) -> int:
+        return self.waiting + self.running + self.ended
+
+    @property
+    def words(self) -> str:
+        """For example "12/500 done, 2 failed, 6 running"."""
+        others = (f"{count} {name}" for name in ("failed", "cancelled", "running") if (count := getattr(self, name)))
+        return ", ".join((f"{self.done}/{self.total} done", *others))
+
+
+class TaskView(msgspec.Struct, frozen=True):
+    """One command of a list, and its latest run."""
+
+    number: int  # from 1
+    command: str
+    state: TaskState
+    runs: int = 0  # how often it was started
+    job: JobId = JobId("")
+    status: int | None = None  # as in `JobView`
+    node: str = ""
+    started: float = 0.0  # seconds since 1970
+    took_s: float = 0.0
+    note: str = ""

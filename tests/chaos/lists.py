@@ -1,0 +1,100 @@
+"""Two homes run lists while engines are killed, hosts lose power and links break; part of `make chaos`.
+
+`python -m tests.chaos.lists SEED...`.  Tasks are so short that a fault meets some of them at each step.  A task may run
+again only if its host has lost power, and never once its home has shown it as done.
+"""
+
+import asyncio
+import random
+import sys
+from collections import defaultdict
+
+from omcore.errors import OmError
+from omcore.types import Resources, RunSpec
+from tests.chaos.hosts import IN_MEMORY, ChaosLab, end_on_sigterm, kill
+from tests.chaos.power import until
+
+TASKS, FAULTS, WAIT_S = 60, 4, 240
+
+
+def runs_in(log):
+    found = defaultdict(list)
+    for line in log.read_text().splitlines() if log.exists() else ():
+        home, number, host = line.split()
+        found[home, int(number)].append(host)
+    return found
+
+
+async def tasks_of(host, job, state=None):
+    async def read(client):
+        return [task async for task in client.tasks(job, state)]
+
+    return await host.ask(read)
+
+
+async def strike(host, fault):
+    if fault == "link":
+        host.link(False)
+        await asyncio.sleep(3)
+        host.link(True)
+        return
+    kill(host.engine())
+    if fault == "power":
+        await host.do("reboot", IN_MEMORY)
+    await until("it is down", lambda: not host.engine())
+    await host.serve()
+
+
+async def play(lab, seed):
+    """Raises AssertionError or TimeoutError; returns what was done."""
+    rng, log, lists, done, story = random.Random(seed), lab.shared / f"log{seed}", {}, {}, []
+    for name in ("node1", "node2"):
+        lines = (f"echo {name} {n} $(uname -n) >>{log}; sleep 0.{n % 3}; echo {n}" for n in range(1, TASKS + 1))
+        async with await lab.hosts[name].ready() as client:
+            lists[name] = (await client.submit(RunSpec((), "/", ("PATH=/usr/bin:/bin",)), lines)).job
+    for step in range(FAULTS):
+        await until("tasks run", lambda step=step: len(runs_in(log)) > step * 2 * TASKS / (FAULTS + 1), WAIT_S)
+        for name, job in lists.items():
+            for task in await tasks_of(lab.hosts[name], job, "done"):
+                done.setdefault((name, task.number), task.job)
+        await asyncio.sleep(rng.random() / 4)
+        story.append(
+            (victim := rng.choice(list(lab.hosts)), fault := rng.choice(("engine", "engine", "power", "link")))
+        )
+        await strike(lab.hosts[victim], fault)
+    for name, job in lists.items():
+        async with asyncio.timeout(WAIT_S), await lab.hosts[name].ready() as client:
+            await client.wait(job)
+            runs = runs_in(log)
+            for task in await tasks_of(lab.hosts[name], job):
+                *before, last = runs[name, task.number] or [None]
+                assert (task.state, task.node) == ("done", last), (task, story)
+                assert all((host, "power") in story for host in before), (task, before, story)
+                assert done.get((name, task.number), task.job) == task.job, (task, story)
+                assert (await client.task_output(job, task.number)).streams[0] == (0, b"%d\n" % task.number), task
+    assert len(runs) == 2 * TASKS
+    async with asyncio.timeout(WAIT_S), await lab.hosts["node3"].ready() as client:
+        for node in (await client.snapshot()).nodes:  # nothing has leaked if all of each can be had
+            whole = Resources(max(1, int(node.sample.cores)))
+            job = (await client.start(RunSpec(("/bin/true",), "/", (), on=node.name, detach=True, queue=whole))).job
+            assert (await client.wait(job)).status == 0
+    await until("no pod is left", lambda: not any(map(lab.watch().shims, lab.hosts)))
+    return f"{', '.join(map(' '.join, story))}; {sum(map(len, runs.values())) - len(runs)} ran again"
+
+
+async def main(seeds):
+    end_on_sigterm()
+    async with ChaosLab() as lab:
+        for seed in seeds:
+            try:
+                print(f"lists {seed}: {await play(lab, seed)}", flush=True)
+            except (AssertionError, OmError, TimeoutError) as error:
+                print(f"FAILED lists {seed}: {error!r}")
+                for job in (await lab.hosts["node1"].ask(lambda client: client.snapshot())).jobs:
+                    print("   ", job.name, job.home, job.node, job.state_word, job.note)
+                return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(asyncio.run(main(list(map(int, sys.argv[1:])) or range(20))))
