@@ -35,7 +35,7 @@ from omview.driver import taking_over
 from omview.feed import Connect, EngineGone, Feed, HistoryArrived, ListFailed, SnapshotArrived
 from omview.first_frame import FirstFrame
 from omview.keymap import Keys, changes, in_force
-from omview.model.cluster import Book, Moments, doings, job_label, live_jobs, node_name, running_moves
+from omview.model.cluster import Book, Moments, doings, job_label, live_jobs, node_name, queued_here, running_moves
 from omview.paint import SIXTEEN_THEME, Paint, needs_ascii, pick_theme
 from omview.saved_layouts import Memory, View
 from omview.screens.base import OmScreen
@@ -78,6 +78,7 @@ class OmView(App[int]):
         "sessions": _later("sessions", "SessionScreen"),
         "decisions": _later("decisions", "DecisionScreen"),
         "history": _later("history", "HistoryScreen"),
+        "jobs": _later("jobs", "JobScreen"),
     }
     DEFAULT_MODE = "cluster"
 
@@ -232,9 +233,9 @@ class OmView(App[int]):
         """True if a picture must be drawn at once.  Over a slow connection only a job that moved justifies that."""
         if not self.slow:
             return doings(before) != doings(view)
-        return {(job.id, job.node, job.state) for job in before.jobs} != {
-            (job.id, job.node, job.state) for job in view.jobs
-        }
+        # The tasks of a list come and go all the time.
+        old, new = ({(job.id, job.node, job.state) for job in one.jobs if not job.task_of} for one in (before, view))
+        return old != new
 
     def _tell_alerts(self, view: ClusterView) -> None:
         """Show a note and ring the bell for each alert rule that has just fired."""
@@ -422,15 +423,16 @@ class OmView(App[int]):
         self.sentence("quit", f"Press {key_for('app.quit')} to quit.")
 
     def quit_or_ask(self) -> None:
-        """Quit; ask first while a job moves."""
+        """Quit; ask first while a job moves, or if that stops a queue."""
         moving = len(running_moves(self.view)) if self.view is not None and self.live else 0
-        if not moving:
+        embedded = self.view is not None and self.view.engine == "embedded"
+        queued = [job_label(job) for job in queued_here(self.view)] if self.view and self.live and embedded else []
+        if not moving and not queued:
             self._leave(True)
             return
         from omview.dialogs.quit import QuitDialog
 
-        embedded = self.view is not None and self.view.engine == "embedded"
-        self.push_screen(QuitDialog(moving, embedded, self.engine_note), self._leave)
+        self.push_screen(QuitDialog(moving, embedded, self.engine_note, queued), self._leave)
 
     def _leave(self, yes: bool | None) -> None:
         if yes:

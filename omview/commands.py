@@ -13,11 +13,11 @@ from omview.when import HIDDEN as HIDDEN
 from omview.when import Situation as Situation
 from omview.when import When
 
-ALL = ("cluster", "node", "processes", "migrations", "sessions", "decisions", "history")
-LISTS = ("node", "processes", "migrations", "decisions")
+ALL = ("cluster", "node", "processes", "migrations", "sessions", "decisions", "history", "jobs")
+LISTS = ("node", "processes", "migrations", "decisions", "jobs")
 MAPS = ("cluster", "node", "migrations")  # on which a node is chosen
 TAGGED = ("cluster", "processes")  # on which many can be tagged
-FOUND = ("cluster", "processes", "migrations", "sessions", "decisions")  # with a list that can be searched
+FOUND = ("cluster", "processes", "migrations", "sessions", "decisions", "jobs")  # with a list that can be searched
 FILTERED = (*FOUND, "history")
 NO_KEY = "unbound"  # of a command whose usual key the user gave to another one
 LAST = 99  # place in the footer of what is offered there only for what is tagged
@@ -44,7 +44,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.details", ("enter",), "open", "details", "details: can it move?", "job", ("processes",), when.rows, 1),
     Command("job.migrate", ("m",), "migrate", "migrate", "migrate: choose where", "job", LISTS, when.migrate, 2, "Move {job} to …"),
     Command("job.output", ("L",), "output", "output", "its output, live", "job", ALL[1:], when.output, 2, "Output of {job}", True),
-    Command("job.attach", ("A",), "attach", "attach", "attach to its terminal", "job", LISTS[1:], when.job_settings, 0, "Attach to {job}", True),
+    Command("job.attach", ("A",), "attach", "attach", "attach to its terminal", "job", LISTS[1:], when.attach, 0, "Attach to {job}", True),
     Command("job.renice", ("r", "f7"), "renice", "nice", "renice this process", "job", ("processes",), when.inside, 0, "Renice this process …", True),
     Command("job.home", ("h",), "home", "home", "bring it home", "job", LISTS, when.home, 4, "Bring {job} home to {home}"),
     Command("job.lock", ("l",), "lock", "lock", "lock, unlock", "job", LISTS, when.job, 3, "Lock or unlock {job}"),
@@ -52,14 +52,15 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.stop", ("z",), "stop", "stop", "stop, go on", "job", LISTS, when.stop, 0, "Stop {job}, or let it go on"),
     Command("job.kill", ("K", "f9"), "kill", "kill", "kill: choose the signal", "job", LISTS, when.kill, 8, "Kill {job} …"),
     Command("job.wishes", ("w",), "job_settings", "settings", "settings: where, how often", "job", LISTS, when.job_settings, 0, "Settings of {job}: where it may run, priority …"),
-    Command("job.why", ("y",), "why", "why", "why: the last decision", "job", ("node", "processes", "migrations"), when.job_there, 0, "Why is {job} on its node?"),
+    Command("job.why", ("y",), "why", "why", "why: the last decision", "job", ("node", "processes", "migrations", "jobs"), when.job_there, 0, "Why is {job} on its node?"),
     Command("job.undo", ("U",), "undo", "undo", "undo the last move", "job", ALL, when.undo, 7, "Undo the last move{undo}"),
     Command("job.cancel", ("x",), "cancel", "cancel move", "cancel its move", "job", LISTS, when.cancel, 1, "Cancel the move of {job}"),
     Command("job.decide", ("d",), "decide", "decide", "decide: a job in doubt", "job", LISTS, when.decide, 1, "Decide about a job in doubt"),
-    Command("job.checkpoint", ("C",), "checkpoint", "checkpoint", "take a checkpoint now", "job", ("processes",), when.checkpoint, 5, "Take a checkpoint of {job}", True),
-    Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes",), when.checkpoints, 0, "Checkpoints of {job}", True),
+    Command("job.checkpoint", ("C",), "checkpoint", "checkpoint", "take a checkpoint now", "job", ("processes", "jobs"), when.checkpoint, 5, "Take a checkpoint of {job}", True),
+    Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes", "jobs"), when.checkpoints, 0, "Checkpoints of {job}", True),
     Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
-    Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes",), when.suspend, 0, "Suspend {job} to the disk, or resume it", True),
+    Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes", "jobs"), when.suspend, 0, "Suspend {job} to the disk, or resume it", True),
+    Command("job.retry", ("r",), "retry", "retry", "retry its failed tasks", "job", ("jobs",), when.retry, 1, "Retry the failed tasks of {job} …", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
     Command("node.there", ("enter",), "there", "open node", "open node; after m: there?", "node", ("migrations",), when.there, 1, "Open {node}"),
@@ -148,15 +149,16 @@ COMMANDS: tuple[Command, ...] = (
     Command("go.sessions", ("5",), "go('sessions')", "", "Sessions", "everywhere", ALL, when.not_on("sessions"), 0, "Go to Sessions"),
     Command("go.decisions", ("6",), "go('decisions')", "", "Decisions", "everywhere", ALL, when.not_on("decisions"), 0, "Go to Decisions"),
     Command("go.history", ("7",), "go('history')", "", "History", "everywhere", ALL, when.not_on("history"), 0, "Go to History"),
+    Command("go.jobs", ("8",), "go('jobs')", "", "Jobs", "everywhere", ALL, when.not_on("jobs"), 0, "Go to Jobs", True),
     Command("app.best", ("b",), "best_move", "", "best next move", "everywhere", ALL, when.best, 0, "Look at the best next move"),
     Command("app.run", ("R",), "run_new", "run", "run something new", "everywhere", ALL, when.live, 0, "Run something new …"),
     Command("app.add", ("N",), "add_named", "add machine", "add a machine over ssh", "everywhere", ALL, when.live, 0, "Add a machine over ssh …"),
     Command("app.alerts", ("exclamation_mark",), "alerts", "", "alert rules, try one", "everywhere", ALL, when.live, 0, "Alert rules: what they hold for, or try one"),
     Command("app.jump", ("ctrl+o", "f2"), "jump", "", "jump: a letter on all", "everywhere", ALL, when.always, 0, "Jump: a letter on everything that can be clicked"),
     Command("app.keys", ("f12",), "keys", "", "ids of the keys", "everywhere", ALL, when.always, 0, "Keys: their ids, to give them others"),
-    Command("show.saved", ("v", "f8"), "saved", "", "saved views", "everywhere", ("node", "processes", "migrations", "sessions", "history"), when.always, 0, "Saved views: show or save one"),
+    Command("show.saved", ("v", "f8"), "saved", "", "saved views", "everywhere", ("node", "processes", "migrations", "sessions", "history", "jobs"), when.always, 0, "Saved views: show or save one"),
     Command("show.saved_too", ("f8",), "saved", "", "saved views", "everywhere", ("cluster", "decisions"), when.always, 0, "Saved views: show or save one"),
-    Command("cursor.first", ("g",), "ends(0)", "", "first row", "shown", ("node", "migrations", "decisions", "history"), yields=True),
+    Command("cursor.first", ("g",), "ends(0)", "", "first row", "shown", ("node", "migrations", "decisions", "history", "jobs"), yields=True),
     Command("cursor.last", ("G",), "ends(1)", "", "last row", "shown", yields=True),
     Command("cursor.half_down", ("ctrl+d",), "half_page(1)", "", "half a page down", "shown", yields=True),
     Command("cursor.half_up", ("ctrl+u",), "half_page(-1)", "", "half a page up", "shown", yields=True),
@@ -197,7 +199,7 @@ NEEDS_ENGINE = frozenset(
 
 
 PAST = "a past moment is shown"
-UNKEPT = frozenset({"processes", "sessions"})  # screens of whose things no history holds any
+UNKEPT = frozenset({"processes", "sessions", "jobs"})  # screens of whose things no history holds any
 LOOKS = frozenset({"job.details", "node.open", "node.there"})  # on things, and yet changing nothing
 
 
@@ -272,6 +274,7 @@ def by_action(screen: str, action: str) -> Command | None:
 
 FIRST_ON_CLUSTER = frozenset(("app.run", "node.drain", "node.settings", "app.add", "show.filter"))
 """What people come for stands before the keys for other drawings."""
+RANKS_ON_JOBS = {"job.kill": 2.2, "job.suspend": 2.4, "job.wishes": 2.6, "app.run": 7, "node.settings": 0}
 
 
 def _rank(command: Command, now: Situation) -> float:
@@ -279,7 +282,7 @@ def _rank(command: Command, now: Situation) -> float:
         return 0
     if now.screen == "cluster" and command.id in FIRST_ON_CLUSTER:
         return 2.2 if command.id == "app.run" else 2.5
-    return command.rank
+    return RANKS_ON_JOBS.get(command.id, command.rank) if now.screen == "jobs" else command.rank
 
 
 def footer(now: Situation) -> list[Command]:
@@ -308,6 +311,8 @@ def label(command: Command, now: Situation) -> str:
         return f"{command.label or command.id.partition('.')[2]} {now.tagged}"
     if command.id == "job.lock" and now.job is not None and now.job.locked:
         return "unlock"
+    if command.id == "job.suspend" and now.job is not None and now.job.suspended:
+        return "resume"
     if command.id == "node.drain" and now.settings.drain:
         return "undrain"
     if command.id == "job.stop" and now.job is not None and now.job.state is JobState.STOPPED:

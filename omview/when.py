@@ -66,6 +66,12 @@ def live(now: Situation) -> str:
     return "" if now.live else "the engine does not answer"
 
 
+def _no_process(job: JobView | None) -> str:
+    if job is None or job.queue is None:
+        return ""
+    return "it is a list of tasks" if job.queue.is_list else "it has not started"
+
+
 def job(now: Situation) -> str:
     """A job of one's own under the cursor, that can be acted on at all."""
     if now.job is None:
@@ -74,6 +80,8 @@ def job(now: Situation) -> str:
         return "the engine does not answer"
     if now.job.state is JobState.ENDED:
         return "it has ended"
+    if now.job.queue is not None:
+        return _no_process(now.job)
     if now.job.suspended:
         return "it is suspended"
     if now.job.state is JobState.DOUBT:
@@ -81,16 +89,20 @@ def job(now: Situation) -> str:
         return f"it {'may be lost' if unheard else 'is in doubt'}: {DECIDE_KEY} decides"
     if not now.heard:
         return "its node is not heard"
+    if now.job.state is JobState.LOST:
+        return "it is lost"
     return "it is moving" if now.job.state is JobState.MOVING else ""
 
 
 def job_there(now: Situation) -> str:
-    return HIDDEN if now.job is None else ""
+    return HIDDEN if now.job is None else _no_process(now.job)
 
 
 def output(now: Situation) -> str:
-    if now.job is not None or now.just_run:
+    if now.just_run:
         return live(now)
+    if now.job is not None:
+        return _no_process(now.job) or live(now)
     return "only the output of jobs is kept" if now.proc is not None else HIDDEN
 
 
@@ -98,6 +110,16 @@ def job_settings(now: Situation) -> str:
     if now.job is None:
         return HIDDEN
     return "it has ended" if now.job.state is JobState.ENDED else live(now)
+
+
+def attach(now: Situation) -> str:
+    return job_settings(now) or _no_process(now.job)
+
+
+def retry(now: Situation) -> str:
+    if now.job is None or now.job.queue is None or not now.job.queue.is_list:
+        return HIDDEN
+    return live(now) if now.job.queue.failed or now.job.queue.cancelled else "no task has failed"
 
 
 def migrate(now: Situation) -> str:
@@ -125,7 +147,7 @@ def checkpoint(now: Situation) -> str:
 
 
 def checkpoints(now: Situation) -> str:
-    return live(now) if now.job is not None and now.job.checkpoints else HIDDEN
+    return live(now) if now.job is not None and now.job.checkpoints and now.job.queue is None else HIDDEN
 
 
 def suspend(now: Situation) -> str:
@@ -138,13 +160,15 @@ def restore(now: Situation) -> str:
 
 def home(now: Situation) -> str:
     if now.job is not None and now.job.node == now.job.home and not now.parts_away:
-        return "it is at home"
+        return _no_process(now.job) or "it is at home"
     return migrate(now) if now.job is not None else HIDDEN
 
 
 def kill(now: Situation) -> str:
     if now.job is None and (now.proc is None or now.proc.key.pid <= 0):
         return HIDDEN
+    if now.job is not None and now.job.state is JobState.ENDED:
+        return "it has ended"
     if now.job is not None and not now.heard:
         return "its node is not heard"
     return live(now)

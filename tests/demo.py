@@ -57,7 +57,9 @@ from omcore.types import (
     ProcKey,
     ProcSection,
     ProcView,
+    QueueView,
     RebalanceView,
+    Resources,
     Rule,
     RuleView,
     RunSpec,
@@ -67,6 +69,8 @@ from omcore.types import (
     SessionView,
     Step,
     StoppedView,
+    TaskState,
+    TaskView,
     Thought,
     Weighed,
     replace,
@@ -191,6 +195,31 @@ def view(**more: object) -> ClusterView:
         jobs=JOBS, moves=MOVES, events=EVENTS, serial=1,
     )  # fmt: skip
     return replace(made, **more)  # type: ignore[arg-type]
+
+
+def _queued(number: int, name: str, command: str, queue: QueueView, **more: object) -> JobView:
+    made = JobView(job_id(number), name, tuple(command.split()), "ana", 1, 1, 0, JobState.STARTING, age_s=300.0)
+    return replace(made, queue=queue, movable=Movable.NO, request=Resources(2, 4 * GIB), **more)
+
+
+WAITS = "it waits for 2 cores. atlas lacks 1 core"
+SWEEP = _queued(1, "sweep", "sweep.txt", QueueView(True, 283, 2, 212, 3, left_s=1500.0), note=WAITS)
+WAITING = _queued(2, "assemble", "spades.py -o out", QueueView(False, 1), note=WAITS)
+
+
+def with_queue() -> ClusterView:
+    """A cluster with jobs in all states of a queue."""
+    jobs = (
+        _job(7, "tests", "make check", "chen", 2, 2, 0, 0, state=JobState.ENDED, status=2),
+        _queued(3, "resize", "photos.txt", QueueView(True, done=80), state=JobState.ENDED, status=0),
+        WAITING,
+        *(_job(n, f"sweep.{n}", f"./fit --seed {n}", "ana", 1, n % 4 + 1, 198, 3.1, task_of=SWEEP.id) for n in (217, 99)),
+        _job(5, "nap", "./anneal", "ben", 1, 1, 0, 0, state=JobState.STOPPED, suspended="until there is room"),
+        _job(6, "render", "povray hall.pov", "ben", 1, 3, 0, 0.5, frozen=True),
+        *JOBS[:2],
+        SWEEP,
+    )  # fmt: skip
+    return view(jobs=jobs, moves=MOVES[1:])
 
 
 def history() -> tuple[Series, ...]:
@@ -526,6 +555,18 @@ class DemoClient(Client):
         return JobOutput(
             ((0, b""), (0, b""), (offsets[2], self.printed[offsets[2] :])), False, self.status is not None, self.status
         )
+
+    async def tasks(self, job: JobId, state: TaskState | None = None, after: int = 0) -> AsyncIterator[TaskView]:
+        if self.refuse is not None:
+            raise self.refuse
+        for number in range(7, 7 * self._job(job).queue.failed + 1, 7):
+            self.calls.append(("task", state, number))
+            status = 2 if number % 2 else -9
+            yield TaskView(number, f"./fit --seed {number}", "failed", 1, status=status, node="birch", took_s=41.0)
+
+    async def retry(self, job: JobId) -> str:
+        self.calls.append(("retry", job))
+        return "3 tasks are queued again."
 
     async def adoptable(self, key: ProcKey) -> tuple[Check, ...]:
         return self.process_checks

@@ -45,6 +45,7 @@ class Shot(msgspec.Struct, frozen=True):
 
 
 FIRST = Shot("first-start", shows="Three steps to a cluster")
+JOBS = Shot("jobs", ("8",), " left", (140, 36))
 SHOTS = (
     Shot("cluster", size=(140, 46)),
     Shot("cluster-day", size=(140, 46), theme="om-day"),
@@ -62,6 +63,7 @@ SHOTS = (
     Shot("help", ("question_mark",), "keys and signs", (128, 40)),
     Shot("palette", ("3", *"/job", "enter", "ctrl+p", *"mo"), "Move ", (128, 36)),
     Shot("tiny", size=(38, 9)),
+    JOBS,  # last, because its tasks would be in all other pictures
 )
 
 
@@ -123,16 +125,29 @@ async def take_web(folder: Path) -> None:
     print("web.png", flush=True)
 
 
+def fill_queue() -> None:
+    """Queue a list of which some tasks fail, and later a job that has to wait."""
+    run = (sys.executable, "-P", "-m", "omview", "run", "-d", "--name")
+    with tempfile.NamedTemporaryFile("w", prefix="sweep-", suffix=".txt") as file:
+        file.writelines(f"sleep {2 if seed < 20 else 90}; test {seed % 7} != 3\n" for seed in range(60))
+        file.flush()
+        subprocess.run([*run, "sweep", "--each", file.name], check=True)
+    time.sleep(30.0)  # until the short tasks have ended
+    subprocess.run([*run, "report", "-q", "--cores", "1", "--", "sleep", "60"], check=True)
+
+
 async def inside(folder: Path, names: list[str], settle_s: float) -> None:
     """On a host: wait, then take the pictures with these names."""
     book = Book()
     keeping = asyncio.create_task(keep(book))
     await asyncio.sleep(settle_s)
-    for shot in (FIRST, *SHOTS):
-        if shot.name in names:
-            await take(shot, folder, book)
     if "web" in names and find_chromium():
         await take_web(folder)
+    for shot in (FIRST, *SHOTS):
+        if shot.name in names:
+            if shot is JOBS:
+                await asyncio.to_thread(fill_queue)
+            await take(shot, folder, book)
     keeping.cancel()
 
 

@@ -19,6 +19,7 @@ _TITLES = {
     "sessions": "Sessions",
     "decisions": "Decisions",
     "history": "History",
+    "jobs": "Jobs",
 }
 _GROUPS = {
     "job": "On the job under the cursor",

@@ -54,6 +54,7 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
         self.before = JobSettings(job.wishes, states(job.wishes, view))
         self.chosen = self.before
         self.at = 0
+        self.first = range(1 if job.queue else len(FIRST))  # of these, the queue takes only the priority
 
     def wanted(self) -> tuple[int, int]:
         return self.WIDTH, 13 + min(MOST_NODES, len(self.names))
@@ -63,7 +64,8 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
 
     def action_choose(self, step: int) -> None:
         """Go to the line above or below."""
-        self.at = max(0, min(len(FIRST) + len(self.names) - 1, self.at + step))
+        shown = [*self.first, *range(len(FIRST), len(FIRST) + len(self.names))]
+        self.at = shown[max(0, min(len(shown) - 1, shown.index(self.at) + step))]
         self.redraw()
 
     def action_change(self, step: int) -> None:
@@ -79,12 +81,12 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
     def draw(self, sheet: Sheet) -> None:
         sheet.put(3, 1, fmt.cut(f"Settings of {job_label(self.job)}.", sheet.width - 7), "text b")
         old, new = lines(self.before, self.names), lines(self.chosen, self.names)
-        for index in range(len(FIRST)):
+        for index in self.first:
             self._line(sheet, 3 + index, index, new[index], old[index])
         room = max(1, sheet.height - 13)
         first = max(0, min(self.at - len(FIRST) - room + 1, len(self.names) - room))
         for y, index in enumerate(range(len(FIRST) + first, min(len(new), len(FIRST) + first + room))):
-            self._line(sheet, 4 + len(FIRST) + y, index, new[index], old[index])
+            self._line(sheet, 4 + len(self.first) + y, index, new[index], old[index])
         below = sheet.height - 5
         sheet.put(3, below, "space, ← → change; up and down choose", "faint")
         if len(self.names) > room:
@@ -133,7 +135,7 @@ def lines(state: JobSettings, names: Sequence[str]) -> list[tuple[str, str, str]
     most = "any" if wishes.moves_hour < 0 else str(wishes.moves_hour)
     limited = ONLY in state.nodes
     return [
-        ("priority", str(wishes.priority), "who has more goes first to a better place"),
+        ("priority", str(wishes.priority), "higher ones start and move first"),
         ("max-moves", most, "so often an hour it moves by itself"),
         ("hint", wishes.hint or "none", HINTS[wishes.hint]),
         *(

@@ -25,7 +25,9 @@ FLAGS = {
 """What each switch means while it is off, and while it is on."""
 SPEEDS = (0.0, 0.1, 0.2, 0.5, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 8.0)
 GUESTS = (-1, 0, 1, 2, 3, 4, 6, 8, 12, 16, 32, 64, 128)
-NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "together")
+LENDS = {"": "it takes guests at any time", "idle": "it takes guests while nobody uses it"}
+NIGHT = "19:00-07:00"
+NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "together", "lend")
 """A new setting comes last: people reach the others by a number of keys."""
 
 
@@ -41,7 +43,7 @@ class SettingsDialog(Question[tuple[str, ...]]):
     """Answers with the words that `omview node` would need for the changes, or None."""
 
     BAR = "busy"
-    WIDTH, HEIGHT = 76, 19
+    WIDTH, HEIGHT = 76, 20
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("space,right,l", "change(1)", show=False),
         Binding("left,h", "change(-1)", show=False),
@@ -72,6 +74,11 @@ class SettingsDialog(Question[tuple[str, ...]]):
         name = NAMES[self.at]
         if name in self.mixed - self.evened:
             self.evened.add(name)
+        elif name == "lend":  # hours that were set by command stay among the choices
+            choices = list(dict.fromkeys((*LENDS, NIGHT, self.node.info.settings.lend)))
+            lend = choices[(choices.index(self.chosen.lend) + step) % len(choices)]
+            before = self.node.info.settings
+            self.chosen = replace(self.chosen, lend=lend, reclaimed=before.reclaimed and lend == before.lend)
         else:
             self.chosen = changed(self.chosen, name, step)
         self.redraw()
@@ -99,7 +106,7 @@ class SettingsDialog(Question[tuple[str, ...]]):
             value = "-" if line.name in self.mixed - self.evened else line.value
             sheet.put(4, y, line.name, "text b" if index == self.at else "muted")
             sheet.put(16, y, value, "move b" if new else "text b" if value != "off" else "text")
-            sheet.put(26, y, fmt.cut(line.meaning, sheet.width - 30), "faint")
+            sheet.put(28, y, fmt.cut(line.meaning, sheet.width - 30), "faint")
         keys = "space, ← → change; up and down choose" + ("; - differs, and stays so" if self.mixed else "")
         sheet.put(3, 4 + len(NAMES) + 1, keys, "faint")
         count = len(self.answer()) // 2
@@ -119,6 +126,8 @@ def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
     believed = [node.sample.speed for node in nodes]
     more = f" to {max(believed):.3g}" if len(nodes) > 1 else ""
     found.append(Line("speed", speed, f"of a core; believed now: {min(believed):.3g}{more}"))
+    lent = LENDS.get(settings.lend, "it takes guests during these hours")
+    found.append(Line("lend", settings.lend or "always", lent + "; not now" * settings.reclaimed))
     return sorted(found, key=lambda line: NAMES.index(line.name))
 
 
@@ -155,4 +164,6 @@ def words(before: NodeSettings, after: NodeSettings, also: Container[str] = ()) 
         found += ["max-guests", "auto" if after.guests_most < 0 else str(after.guests_most)]
     if "speed" in also or before.speed != after.speed:
         found += ["speed", f"{after.speed:g}" if after.speed else "auto"]
+    if "lend" in also or before.lend != after.lend:
+        found += ["lend", after.lend or "always"]
     return tuple(found)

@@ -1,7 +1,8 @@
-"""The question before quitting while something moves."""
+"""The question before quitting while something moves, or a queue would stop."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import ClassVar
 
 from textual.binding import Binding, BindingType
@@ -10,28 +11,39 @@ from omview import format as fmt
 from omview.dialogs.base import Confirm, buttons
 from omview.widgets.sheet import Sheet
 
+MOVE_STOPS = "The engine runs in this window: the move is taken back, and the job goes on where it was."
+QUEUE_STOPS = (
+    "The engine runs in this window. Waiting jobs are kept, but none starts until an engine runs again. "
+    "To start one in the background: omview serve --daemon"
+)
+
 
 class QuitDialog(Confirm):
-    """Answers True: quit. `embedded`: the engine ends with this window."""
+    """Answers True: quit. `embedded`: the engine ends with this window.  `queued` names what stops with it."""
 
     BAR = "busy"
-    WIDTH, HEIGHT = 72, 10
+    WIDTH = 72
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("q", "yes", show=False),
     ]
 
-    def __init__(self, moving: int, embedded: bool, note: str) -> None:
+    def __init__(self, moving: int, embedded: bool, note: str, queued: Sequence[str]) -> None:
         super().__init__()
-        self.moving, self.embedded, self.note = moving, embedded, note
+        self.reasons: list[tuple[str, str]] = []
+        if moving:
+            text = "The engine finishes that without this window."
+            if embedded:
+                text = note or MOVE_STOPS
+            self.reasons.append((f"{fmt.count(moving, 'job is', 'jobs are')} moving.", text))
+        if queued:
+            self.reasons.append((f"Quitting stops the queue: {fmt.some(queued)}.", QUEUE_STOPS))
+
+    def wanted(self) -> tuple[int, int]:
+        return self.WIDTH, 4 + 6 * len(self.reasons)
 
     def draw(self, sheet: Sheet) -> None:
-        verb = "is" if self.moving == 1 else "are"
-        sheet.put(3, 1, f"{fmt.count(self.moving, 'job')} {verb} moving.", "text b")
-        text = "The engine finishes that without this window."
-        if self.embedded:
-            text = (
-                self.note or "The engine runs in this window: the move is taken back, and the job goes on where it was."
-            )
-        for row, line in enumerate(fmt.wrap(text, sheet.width - 7, 3)):
-            sheet.put(3, 3 + row, line, "text")
-        buttons(sheet, sheet.height - 3, "Stay", "Quit", on_no=self.on_no, keys=("enter, esc", "y"))
+        for index, (title, text) in enumerate(self.reasons):
+            sheet.put(3, 1 + 6 * index, fmt.cut(title, sheet.width - 7), "text b")
+            for y, line in enumerate(fmt.wrap(text, sheet.width - 7, 3), 3 + 6 * index):
+                sheet.put(3, y, line, "text")
+        buttons(sheet, sheet.height - 3, "Stay", "Quit", on_no=self.on_no, keys=("n, esc", "y"))

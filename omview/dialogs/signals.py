@@ -27,6 +27,7 @@ SIGNALS = (
     (signal.SIGQUIT, "it ends and leaves a core file"),
     (signal.SIGKILL, "it ends at once and loses what is not saved"),
 )
+CANCELLING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL)
 
 
 class SignalDialog(Question[int]):
@@ -40,6 +41,11 @@ class SignalDialog(Question[int]):
         super().__init__()
         self.job, self.proc, self.view, self.warning = job, proc, view, warning
         self.signals: list[tuple[int, str]] = list(SIGNALS)
+        self.queue = job.queue if job is not None else None
+        if self.queue is not None:
+            self.signals = [one for one in SIGNALS if one[0] in CANCELLING]
+            waiting = fmt.count(self.queue.waiting, "waiting task") if self.queue.is_list else "the waiting job"
+            self.warning = f"Each of these cancels {waiting}." if self.queue.waiting else ""
         self.at = 0
 
     def answer(self) -> int:
@@ -48,7 +54,8 @@ class SignalDialog(Question[int]):
     def action_other(self) -> None:
         """Ask for any signal by its name, and choose it."""
         about = "Its name or number, such as WINCH, abrt, RTMIN+3 or 28."
-        self.om.push_screen(Prompt("Another signal", about, "choose it", signal_number), self._add)
+        if self.queue is None:
+            self.om.push_screen(Prompt("Another signal", about, "choose it", signal_number), self._add)
 
     def _add(self, number: int | None) -> None:
         if number is not None:
@@ -62,7 +69,7 @@ class SignalDialog(Question[int]):
 
     def on_key(self, event: events.Key) -> None:
         """A digit chooses a line."""
-        if event.key.isdigit() and 1 <= int(event.key) <= len(SIGNALS):
+        if event.key.isdigit() and 1 <= int(event.key) <= len(self.signals):
             event.stop()
             self.at = int(event.key) - 1
             self.redraw()
@@ -80,16 +87,20 @@ class SignalDialog(Question[int]):
             assert self.proc is not None
             name, user, node = self.proc.name, self.proc.user, self.proc.key.node
             pid, tail = self.proc.key.pid, ""
+        tail += f" on {node_name(self.view, node)}"
+        if self.queue is not None:
+            tail = f"and its {fmt.count(self.queue.running, 'running task')}" if self.queue.running else "in the queue"
         ink: Ink = [
             ("Send a signal to ", "text b"),
             (fmt.cut_middle(name, 20), "move b"),
             (f" {pid or ''}", "faint"),
-            (f"{tail} on {node_name(self.view, node)}", "muted"),
+            (tail, "muted"),
             (f" ({user})", "muted"),
         ]
         sheet.ink(3, 1, ink)
         sheet.put(3, 2, fmt.cut(self.warning, sheet.width - 5), "bad b")
-        sheet.ink(3, sheet.height - 2, [("/", "accent b"), (" another signal", "muted")])
+        if self.queue is None:
+            sheet.ink(3, sheet.height - 2, [("/", "accent b"), (" another signal", "muted")])
         room = sheet.height - 6
         first = max(0, min(self.at - room + 1, len(self.signals) - room))
         for index, (number, text) in list(enumerate(self.signals))[first : first + room]:

@@ -207,8 +207,13 @@ class Sums(msgspec.Struct, frozen=True):
 
 
 def live_jobs(view: ClusterView) -> tuple[JobView, ...]:
-    """The jobs that have not ended."""
-    return tuple(job for job in view.jobs if job.state is not JobState.ENDED)
+    """The jobs that have started and not ended.  A list is not one, but its running tasks are."""
+    return tuple(job for job in view.jobs if job.queue is None and job.state is not JobState.ENDED)
+
+
+def queued_here(view: ClusterView) -> tuple[JobView, ...]:
+    """The unfinished lists and waiting jobs that only this engine can start."""
+    return tuple(job for job in view.jobs if job.queue and job.home == view.number and job.state is not JobState.ENDED)
 
 
 def doubtful_jobs(view: ClusterView) -> tuple[JobView, ...]:

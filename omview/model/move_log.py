@@ -11,6 +11,16 @@ from omview.model.decisions import RESULTS, Entry, move_of
 
 BETWEEN = 3  # other lines between two moves: a balancer leaves jobs alone far more often than it moves one
 _OF_NODES = frozenset(("set", "lost", "back", "joined", "left", "doubt"))
+_ASKED = {
+    "you": "by a person",
+    "drain": "by a drain",
+    "balancer": "by the balancer",
+    "queue": "by the queue, to make room",
+    "owner": "because the node's owner came back",
+    "suspension": "so that the job could be suspended",
+    BY_PROCESSOR: "because the job needed an instruction that its node lacked",
+    BY_SHARING: "because the worker needed its job's node",
+}
 
 Line = MoveView | Entry | int
 """A number stands for so many entries that are left out."""
@@ -40,8 +50,9 @@ def explaining(move: MoveView, began: float, entries: Sequence[Entry], view: Clu
 
 def asked_by(move: MoveView) -> str:
     """Return who wanted a move: "by a drain"."""
-    if move.by == BY_PROCESSOR:
-        return "because the job needed an instruction that its node lacked"
-    if move.by == BY_SHARING:
-        return "because the worker needed its job's node"
-    return {"you": "by a person", "drain": "by a drain", "balancer": "by the balancer"}.get(move.by, f"by {move.by}")
+    return _ASKED.get(move.by, f"by {move.by}")
+
+
+def asker(move: MoveView) -> str:
+    """Return who wanted a move, for a column.  A bare "owner" would read as the job's."""
+    return "node's owner" if move.by == "owner" else move.by

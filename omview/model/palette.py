@@ -23,6 +23,8 @@ OTHER_WORDS = {
     "moves": "migrations log",
     "decisions": "log events",
     "history": "past yesterday night",
+    "jobs": "queue waiting tasks",
+    "retry": "rerun requeue again",
     "sessions": "who logins users",
     "filter": "search grep",
     "find": "search",

@@ -19,7 +19,7 @@ from omcore.errors import Refused, UsageError
 from omcore.types import JobView, NodeView
 from omview.commands import key_for
 from omview.dialogs.prompt import Prompt
-from omview.model.cluster import job_label, live_jobs
+from omview.model.cluster import job_label, live_jobs, queued_here
 from omview.screens.picture import PictureScreen
 
 SOON_S = 2.0  # a program that fails so soon has printed why
@@ -46,7 +46,7 @@ def attach(screen: PictureScreen, job: JobView) -> None:
 def suspend(screen: PictureScreen) -> None:
     """Stop the app as ctrl+z does, unless that would stop an engine which others need."""
     view = screen.om.view
-    if view is not None and view.engine == "embedded" and (len(view.nodes) > 1 or live_jobs(view)):
+    if view is not None and view.engine == "embedded" and (len(view.nodes) > 1 or live_jobs(view) or queued_here(view)):
         screen.om.say_not_now(None, f"the engine runs in this window. {key_for('node.shell')} opens a shell")
     elif os.getpgrp() == os.getsid(0):  # the kernel drops SIGTSTP there, and Textual would stop for good
         screen.om.say_not_now(None, "no shell is there to go back to")

@@ -96,12 +96,19 @@ def _others(node: NodeView, look: Look, seen: SessionsSeen | None) -> list[Secti
     disks = sorted(gauges.disks, key=lambda disk: not is_tight(disk))
     logins = [path for path in paths(seen, look.view) if path.session.key.node == node.number] if seen else []
     events = [event for event in look.view.events if node.name in f"{event.subject} {event.text}".split()]
+    queue = [f"{gauges.reserved} reserved"] * bool(gauges.reserved)
+    queue += [f"{gauges.waiting} waiting with this home"] * bool(gauges.waiting)
     return [
+        Section("Queue", [partial(_text_line, text=text) for text in queue]),
         Section("Disks", [partial(disk_line, disk=disk) for disk in disks]),
         Section("GPUs", [partial(gpu_line, gpu=gpu) for gpu in gauges.gpus]),
         Section("Sessions", [partial(draw_short, every=[path]) for path in logins]),
         Section("Lately", [partial(_event_line, event=event, look=look) for event in events]),
     ]
+
+
+def _text_line(sheet: Sheet, x: int, y: int, width: int, text: str) -> None:
+    sheet.put(x, y, fmt.cut(text, width), "text")
 
 
 def _figures_line(sheet: Sheet, x: int, y: int, width: int, figures: Sequence[Figure]) -> None:

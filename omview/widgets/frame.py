@@ -20,6 +20,7 @@ TABS = (
     ("sessions", "Sessions", "SSH"),
     ("decisions", "Decisions", "Why"),
     ("history", "History", "Hist"),
+    ("jobs", "Jobs", "Jobs"),
 )
 TINY = (60, 16)
 NAME_ONLY = (20, 3)
@@ -38,7 +39,8 @@ def header(sheet: Sheet, screen: str, look: Look | None, state: Ink, now: float,
     x = 1
     if width >= 100:
         x = sheet.put(x, 0, "omview", "accent b") + 2
-    for name, text in _tabs(screen, width - x - needed - 2, width):
+    tabs, shared = _tabs(screen, width - x - needed - 2, width)
+    for name, text in tabs:
         active, pressed = name == screen, f" {key_for(f'go.{name}')} "
         block = f"{pressed}{text} " if text else pressed
         if active:
@@ -48,7 +50,7 @@ def header(sheet: Sheet, screen: str, look: Look | None, state: Ink, now: float,
             sheet.put(x, 0, pressed, "faint")
             sheet.put(x + len(pressed), 0, text, "muted")
         sheet.hit(x, 0, len(block), 1, "key", by_id(f"go.{name}").keys[0])
-        x += len(block)
+        x += len(block) - shared
     if look is not None and width >= 132 and look.view.me and not past:
         me = next((node.name for node in look.view.nodes if node.me), "")
         right = [
@@ -65,15 +67,15 @@ def header(sheet: Sheet, screen: str, look: Look | None, state: Ink, now: float,
         sheet.fill(x, 0, width - 1 - x, 1, "move")
 
 
-def _tabs(screen: str, room: int, width: int) -> list[tuple[str, str]]:
-    """Return the tabs (screen, text) with the longest texts that fit."""
+def _tabs(screen: str, room: int, width: int) -> tuple[list[tuple[str, str]], int]:
+    """Return the tabs (screen, text) with the longest texts that fit, and how many blanks two neighbours share."""
     shorts = [(name, short) for name, _, short in TABS]
     longs = [(name, long) for name, long, _ in TABS]
     keys = sum(len(key_for(f"go.{name}")) for name, _, _ in TABS)
-    for tabs, least in ((longs, 100), (shorts, 80)):
-        if width >= least and sum(len(text) + 3 for _, text in tabs) + keys <= room:
-            return tabs
-    return [(name, short if name == screen else "") for name, short in shorts]
+    for tabs, least, shared in ((longs, 100, 0), (shorts, 80, 0), (shorts, 80, 1)):
+        if width >= least and sum(len(text) + 3 - shared for _, text in tabs) + keys <= room:
+            return tabs, shared
+    return [(name, short if name == screen else "") for name, short in shorts], 0
 
 
 def draw_footer(sheet: Sheet, now: Situation) -> None:

@@ -7,6 +7,7 @@ from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
 from omview.model.decisions import Entry
+from omview.model.move_log import asker
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import Look
 from omview.widgets.sheet import Ink, Sheet
@@ -77,7 +78,7 @@ def two_lines(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVi
     if fmt.moved(move):
         parts.append([(fmt.moved(move), "text")])
     parts += [running_words(move), [("for ", "muted"), (fmt.age(move.started_age_s + look.behind_s), "text")]]
-    parts.append([("asked by ", "muted"), (move.by, "text")])
+    parts.append([("asked by ", "muted"), (asker(move), "text")])
     at = x + 2
     for part in parts:
         if at + sum(fmt.cells(text) for text, _ in part) > end:
@@ -239,7 +240,7 @@ def history_line(
         sheet.put(plan["user"], y, fmt.cut_middle(move.user, 8), "muted")
     sheet.ink(plan["from → to"], y, route_short(look, move, 8))
     if "by" in plan:
-        sheet.put(plan["by"], y, fmt.cut(move.by, 12), "muted")
+        sheet.put(plan["by"], y, fmt.cut(asker(move), 12), "muted")
     if move.freeze_s is not None:
         sheet.right(plan["frozen"], y, [(fmt.freeze(move.freeze_s), "text")])
         if "bar" in plan:

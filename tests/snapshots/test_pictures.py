@@ -62,6 +62,7 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
     "decisions_small": (still, ("6", "down"), SMALL, {}),
     "history": (demo.view, ("7", "left", "left", "left"), (160, 50), {}),
     "history_small": (demo.view, ("7",), SMALL, {}),
+    "jobs_small": (demo.with_queue, ("8",), SMALL, {}),
     "disconnect": (demo.view, ("5", "X"), SMALL, {}),
     "help": (demo.view, ("3", "question_mark"), LARGE, {}),
     "palette": (demo.view, ("3", "ctrl+p", *"mo"), LARGE, {}),
@@ -104,6 +105,7 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
             "2": "swap",
             "4": "History",
             "5": "ffmpeg",
+            "8": "task 21",
             "X": "lose",
         }.get(keys[-1] if keys else "")
         while wanted and wanted not in drawn():
@@ -119,4 +121,4 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
 
 
 def test_there_are_not_too_many_pictures() -> None:
-    assert len(CASES) <= 28
+    assert len(CASES) <= 29

@@ -83,6 +83,7 @@ class World:
                 replace(whole, nodes=many),
                 replace(whole, jobs=still, moves=whole.moves[1:]),
                 replace(whole, jobs=nasty),
+                replace(whole, jobs=demo.with_queue().jobs),
                 replace(whole, nodes=(), jobs=(), moves=()),
             )
         )

@@ -48,13 +48,14 @@ def test_every_binding_has_id_and_tooltip_and_an_action(screen: str) -> None:
     from omview.screens.cluster import ClusterScreen
     from omview.screens.decisions import DecisionScreen
     from omview.screens.history import HistoryScreen
+    from omview.screens.jobs import JobScreen
     from omview.screens.migrations import MigrationScreen
     from omview.screens.node import NodeScreen
     from omview.screens.processes import ProcessScreen
     from omview.screens.sessions import SessionScreen
 
     every = (ClusterScreen, NodeScreen, ProcessScreen, MigrationScreen, SessionScreen, DecisionScreen, HistoryScreen)
-    classes: dict[str, type[OmScreen]] = {each.NAME: each for each in every}
+    classes: dict[str, type[OmScreen]] = {each.NAME: each for each in (*every, JobScreen)}
     for command, binding in zip(commands.of_screen(screen), bindings(screen), strict=False):
         assert getattr(binding, "id", None) == f"{screen}.{command.id}"
         assert getattr(binding, "tooltip", "")

@@ -1,0 +1,121 @@
+"""The rows of the Jobs screen: their order, their words, and what a filter knows of them.  Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from omcore.language.fields import PROCESSES, Seen, root_of
+from omcore.language.query import Number, Vocabulary
+from omcore.types import ClusterView, JobId, JobState, JobView, QueueView
+from omview import format as fmt
+
+STATES = {
+    "doubt": "busy b",
+    "running": "text",
+    "starting": "text",
+    "moving": "move",
+    "frozen": "busy",
+    "stopped": "busy",
+    "suspended": "busy",
+    "waiting": "muted",
+    "lost": "bad",
+    "failed": "bad",
+    "cancelled": "muted",
+    "ended": "muted",
+}
+"""The spec of each state, in the order in which they are counted."""
+
+
+def state_of(job: JobView) -> str:
+    """Return the word in the column `state`, which also tells how a job ended."""
+    if job.state is not JobState.ENDED or not job.status:
+        return job.state_word
+    return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
+
+
+def list_of(job: JobView | None) -> QueueView | None:
+    """Return the counts of a list; None for any other job."""
+    return job.queue if job is not None and job.queue is not None and job.queue.is_list else None
+
+
+def _place(job: JobView) -> tuple[float, ...]:
+    """A list keeps its place between two tasks, and a job during a move, so that rows do not jump."""
+    if job.state in (JobState.ENDED, JobState.LOST):
+        return 5, job.age_s
+    if job.queue is not None:
+        return 1 if job.queue.is_list else 4, -job.wishes.priority, job.queue.submitted
+    if job.state is JobState.DOUBT:
+        return (0,)
+    return (3 if job.frozen or job.state is JobState.STOPPED else 2,)
+
+
+def ordered(view: ClusterView) -> list[JobView]:
+    """Return all jobs, each list followed by its tasks."""
+    tasks: dict[JobId, list[JobView]] = {job.id: [] for job in view.jobs if list_of(job) and not job.task_of}
+    others: list[JobView] = []
+    for job in view.jobs:
+        tasks.get(job.task_of, others).append(job)
+    found = []
+    for job in sorted(others, key=lambda job: (_place(job), job.name, job.id)):
+        found.append(job)
+        if job.id in tasks:
+            found += sorted(tasks[job.id], key=lambda task: (len(task.name), task.name))  # LIST.9 before LIST.10
+    return found
+
+
+def as_seen(job: JobView, names: dict[int, str]) -> Seen:
+    """Return a job as filters take it."""
+    return Seen(root_of(job), job, names.get(job.node, str(job.node)), names.get(job.home, str(job.home)))
+
+
+def counts(view: ClusterView) -> list[tuple[str, int]]:
+    """Count jobs by state.  An unfinished list counts as its waiting tasks; its running ones have rows."""
+    found: Counter[str] = Counter()
+    for job in view.jobs:
+        if job.queue is not None and job.state is JobState.STARTING:
+            found["waiting"] += job.queue.waiting
+        else:
+            found[state_of(job)] += 1
+    return [(state, found[state]) for state in STATES if found[state]]
+
+
+def status_words(status: int | None) -> str:
+    """Return "status 2" or "signal 9"."""
+    return "no status" if status is None else f"status {status}" if status >= 0 else f"signal {-status}"
+
+
+def time_left(queue: QueueView) -> str:
+    """Return "12 min left"; "" if that is not known, or nothing is left."""
+    return f"{fmt.age(queue.left_s)} left" if queue.left_s is not None and queue.ended < queue.total else ""
+
+
+def explanation(job: JobView) -> str:
+    """Return in sentences why a job does not run, and its note."""
+    state = ""
+    if job.doubt is not None:
+        state = job.doubt.text
+    elif job.state is JobState.ENDED:
+        state = f"it ended with {status_words(job.status)}" if job.queue is None else ""
+    elif job.suspended:
+        state = f"it is suspended {job.suspended}"
+    elif job.frozen:
+        state = "it is frozen while its node is not lent"
+    clauses = (text.rstrip(".") for text in dict.fromkeys((state, job.note)) if text)
+    # Only "it" gets a capital: a note may begin with the name of a node.
+    return " ".join(f"I{text[1:]}." if text.startswith(("it ", "its ")) else f"{text}." for text in clauses)
+
+
+def _states(seen: Seen) -> tuple[str, ...]:
+    return (state_of(seen.job), seen.job.state_word) if seen.job else ()
+
+
+JOBS: Vocabulary[Seen] = Vocabulary(
+    numbers={**PROCESSES.numbers, "priority": Number(lambda seen: seen.job.wishes.priority if seen.job else None)},
+    texts={**PROCESSES.texts, "state": _states},
+    flags={
+        **PROCESSES.flags,
+        "list": lambda seen: list_of(seen.job) is not None,
+        "task": lambda seen: bool(seen.job and seen.job.task_of),
+    },
+    search=lambda seen, needle: needle in _states(seen) or PROCESSES.search(seen, needle),
+)

@@ -1,0 +1,200 @@
+"""Screen 8: jobs that run, wait or have ended, and lists with their tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from textual.worker import Worker
+
+from omcore.errors import OmError
+from omcore.language.fields import Seen
+from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView
+from omview import format as fmt
+from omview.commands import key_for
+from omview.dialogs.base import Confirm, buttons
+from omview.model import jobs as logic
+from omview.model.cluster import job_label, since
+from omview.model.processes import Filter
+from omview.screens import jobs_picture as drawing
+from omview.screens.base import bindings
+from omview.screens.filtered import FilteredScreen
+from omview.widgets.draw_context import Look
+from omview.widgets.process_table import scroll_bar
+from omview.widgets.sheet import Hit, Sheet
+
+EXAMPLES = ("sweep", "state=waiting", "user=ana", "list", "!task", "!ended")
+SIDE_FROM, SIDE_WIDTH = 160, 64
+FAILED_SHOWN = 20
+FAILED_S = 5.0  # between two requests: the engine may have to search a million tasks
+
+
+class RetryDialog(Confirm):
+    """Asks before tasks run again."""
+
+    WIDTH, HEIGHT = 72, 9
+
+    def __init__(self, job: JobView, queue: QueueView) -> None:
+        super().__init__()
+        self.job, self.queue = job, queue
+
+    def draw(self, sheet: Sheet) -> None:
+        queue, name = self.queue, fmt.cut_middle(job_label(self.job), 24)
+        sheet.put(3, 1, f"Run {fmt.count(queue.failed + queue.cancelled, 'task')} of {name} again?", "text b")
+        sheet.put(3, 3, f"{queue.failed} failed, {queue.cancelled} cancelled.", "text")
+        sheet.put(3, 4, "Tasks that succeeded do not run again.", "muted")
+        buttons(sheet, sheet.height - 3, "Cancel", "Retry", on_no=self.on_no, keys=("n, esc", "y"))
+
+
+class JobScreen(FilteredScreen):
+    """The list of jobs, and the details of the one under the cursor."""
+
+    NAME = "jobs"
+    UNKEPT = "jobs"
+    BINDINGS = bindings("jobs")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._filter = Filter(logic.JOBS, EXAMPLES)
+        self._view: ClusterView | None = None  # from which the rows were made
+        self._hides = self._filter.hides  # and with which filter
+        self._jobs: list[JobView] = []
+        self._seen: list[Seen] | None = None  # the same rows, made only when a filter needs them
+        self._counts: list[tuple[str, int]] = []
+        self._at, self._top, self._room = 0, 0, 1
+        self._line: int | None = None
+        self._failed: tuple[JobId, float, Sequence[TaskView] | str] = JobId(""), 0.0, ()
+        self._asking: Worker[None] | None = None
+
+    # ---- data
+
+    def _collect(self, view: ClusterView) -> None:
+        """Make the rows if they have changed; the cursor stays on its job."""
+        hides, chosen = self._filter.hides, self.job_at_cursor()
+        if view is self._view and hides is self._hides:
+            return
+        place = self._at if hides is self._hides else 0
+        self._view, self._hides, self._seen = view, hides, None
+        self._jobs, self._counts = logic.ordered(view), logic.counts(view)
+        if hides is not None:
+            self._seen = list(filter(hides, self.listed()))
+            self._jobs = [seen.job for seen in self._seen if seen.job]
+        found = (index for index, job in enumerate(self._jobs) if chosen and job.id == chosen.id)
+        self._at = next(found, max(0, min(place, len(self._jobs) - 1)))
+
+    def _failed_tasks(self, job: JobView, look: Look) -> Sequence[TaskView] | str:
+        """Return what is known of a list's failed tasks, and ask if that is old."""
+        if (queue := logic.list_of(job)) is None or not queue.failed:
+            return ()
+        known, asked_at, tasks = self._failed
+        idle = self._asking is None or self._asking.is_finished
+        if look.live and (known != job.id or (idle and since(asked_at, look.now) >= FAILED_S)):
+            self._failed = job.id, look.now, tasks if known == job.id else ()
+            ask = partial(self._ask_failed, job.id, min(queue.failed, FAILED_SHOWN))
+            self._asking = self.run_worker(ask, group="tasks", exclusive=True)
+        return tasks if known == job.id else ()
+
+    async def _ask_failed(self, job: JobId, most: int) -> None:
+        found, trouble = [], ""
+        try:
+            async for task in self.om.feed.client.tasks(job, "failed"):
+                found.append(task)
+                if len(found) == most:
+                    break
+        except OmError as error:
+            trouble = error.text
+        self._failed = job, self.om.clock(), trouble or found
+        self.redraw()
+
+    @property
+    def filter(self) -> Filter[Seen]:
+        return self._filter
+
+    def listed(self) -> list[Seen]:
+        if self._seen is None:
+            names = {node.number: node.name for node in self._view.nodes} if self._view else {}
+            self._seen = [logic.as_seen(job, names) for job in self._jobs]
+        return self._seen
+
+    def row(self) -> int:
+        return self._at
+
+    def rows_count(self) -> int:
+        return len(self._jobs)
+
+    def job_at_cursor(self) -> JobView | None:
+        return self._jobs[self._at] if self._jobs else None
+
+    def node_of_row(self) -> int:
+        return self._jobs[self._at].node if self._jobs else 0
+
+    def cursor_line(self) -> int | None:
+        return self._line
+
+    # ---- drawing
+
+    def draw(self, sheet: Sheet, look: Look) -> None:
+        self._collect(look.view)
+        gap = 2 if sheet.height >= 30 else 1
+        drawing.draw_counts(sheet, gap, self._counts)
+        y, bottom = self.draw_filter(sheet, 2 * gap, len(look.view.jobs)), sheet.height - 1
+        if (job := self.job_at_cursor()) is None:
+            self._line = None
+            none = f"There are no jobs. {key_for('app.run')} starts one."
+            sheet.put(2, y, self.no_match() if look.view.jobs else none, "muted")
+            return
+        if sheet.width >= SIDE_FROM:
+            pane, x = Sheet(SIDE_WIDTH, bottom - y), sheet.width - SIDE_WIDTH - 2
+            self._table(sheet, y, bottom, x - 2, look.view)
+        else:
+            pane, x = Sheet(sheet.width - 4, min(10, sheet.height // 3 - 1)), 2
+            self._table(sheet, y, bottom - pane.height, sheet.width - 1, look.view)
+        drawing.draw_details(pane, job, look.view, self._failed_tasks(job, look))
+        sheet.paste(pane, x, bottom - pane.height)
+
+    def _table(self, sheet: Sheet, y: int, bottom: int, width: int, view: ClusterView) -> None:
+        plan, room = drawing.columns(width), bottom - y - 1
+        self._top = max(0, self._at - room + 1, min(self._top, self._at, len(self._jobs) - room))
+        self._line, self._room = y + 1 + self._at - self._top, room
+        drawing.draw_head(sheet, y, plan)
+        sheet.fill(0, self._line, width, 1, "selrow")
+        sheet.put(0, self._line, "▌", "accent")
+        for line, job in enumerate(self._jobs[self._top : self._top + room], y + 1):
+            drawing.draw_row(sheet, line, plan, job, view)
+            sheet.hit(0, line, width, 1, "row", job.id)
+        scroll_bar(sheet, width, y + 1, room, self._top, len(self._jobs))
+
+    # ---- keys and mouse
+
+    def action_down(self, lines: int) -> None:
+        """Move the cursor."""
+        self._at = max(0, min(len(self._jobs) - 1, self._at + lines))
+        self.redraw()
+
+    def action_right(self, cells: int) -> None:
+        """Do nothing; the cursor moves up and down only."""
+
+    def action_page(self, pages: int) -> None:
+        """Move the cursor by a page."""
+        self.action_down(pages * max(1, self._room - 1))
+
+    def clicked(self, hit: Hit, count: int) -> None:
+        self.go_to_row(next((index for index, job in enumerate(self._jobs) if hit == ("row", job.id)), self._at))
+
+    def uncut(self, hit: Hit) -> str:
+        return next((" ".join(job.command) for job in self._jobs if hit == ("row", job.id)), "")
+
+    def action_retry(self) -> None:
+        """Queue the failed and cancelled tasks of the list again; asks first."""
+        job = self.job_at_cursor()
+        if not self.may("retry") or job is None or job.queue is None:
+            return
+
+        async def retry() -> None:
+            self.om.sentence(f"retry {job.id}", await self.om.feed.client.retry(job.id))
+
+        def answered(yes: bool | None) -> None:
+            if yes:
+                self.om.ask(retry(), "retry")
+
+        self.om.push_screen(RetryDialog(job, job.queue), answered)
