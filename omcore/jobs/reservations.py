@@ -187,7 +187,9 @@ class Reservations:
     def tick(self, now: float) -> None:
         """Once a second."""
         self.admission.expire(now)
-        self._call_soon()
+        free_cores = self._context.sample.cores - self.reserved().cores if self.admission.wants else 0
+        if free_cores > 0 or not all(want.request.cores for want in self.admission.wants.values()):
+            self._call_soon()
 
     def _call_soon(self) -> None:
         if self.admission.wants and not self._calling:

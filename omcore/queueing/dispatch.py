@@ -28,7 +28,7 @@ from omcore.runtime.user_shares import Bucket
 from omcore.text import clean
 from omcore.types import KNOWS_QUEUE, Actor, JobId, JobWishes, NodeId, NodeState, NodeView, Resources, replace
 
-ASK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 10.0, 10.0
+ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0
 HOLD_S, HOLD_MORE_S = 1.0, 120.0
 """When the first node begins to keep what becomes free, and when each further one does."""
 AVOID_S, AVOID_MOST_S = 2.0, 300.0
@@ -202,7 +202,7 @@ class Dispatcher:
                 elif not self._hold(line):
                     line.asked_all = True
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(HOLD_S):
+                        async with asyncio.timeout(LOOK_S if line.holders else HOLD_S):
                             await line.woken.wait()
         finally:
             del self._lines[line.demand]

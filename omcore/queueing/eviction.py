@@ -28,7 +28,7 @@ class Evictions:
         """Once a second: make room for the first request for which this node keeps some, and can make enough."""
         self._failed = {asked: when for asked, when in self._failed.items() if self._jobs.running_pod(asked.job)}
         admission, settings = self._reservations.admission, self._context.settings
-        if self._leaving or admission.grants or not any(want.holds for want in admission.wants.values()):
+        if self._leaving or admission.grants or not self._could_help():
             return
         if settings.stay or not settings.takes_part:
             return
@@ -43,6 +43,17 @@ class Evictions:
                 if chosen := enough(lack, (one for one in able if self._may_ask(MakeWay(one[0], suspend)))):
                     self.ask(MakeWay(job, suspend) for job in chosen)
                     return
+
+    def _could_help(self) -> bool:
+        """Among the equal tasks of one list there is nothing to measure."""
+        wants, known = (
+            [want for want in self._reservations.admission.wants.values() if want.holds],
+            self._jobs.settings.of,
+        )
+        claims = self._reservations.claims().items() if wants else ()
+        return any(
+            want.request - one.request or known(job).priority < want.priority for job, one in claims for want in wants
+        )
 
     def _may_ask(self, asked: MakeWay) -> bool:
         return asked.job not in self._leaving and self._failed.get(asked, (0.0, 0.0))[0] <= self._context.now()

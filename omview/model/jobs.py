@@ -98,9 +98,9 @@ def explanation(job: JobView) -> str:
         state = f"it ended with {status_words(job.status)}" if job.queue is None else ""
     elif job.suspended:
         state = f"it is suspended {job.suspended}"
-    elif job.frozen:
+    elif job.frozen and not job.note:
         state = "it is frozen while its node is not lent"
-    clauses = (text.rstrip(".") for text in dict.fromkeys((state, job.note)) if text)
+    clauses = (text.rstrip(".") for text in dict.fromkeys((state, job.note)) if text and f"it is {text}" != state)
     # Only "it" gets a capital: a note may begin with the name of a node.
     return " ".join(f"I{text[1:]}." if text.startswith(("it ", "its ")) else f"{text}." for text in clauses)
 
