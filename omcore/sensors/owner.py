@@ -41,7 +41,7 @@ class OwnerSensor:
         if self._has_input():
             return "somebody types at a terminal"
         if now - self._desktop_at >= DESKTOP_S:
-            self._desktop_at, self._desktop = now, _desktop_is_used()
+            self._desktop_at, self._desktop = now, desktop_is_used()
         if self._desktop:
             return "somebody uses its desktop"
         return "other programs are busy" if now < self._busy_until else ""
@@ -79,7 +79,7 @@ class OwnerSensor:
         return False
 
 
-def _desktop_is_used() -> bool:
+def desktop_is_used() -> bool:
     """A desktop that never tells logind that it is idle counts as used until it is locked."""
     try:
         seat = _fields(SEAT.read_text())

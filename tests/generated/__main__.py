@@ -29,8 +29,8 @@ def seeds(text):
     return [seed for first, _, last in spans for seed in range(int(first), int(last or first) + 1)]
 
 
-def suspending(step):
-    return (*step[:2], "suspended") if step[0] == "move" else step
+def with_moves(steps, how):
+    return [(*step[:2], how) if step[0] == "move" else step for step in steps]
 
 
 def options():
@@ -41,6 +41,7 @@ def options():
     add("--topics", nargs="+", choices=TOPICS, default=(), metavar="TOPIC", help=f"only these: {' '.join(TOPICS)}")
     add("--events", nargs="+", choices=EVENTS, default=(), help="cases of these kinds only")
     add("--suspend", action="store_true", help="suspend and resume the job before each move")
+    add("--freeze", action="store_true", help="after each move the node's owner returns for a moment")
     add("--sharing", action="store_true", help="children inherit all memory and leave with --share-memory")
     add("--replay", type=parse, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
@@ -76,8 +77,8 @@ def main():
     start_again(parser, asked)
     numbers = asked.seeds or itertools.count(random.randrange(10**9))
     cases = ((str(seed), draw(seed, asked.topics, asked.events)) for seed in numbers)
-    if asked.suspend:
-        cases = ((label, list(map(suspending, steps))) for label, steps in cases)
+    if asked.suspend or asked.freeze:
+        cases = ((label, with_moves(steps, "suspended" if asked.suspend else "frozen")) for label, steps in cases)
     if asked.sharing:
         cases = ((label, sharing(steps)) for label, steps in cases)
     if asked.replay:

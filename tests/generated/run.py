@@ -262,6 +262,16 @@ class Job(Plain):
         pace = Pace(verify=True) if how == "verified" else Pace()
         request = client.migrate(self._id, to, pace=pace, lazy=how == "lazy")
         self._try("move" if how == "plain" else f"move {how}", self._busy(request) if how == "busy" else request)
+        if how == "frozen" and (node := self._node_of(self._id)) != NODES[0]:
+            self._freeze(node)
+
+    def _freeze(self, node):
+        hour = time.localtime().tm_hour
+        for lend in (f"{(hour + 3) % 24}-{(hour + 4) % 24}", "always"):
+            self.hosts.wait(self.hosts.client.set_node(node, ("lend", lend)))
+            wanted = self._id, lend != "always"
+            self.hosts.until(lambda view, wanted=wanted: wanted in {(job.id, job.frozen) for job in view.jobs})
+        self.events.append(Event("freeze for the owner", "done"))
 
     async def _busy(self, request):
         moving = asyncio.ensure_future(request)

@@ -2,7 +2,7 @@
 
 start terminal            an option of the start: terminal, file, append (its output), descriptor, nohup, copy, sharing
 /a map_anonymous 3 2 shared 5
-move node2 plain          also verified, lazy, suspended first, or busy: the next operations run meanwhile
+move node2 plain          also verified, lazy, suspended first, frozen afterwards, or busy: operations run meanwhile
 rollback node2 restored   a move that fails at one of `POINTS`
 part /a node3             the process leaves its job, or moves on if it has left
 checkpoint

@@ -23,12 +23,12 @@ from functools import partial
 from pathlib import Path
 
 from omcore.jobs.store import replace_file
-from tools.machines import directory_scenes, installed, nfs_scenes, qemu, scenes, service_scenes
+from tools.machines import directory_scenes, installed, nfs_scenes, qemu, queue_scenes, scenes, service_scenes
 from tools.machines.ahead_scene import ahead
 
 Scene = Callable[[qemu.Machine, qemu.Machine], None]
 SITES: dict[str, tuple[Scene, ...]] = {
-    "user": (*scenes.SCENES, ahead),
+    "user": (*scenes.SCENES, ahead, *queue_scenes.SCENES),
     "service": service_scenes.SCENES,
     "nfs": (*nfs_scenes.SCENES, *directory_scenes.SCENES),
 }

@@ -186,11 +186,16 @@ def logout(first: Machine, second: Machine) -> None:
     """ana's logins end on both machines, and her job goes on"""
     ana = Cluster(first, second)
     ana.begin("steady")
-    logins = "$(loginctl list-sessions --no-legend | awk '$3 == \"ana\" && !/manager/ { print $1 }')"
-    for machine in (first, second):
-        machine.run(f"for one in {logins}; do loginctl terminate-session $one; done; sleep 15", "root")  # systemd: 10 s
-        machine.logins.close()
+    log_out(first)
+    log_out(second)
     ana.hop("steady", second)
+
+
+def log_out(machine: Machine) -> None:
+    """End all of ana's logins, and give systemd the time to end what belongs to them."""
+    logins = "$(loginctl list-sessions --no-legend | awk '$3 == \"ana\" && !/manager/ { print $1 }')"
+    machine.run(f"for one in {logins}; do loginctl terminate-session $one; done; sleep 15", "root")  # systemd: 10 s
+    machine.logins.close()
 
 
 def suspend(first: Machine, second: Machine) -> None:

@@ -1,0 +1,70 @@
+"""The queue on a whole machine: with its logins, its disk and its logind."""
+
+from __future__ import annotations
+
+import json
+
+from tools.machines.installed import FOLDER
+from tools.machines.qemu import Machine
+from tools.machines.scenes import STEADY, Cluster, goes_on, log_out, restarts, until
+
+TASKS = 4
+
+
+def lists(first: Machine, second: Machine) -> None:
+    """a list and a suspended job outlive a logout, a power cut and a reboot; no finished task runs again"""
+    ana = Cluster(first, second)
+    first.push(STEADY)
+    ana.say("serve --daemon")
+    ana.begin("aside")
+    ana.say("suspend aside")
+    line = "echo {0} >>began; sync began; until test -e go{0}; do sleep 1; done; echo {0}\n".format
+    first.run("rm -f go?; : >began; cat >tasks; sync", text="".join(map(line, range(1, TASKS + 1))))
+    ana.say("run -d --name sweep --only m1 -j 1 --each tasks")
+    log_out(first)
+
+    def finish(number: int, began: str) -> None:
+        first.run(f"touch go{number}")
+        until(f"{began} have begun", lambda: first.run("cat began").split() == began.split())
+
+    finish(1, "1 2")
+    first.cut()
+    first.start()
+    first.wait()
+    ana.say("serve --daemon")
+    finish(2, "1 2 2 3")
+    restarts(first)
+    ana.say("serve --daemon")
+    finish(3, "1 2 2 3 3 4")
+    first.run("touch go4")
+    ana.say("wait sweep")
+    assert (said := ana.say("logs sweep")).split() == list("1234"), said
+    assert [task["runs"] for task in json.loads(said := ana.say("tasks sweep --json"))] == [1, 2, 2, 1], said
+    ana.say("resume aside")
+    goes_on("aside", lambda: ana.counted("aside"))
+    ana.say("kill aside")
+
+
+def desktop(first: Machine, second: Machine) -> None:
+    """another user's graphical session counts as use of the machine until logind calls it idle"""
+
+    def used() -> bool:
+        program = "from omcore.sensors.owner import desktop_is_used; print(desktop_is_used())"
+        return first.run(f"{FOLDER}/bin/python -c '{program}'").strip() == "True"
+
+    assert not used()
+    place = "-E XDG_SESSION_TYPE=wayland -E XDG_SESSION_CLASS=user -E XDG_SEAT=seat0 -E XDG_VTNR=1"
+    first.run(f"systemd-run -u desk -p User=root -p PAMName=login {place} sleep 600", "root")
+    try:
+        until("the desktop is in use", used, 30)
+        bus = "org.freedesktop.login1"
+        path = (
+            f"$(busctl get-property {bus} /org/freedesktop/login1/seat/seat0 {bus}.Seat ActiveSession | cut -d'\"' -f4)"
+        )
+        first.run(f"busctl call {bus} {path} {bus}.Session SetIdleHint b true", "root")
+        assert not used()
+    finally:
+        first.run("systemctl stop desk", "root")
+
+
+SCENES = (lists, desktop)
