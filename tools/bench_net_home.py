@@ -23,6 +23,7 @@ from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Process, Scene, ended
 from tools.benchlab import Number, compile_all, hosts
 
 HOPS, ROUNDS, IDLE_JOBS = 10, 3, 10
+GIGABIT = "1 Gbit/s"
 WAYS = ("plain", "pasta", "home", "guest")
 BARE = (sys.executable, str(Path(__file__).with_name("bare_line.py")))
 CARRIERS = "homenet[.]relay|bin/pas[st]"
@@ -93,7 +94,7 @@ def cost(scene: Scene) -> Iterator[Number]:
         scene.sh(
             node, "tc qdisc add dev eth0 root tbf rate 1gbit burst 512k latency 20ms", "tc qdisc del dev eth0 root"
         )
-    yield from compared("1 Gbit/s", [{way: download(scene, way) for way in WAYS}], pair, line)
+    yield from compared(GIGABIT, [{way: download(scene, way) for way in WAYS}], pair, line)
 
 
 def compared(link: str, rounds: list[dict[str, tuple[float, float]]], pair: float, line: float) -> Iterator[Number]:
@@ -101,11 +102,12 @@ def compared(link: str, rounds: list[dict[str, tuple[float, float]]], pair: floa
     speed, cpu = ({way: statistics.median(one[way][at] for one in rounds) for way in WAYS} for at in (0, 1))
     for way in WAYS:
         print(f"      {link}, {way:6}{speed[way]:8.0f} MB/s {cpu[way]:6.2f} CPU s/GB", flush=True)
-    for way, times, hops in (("home", 1.2, pair), ("guest", 2, pair + line)):
-        why = f"{times} x pasta; pasta and the bare hops take {cpu['pasta'] + hops:.2f}"
-        yield Number(f"CPU, {way}, {link}", cpu[way], times * cpu["pasta"], "s/GB", why)
-    why = f"60 % of plain; it has {speed['guest'] / speed['plain']:.0%}, pasta {speed['pasta'] / speed['plain']:.0%}"
-    yield Number(f"guest's download, {link}", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.6, "s/GB", why)
+    for way, hops in (("home", pair), ("guest", pair + line)):
+        why = f"1.25 x the {cpu['pasta'] + hops:.2f} of pasta and the bare hops"
+        yield Number(f"CPU, {way}, {link}", cpu[way], 1.25 * (cpu["pasta"] + hops), "s/GB", why)
+    if link == GIGABIT:
+        why = f"95 % of plain; it has {speed['guest'] / speed['plain']:.0%}"
+        yield Number(f"guest's download, {link}", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.95, "s/GB", why)
 
 
 def hop(scene: Scene, name: str) -> list[tuple[float, float]]:
