@@ -241,7 +241,6 @@ class Draining:
 
     async def _run(self, deadline_s: float) -> None:
         name, what = self._context.info.name, self._what
-        self._context.cluster.event("set", name, f"{what}: {len(self._going)} jobs")
         try:
             self._limit = asyncio.timeout(deadline_s or None)
             async with self._limit:
@@ -259,12 +258,7 @@ class Draining:
         self._over()
         if what == "shutdown":
             self._write_stayed()
-        staying = len(self.view().staying)
-        unseen = len(self.view().unseen)
-        text = f"{what}: {staying} jobs stay" if staying else f"{what}: done"
-        if unseen:
-            text += f", {unseen} not seen running elsewhere"
-        self._context.cluster.event("set", name, text)
+        self._context.cluster.event("set", name, job_fates.summary(self.view()))
         self._context.changed()
 
     async def _go_round(self, what: str) -> None:

@@ -7,7 +7,7 @@ import logging
 from omcore.runtime.context import Context
 from omcore.scheduling.departed_jobs import Departed
 from omcore.scheduling.leaving_job import Going
-from omcore.types import Leaving
+from omcore.types import DrainView, Leaving
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +45,15 @@ def tell(context: Context, departed: Departed) -> None:
         cluster.event(
             "error", me, f"{count} job{'s' if count > 1 else ''} ended as it went down: omview drain {me} --last"
         )
+
+
+def summary(view: DrainView) -> str:
+    """The one event of a drain or the like, such as "drain: 2 jobs moved, 1 stayed"."""
+    moved = sum(row.state is Leaving.LEFT for row in view.rows)
+    words = [f"{view.what}: {moved} job{'s' * (moved != 1)} moved"]
+    words += [f"{len(view.staying)} stayed"] * bool(view.staying)
+    words += [f"{len(view.unseen)} not seen running elsewhere"] * bool(view.unseen)
+    return ", ".join(words)
 
 
 def is_farewell(text: str) -> bool:

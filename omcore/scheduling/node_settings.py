@@ -19,6 +19,7 @@ from omcore.membership.greeting import Greeting
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
+from omcore.text import clean
 from omcore.types import NodeId, NodeSettings, replace
 
 FILE = "settings.json"
@@ -100,9 +101,10 @@ class NodeSettingsStore:
         return messages.Said(self._set(question.words))
 
     def _set(self, words: tuple[str, ...]) -> str:
-        settings = changed(self.settings, words)
-        self.put(settings)
-        name = self._context.cluster.name(self._context.me)
+        settings, name = changed(self.settings, words), self._context.cluster.name(self._context.me)
+        if settings != self.settings:
+            self.put(settings)
+            self._context.cluster.event("set", name, clean(" ".join(words), 200))
         return f"{name}: {', '.join(self._words()) or 'nothing is set; it takes guests, and balance is off'}"
 
     def _words(self) -> list[str]:
@@ -121,7 +123,6 @@ class NodeSettingsStore:
             self._write(settings)
         self._context.settings = settings
         self.tell()
-        context.cluster.event("set", context.cluster.name(context.me), ", ".join(self._words()) or "nothing set")
         context.changed()
 
     def reclaim(self, why: str) -> None:
