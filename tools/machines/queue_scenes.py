@@ -39,7 +39,7 @@ def lists(first: Machine, second: Machine) -> None:
     first.run("touch go4")
     ana.say("wait sweep")
     assert (said := ana.say("logs sweep")).split() == list("1234"), said
-    assert [task["runs"] for task in json.loads(said := ana.say("tasks sweep --json"))] == [1, 2, 2, 1], said
+    assert (runs := [task["runs"] for task in json.loads(ana.say("tasks sweep --json"))]) == [1, 2, 2, 1], runs
     ana.say("resume aside")
     goes_on("aside", lambda: ana.counted("aside"))
     ana.say("kill aside")
