@@ -84,7 +84,7 @@ class Line:
         self.due: dict[NodeId, float] = defaultdict(float)
         self.holders: set[NodeId] = set()
         self.woken = asyncio.Event()
-        self.asked_all = False
+        self.reasons: list[str] = []  # why it waits; none until all nodes have been asked
 
 
 class Dispatcher:
@@ -98,6 +98,7 @@ class Dispatcher:
         self._paces: dict[NodeId, Bucket] = defaultdict(lambda: Bucket(*STARTS))
         self._started: dict[NodeId, float] = defaultdict(float)  # jobs that the load figures do not show yet
         self._open: dict[NodeId, NodeView] = {}
+        self._closed: list[NodeView] = []
         self._looked = -math.inf
         self._grouping = False
 
@@ -126,7 +127,9 @@ class Dispatcher:
         """The nodes that take jobs now.  One that has restarted or was changed is asked again at once."""
         if (passed_s := self._context.now() - self._looked) >= 0.9:
             self._looked, before = self._context.now(), self._open
-            self._open = {node.id: node for node in node_views(self._context) if not why_closed(node)}
+            nodes = node_views(self._context)
+            self._closed = [node for node in nodes if why_closed(node)]
+            self._open = {node.id: node for node in nodes if not why_closed(node)}
             for key, node in self._open.items():
                 self._started[key] *= 0.8**passed_s
                 if key not in before or before[key].info.serial != node.info.serial:
@@ -200,7 +203,7 @@ class Dispatcher:
                 if due and not (self._jobs.going_down or file_server.stalled()):
                     await self._try(line, ready, due[0])
                 elif not self._hold(line):
-                    line.asked_all = True
+                    line.reasons = self._reasons(line)
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(LOOK_S if line.holders else HOLD_S):
                             await line.woken.wait()
@@ -267,19 +270,20 @@ class Dispatcher:
 
     # -- for people
 
+    def _reasons(self, line: Line) -> list[str]:
+        answers = (one for node, one in line.answers.items() if node in self._open and one.why)
+        reasons = [one.why for one in sorted(answers, key=lambda one: one.lack or 0.0)]
+        reasons += [f"{node.name} {why_closed(node)}" for node in self.allowed(line.demand, self._closed)]
+        return reasons[:4] or ["no node can start it now"]
+
     def why(self, waiter: Waiter) -> str:
         """What it waits for; "" while it does not, or while that is not known yet."""
         line = self._lines.get(demand := self._demand(waiter))
-        if not waiter.ready or (not line.asked_all if line else self._grouping):
+        if not waiter.ready or (not line.reasons if line else self._grouping):
             return ""
         if line is None:
             return f"it waits for {demand.request}, behind other jobs of yours"
-        answers = (one for node, one in line.answers.items() if node in self._open and one.why)
-        reasons = [why for _, _, why in waiter.failures.values()]
-        reasons += [one.why for one in sorted(answers, key=lambda one: one.lack or 0.0)]
-        if not reasons:
-            closed = self.allowed(demand, node_views(self._context))
-            reasons = [f"{node.name} {why_closed(node) or 'is too small'}" for node in closed]
+        reasons = [*(why for _, _, why in waiter.failures.values()), *line.reasons]
         return clean(f"it waits for {demand.request}: {'; '.join(reasons[:3])}{'; …' * (len(reasons) > 3)}", 400)
 
 

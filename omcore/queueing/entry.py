@@ -124,7 +124,9 @@ class Entry(Queued):
         if not self.ended:
             limited = f"it runs at most {self.settings.at_once} at a time (-j)"
             note = limited if self.counts["waiting"] > self._starting and not self.ready else view.note
-            return replace(view, note=self._trouble or note, queue=replace(view.queue, left_s=self._left_s()))
+            suspended = sum(bool(home.suspended) for home in self.running.values())
+            queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
+            return replace(view, note=self._trouble or note, queue=queue)
         if self.settings.is_list:
             return replace(view, status=int(view.queue.done < view.queue.total))
         if self.last is None or self.last.status is None:
@@ -209,6 +211,7 @@ class Entry(Queued):
             with contextlib.suppress(OmError):
                 await self._end(home)
         if self.settings.is_list:
+            home.terminal.type(0, b"", eof=True)  # the last engine may have died before it could say so
             await home.ended.wait()
             await self._record_end(task, home)
         else:

@@ -143,7 +143,7 @@ class JobView(msgspec.Struct, frozen=True):
     def state_word(self) -> str:
         """Its state as the user sees it."""
         if self.queue is not None and self.state is JobState.STARTING:
-            return "running" if self.queue.is_list and self.queue.running else "waiting"
+            return "running" if self.queue.is_list and self.queue.running > self.queue.suspended else "waiting"
         if self.frozen and self.state is JobState.RUNNING:
             return "frozen"
         return SUSPENDED if self.suspended else self.state.value

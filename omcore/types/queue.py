@@ -63,6 +63,7 @@ class QueueView(msgspec.Struct, frozen=True):
     cancelled: Count = 0
     left_s: float | None = None  # at the pace so far
     submitted: float = 0.0  # seconds since 1970
+    suspended: Count = 0  # of those that count as running
 
     @property
     def ended(self) -> int:
@@ -75,7 +76,9 @@ class QueueView(msgspec.Struct, frozen=True):
     @property
     def words(self) -> str:
         """For example "12/500 done, 2 failed, 6 running"."""
-        others = (f"{count} {name}" for name in ("failed", "cancelled", "running") if (count := getattr(self, name)))
+        counts = {"failed": self.failed, "cancelled": self.cancelled}
+        counts |= {"running": self.running - self.suspended, "suspended": self.suspended}
+        others = (f"{count} {name}" for name, count in counts.items() if count)
         return ", ".join((f"{self.done}/{self.total} done", *others))
 
 

@@ -49,7 +49,7 @@ async def play(lab, seed):
     """Raises AssertionError or TimeoutError; returns what was done."""
     rng, log, lists, done, story = random.Random(seed), lab.shared / f"log{seed}", {}, {}, []
     for name in ("node1", "node2"):
-        lines = (f"echo {name} {n} $(uname -n) >>{log}; sleep 0.{n % 3}; echo {n}" for n in range(1, TASKS + 1))
+        lines = (f"echo {name} {n} $(uname -n) >>{log}; cat; sleep 0.{n % 3}; echo {n}" for n in range(1, TASKS + 1))
         async with await lab.hosts[name].ready() as client:
             lists[name] = (await client.submit(RunSpec((), "/", ("PATH=/usr/bin:/bin",)), lines)).job
     for step in range(FAULTS):

@@ -65,6 +65,7 @@ async def test_one_task_is_suspended_for_an_urgent_job_and_resumes_before_the_ne
     await until(lambda: states(ash, job) == ["running"] * 2)
     urgent = await runs(ash, await queue(ash, "urgent", wishes=("priority", "5")))
     await until(lambda: states(ash, job) == ["running", "suspended"])
+    assert row(ash, job).queue.words == "0/3 done, 1 running, 1 suspended"
     await ash.revive()
     await until(lambda: any("lacks" in one.note for one in ash.node.jobs.jobs.home_views() if one.suspended))
     await ash.client.signal(urgent, signal.SIGKILL)

@@ -135,6 +135,8 @@ class HomeJob(HomeBook):
     @property
     def notice(self) -> str:
         """One line for the job's terminal while it is in doubt, or suspended."""
+        if self.suspended == FOR_ROOM:
+            return f"{self.meta.name} is suspended {FOR_ROOM}, and will resume automatically"
         if self.suspended:
             return f"{self.meta.name} is suspended {self.suspended}. To resume it: omview resume {self.meta.name}"
         view = self.doubt_view()
