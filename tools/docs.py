@@ -17,12 +17,13 @@ from omcore.checkpoint.table import GROUPS, Fate, Row
 from omcore.config import ALLOWED, Config
 from omcore.shim.proof import expected
 from omview import commands
+from omview.cli.help import full_help
 from omview.cli.root import root
 from tools import limits
 
 DOCS = Path(__file__).parents[1] / "docs"
 MADE = "`make docs` writes this page from the code."
-SETTINGS = """Settings stand in `~/.config/omview/config.toml`, and for the system engine in `/etc/omview/config.toml`.
+SETTINGS = """Settings are in `~/.config/omview/config.toml`, and for the system engine in `/etc/omview/config.toml`.
 None is needed. An engine reads them when it starts; `omview serve --restart` applies a change.
 Keys that begin with `gossip.` should be the same on all nodes."""
 HOLDINGS = """Before a move, an adoption or a checkpoint, omview lists what each process holds and looks it up in this
@@ -55,7 +56,7 @@ FATES = {
 def helps(ctx: click.Context) -> Iterator[tuple[str, str]]:
     """Yield a command and all below it, each with its help."""
     if ctx.command.params or not (ctx.command.help or "").startswith("Today:"):  # old commands have a page of their own
-        yield ctx.command_path, ctx.get_help()
+        yield ctx.command_path, full_help(ctx)
     if isinstance(ctx.command, click.Group):
         for name in ctx.command.list_commands(ctx):
             if (command := ctx.command.get_command(ctx, name)) and not command.hidden:
@@ -83,7 +84,7 @@ def keys() -> str:
     """Return the tables of the app's keys, one for each group."""
     text = ""
     for group in dict.fromkeys(command.group for command in commands.COMMANDS):
-        text += f"\n## {group.capitalize()}\n\n| keys | what they do | screens | id |\n|---|---|---|---|\n"
+        text += f"\n## {group.capitalize()}\n\n| keys | action | screens | id |\n|---|---|---|---|\n"
         for one in (command for command in commands.COMMANDS if command.group == group):
             named = " ".join(f"`{commands.key_name(key)}`" for key in one.keys) or "in the palette"
             screens = "all" if one.screens == commands.ALL else ", ".join(one.screens)

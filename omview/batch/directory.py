@@ -44,7 +44,9 @@ class BatchDirectory:
         try:
             return stored.decode(self._facts.read_bytes(), Facts)
         except stored.Unreadable as error:
-            raise Refused(f"{self._facts} is damaged, or of a newer omview.", f"omview resume {self.saved}") from error
+            raise Refused(
+                f"{self._facts} is damaged, or was written by a newer omview.", f"omview resume {self.saved}"
+            ) from error
         except FileNotFoundError:
             if self.path.exists() and set(os.listdir(self.path)) - {"batch.new"}:
                 raise UsageError(f"{self.path} has other files in it.", "Name a new directory with --dir.") from None

@@ -116,7 +116,9 @@ class BatchRun:
         saved = await client.inspect_saved(str(directory.saved)) if directory.saved.exists() else None
         ran_before, cut = directory.output.exists(), saved.output_bytes if saved else (0, 0)
         if not await asyncio.to_thread(self._output.restore, cut):
-            self._warn("others have written to this file too, so what the job printed since its last save comes twice")
+            self._warn(
+                "others have written to this file too, so what the job printed since its last save appears twice"
+            )
         if saved:
             if not self._has_output(saved):
                 self._output.written[:2] = cut[:2]

@@ -14,23 +14,23 @@ from omview.ssh_join import Say, bring_in
 
 
 @click.command()
-@click.option("--again", is_flag=True, help="It drops what it holds to be the cluster, and takes this one's roster.")
-@click.option("--look", is_flag=True, help="It may see figures, and neither jobs move there nor orders come from it.")
-@click.option("--program", metavar="COMMAND", help="Install nothing: this is omview on that machine.")
+@click.option("--again", is_flag=True, help="Replace that machine's member list with this cluster's.")
+@click.option("--look", is_flag=True, help="Add it read-only: it sees metrics, but takes no jobs and changes nothing.")
+@click.option("--program", metavar="COMMAND", help="Install nothing; run omview there as COMMAND.")
 @click.option(
-    "--list", "listed", type=click.File("rb"), metavar="FILE", help="All hosts in it, one a line (`-`: stdin)."
+    "--list", "listed", type=click.File("rb"), metavar="FILE", help="Add the hosts in FILE, one per line (-: stdin)."
 )
 @click.argument("host", metavar="[USER@]HOST", required=False)
 def add(again: bool, look: bool, program: str | None, listed: BinaryIO | None, host: str | None) -> int | None:
-    """Bring the machine that ssh reaches as HOST into this cluster.
+    """Add HOST to this cluster, over ssh.
 
-    It installs this version in your home directory there, unless it is present. That machine needs Python 3.11 or
-    newer. After a failure, or to update it, run the same command again.
+    This version of omview and CRIU are installed in your home directory there if necessary. HOST needs Python 3.11 or
+    newer. To retry after a failure, or to update HOST, run the same command again.
 
-    With --list many at once; nobody is asked for a password then, and one that is dead holds up no other. Exit status 1
-    says that some were not added; they are named at the end.
+    --list adds hosts in parallel and never asks for a password. Hosts that could not be added are listed at the end,
+    and the exit status is 1.
 
-    With --again also a machine whose cluster was taken over: a stolen cluster key, two rival ones, a lost roster.
+    Use --again to recover a machine after a stolen cluster key, two conflicting keys, or a lost member list.
     """
     if (host is None) is (listed is None):
         raise click.UsageError("Name one HOST, or a list of them with --list FILE.")

@@ -69,7 +69,7 @@ async def _seat(again: bool) -> tuple[str, str]:
         try:
             given = msgspec.msgpack.decode(data, type=Seat)
         except msgspec.DecodeError as error:
-            raise UsageError("That was no seat of omview add.") from error
+            raise UsageError("The input is not an admission from omview add.") from error
         return await client.take_seat(given.bundle, given.inviter, given.addresses, again), given.inviter
 
 
@@ -87,5 +87,5 @@ def _read() -> bytes:
     head = sys.stdin.buffer.read(4)
     size = int.from_bytes(head, "big")
     if len(head) < 4 or size > MAX_SEAT_BYTES:
-        raise UsageError("Nothing came that could be a seat.")
+        raise UsageError("No admission was received from omview add.")
     return sys.stdin.buffer.read(size)

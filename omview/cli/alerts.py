@@ -20,10 +20,10 @@ from omview.json_text import Json
 @click.argument("rule", nargs=-1, metavar="[RULE]")
 @as_json
 def alerts(rule: tuple[str, ...], as_json: bool) -> None:
-    """List the alert rules of this engine and what they hold for now; or try a RULE, which does nothing.
+    """List this engine's alert rules and what they match now, or test RULE without running its actions.
 
-    Such as: omview alerts 'load>4 for 60s -> notify, migrate best'. Of a rule about nodes it also says when it would
-    have spoken in the last 24 hours. Rules are kept in config.toml: alerts = ["..."].
+    For a rule about nodes, also show when it would have fired in the last 24 hours. Rules are set in config.toml:
+    alerts = ["..."].
     """
 
     async def look(client: Client) -> tuple[ClusterView, tuple[RuleView, ...]]:
@@ -47,12 +47,12 @@ def _say(view: ClusterView, one: RuleView, *, tried: bool) -> None:
         said = "" if tried else f": {alert.said}" if alert.said else "" if alert.told else ", not long enough yet"
         click.echo(f"  holds {since}: {alert.name} {alert.pid or ''}".rstrip() + where + said)
     if not one.holds:
-        click.echo("  holds for nothing now")
+        click.echo("  matches nothing now")
     for past in one.past:
         then = time.strftime("%a %H:%M", time.localtime(past.at))
-        click.echo(f"  would have spoken {then}: {node_name(view, past.node)}, true for {fmt.age(past.for_s)} more")
+        click.echo(f"  would have fired {then}: {node_name(view, past.node)}, true for {fmt.age(past.for_s)} more")
     if one.past_s and not one.past:
-        click.echo(f"  would not have spoken in the last {fmt.age(one.past_s)}")
+        click.echo(f"  would not have fired in the last {fmt.age(one.past_s)}")
 
 
 def _fields(view: ClusterView, one: RuleView) -> Json:

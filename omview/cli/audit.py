@@ -30,22 +30,22 @@ COLUMNS = (Column("WHEN"), Column("EVENT"), Column("WHAT", wrap=True))
     default=100,
     metavar="LINES",
     show_default=True,
-    help="How many of the newest.",
+    help="Number of entries to show.",
 )
 @as_json
 def audit(count: int, as_json: bool) -> None:
-    """Say who did what on this node: who joined, was refused or forgotten, who gave orders, what moved.
+    """Show this node's audit log: joins, refusals, removals, requests and moves.
 
-    The newest comes last. The log is this node's own, needs no running engine, and holds no secrets.
+    The newest entry comes last. The log contains no secrets, and can be read while no engine runs.
     """
     places = places_in_use()
     if places.state.exists() and not os.access(places.state, os.X_OK):
-        raise UsageError("The log of the engine of all users is root's to read.", "sudo omview audit")
+        raise UsageError("Only root can read the system engine's audit log.", "sudo omview audit")
     newest = list(read_audit(places.state))[-count:]
     if as_json:
         print_json([dict(line) for line in newest])
     elif not newest:
-        click.echo("Nothing is written down yet.")
+        click.echo("The audit log is empty.")
     else:
         print_table(COLUMNS, [_row(line) for line in newest])
 

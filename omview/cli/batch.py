@@ -25,8 +25,10 @@ ACTIVE = ("PENDING", "RUNNING", "SUSPENDED", "COMPLETING", "CONFIGURING", "REQUE
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
-@click.option("--dir", "place", metavar="DIR", help="Keep the saves here, and resume from here; all nodes must see it.")
-@click.option("--every", callback=seconds, default="30m", metavar="TIME", help="Also save so often; 30m if not given.")
+@click.option("--dir", "place", metavar="DIR", help="Save to and resume from this directory; all nodes must see it.")
+@click.option(
+    "--every", callback=seconds, default="30m", metavar="TIME", help="Also save at this interval (default: 30m)."
+)
 @libraries_option
 @as_is_option
 @put_back_option
@@ -35,9 +37,6 @@ def batch(
     place: str | None, every: float, no_libraries: bool, as_is: bool, put_back: bool, command: tuple[str, ...]
 ) -> None:
     """Run COMMAND in a Slurm job; save it before the time limit or on preemption, requeue, and resume it.
-
-    \b
-        sbatch --requeue --wrap 'omview batch -- ./simulate'
 
     In an allocation of several nodes, the processes of COMMAND spread over them. Without COMMAND, the job that is saved
     in --dir resumes.

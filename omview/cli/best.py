@@ -14,16 +14,22 @@ from omview.json_text import Json
 
 
 @click.command()
-@click.option("--mem", callback=size, metavar="SIZE", help="Only nodes with so much memory to spare: 512M, 2G.")
+@click.option("--mem", callback=size, metavar="SIZE", help="Only nodes with this much free memory: 512M, 2G.")
 @click.option(
-    "-n", "count", type=click.IntRange(1, 1000), default=1, metavar="N", show_default=True, help="At most so many."
+    "-n",
+    "count",
+    type=click.IntRange(1, 1000),
+    default=1,
+    metavar="N",
+    show_default=True,
+    help="Number of nodes to print.",
 )
 @as_json
 def best(mem: int, count: int, as_json: bool) -> int:
-    """Print the best node to start something on, or the best few: one name a line, best first.
+    """Print the best nodes to start a job on, one per line, best first.
 
-    Best is where a program that computes would run fastest, one more job counted in. Among equals this node comes
-    first, else a random one. Exit status 1: there is none.
+    The best node is the one on which one more CPU-bound job would run fastest. Ties go to this node, or else to a
+    random one. The exit status is 1 if no node accepts a job.
     """
 
     async def look(client: Client) -> tuple[Place, ...]:
@@ -36,7 +42,7 @@ def best(mem: int, count: int, as_json: bool) -> int:
         for place in found:
             click.echo(place.name)
         if not found:
-            click.echo("omview: no node takes a job now" + (" and has that much memory" if mem else ""), err=True)
+            click.echo("omview: no node accepts a job now" + (" and has that much memory" if mem else ""), err=True)
     return 0 if found else 1
 
 

@@ -23,10 +23,10 @@ BAR = 40  # cells of the longest bar
 
 
 @click.command()
-@click.option("--all", "everybody", is_flag=True, help="Also the boards of all other nodes: they are asked.")
+@click.option("--all", "everybody", is_flag=True, help="Also show what every other node knows.")
 @as_json
 def board(everybody: bool, as_json: bool) -> None:
-    """Show what this node knows of all nodes, how old it is, and how the ages are spread."""
+    """Show the load reports that this node has of all nodes, and how old they are."""
 
     async def look(client: Client) -> tuple[ClusterView, list[BoardView]]:
         view = await first_view(client)
@@ -106,10 +106,10 @@ def _summary(one: BoardView, known: Sequence[float]) -> str:
     expected = "" if one.expected_age_s is None else f" (expected {one.expected_age_s:.1f} s)"
     average = f"{sum(known) / len(known):.1f} s"
     if len(known) == 1:
-        text = f"The news of the other node is {average} old{expected}."
+        text = f"The report of the other node is {average} old{expected}."
     else:
-        text = f"News of {len(known)} others: {average} old on average{expected}, the oldest {max(known):.1f} s."
-    return f"{text}\nFrom {one.stale_after_s:.1f} s on it counts as stale."
+        text = f"Reports of {len(known)} others: {average} old on average{expected}, the oldest {max(known):.1f} s."
+    return f"{text}\nA report is stale after {one.stale_after_s:.1f} s."
 
 
 def _print_all(view: ClusterView, boards: Sequence[BoardView]) -> None:

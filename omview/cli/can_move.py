@@ -19,27 +19,26 @@ STYLES = {Verdict.YES: "good", Verdict.LOSS: "busy", Verdict.NO: "bad"}
 
 @click.command("can-move")
 @click.argument("what", metavar="JOB|PID", default="")
-@click.option("--name", metavar="PROGRAM", help="Instead: what is known of a program, which need not run.")
+@click.option("--name", metavar="PROGRAM", help="Look up a program by name; it need not be running.")
 @click.option("--to", metavar="NODE", help="Only this node (a name, a number, or `home`).")
-@click.option("--files", type=click.Choice(FILES), help="As with `omview migrate`; not given: as the job was started.")
-@click.option("--tcp", type=click.Choice(["refuse", "close"]), help="The same for what open connections do.")
-@click.option("--lazy/--plain", default=None, help="The same for whether its memory follows after it runs again.")
+@click.option("--files", type=click.Choice(FILES), help="As for omview migrate (default: the job's setting).")
+@click.option("--tcp", type=click.Choice(["refuse", "close"]), help="As for omview migrate.")
+@click.option("--lazy/--plain", default=None, help="As for omview migrate.")
 @as_json
 def can_move(
     what: str, name: str | None, to: str | None, files: Files | None, tcp: str | None, lazy: bool | None, as_json: bool
 ) -> int:
-    """Say whether JOB can move, and where to: yes, yes with loss, or no, each with reason and fix.
+    """Check whether JOB can move, and to which nodes: yes, yes with loss, or no, with reasons and fixes.
 
-    JOB is a name, an id, or the beginning of an id; a number is a process of this machine, whether it is a job or
-    not. Nothing is touched: /proc is read where it runs, and each node compares its own machine, users and files.
-    The exit code is 1 for no.
+    JOB is a name, an id, or a prefix of an id. A number is the PID of any process on this machine. The job is not
+    disturbed. The exit status is 1 for no.
 
-    --name answers from the programs that omview was tried with, and from the moves that this cluster has seen. The
-    exit code is 1 unless the program is known to have moved.
+    --name looks a program up among those that omview was tested with and those that this cluster has moved. The exit
+    status is 1 unless the program is known to have moved.
     """
     if name:
         if what or to or files or tcp or lazy is not None:
-            raise click.UsageError("--name goes with no job and no other option than --json.")
+            raise click.UsageError("--name cannot be used with a job, or with any option but --json.")
         return by_name(name, as_json)
     if not what:
         raise click.UsageError("Missing argument 'JOB|PID'.")

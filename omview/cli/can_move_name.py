@@ -77,4 +77,4 @@ def _sentence(seen: MovesCounted | None) -> str:
         return "not asked, because no engine runs here"
     text = f"{seen.moved} of {seen.moved + seen.failed} moves succeeded" if seen.moved or seen.failed else "no move yet"
     text += f" ({seen.silent} of the nodes did not answer)" if seen.silent else ""
-    return text + (f"; one failed so: {clean(seen.reason, 400)}" if seen.reason else "")
+    return text + (f"; one failed with: {clean(seen.reason, 400)}" if seen.reason else "")

@@ -28,15 +28,18 @@ COLUMNS = (
     Column("AGE", "right", keep=2),
     Column("SIZE", "right", keep=1),
     Column("FROZEN", "right", keep=3),
-    Column("KEPT ON", cut=True),
-    Column("CAN GO ON ON", cut=True),
+    Column("STORED ON", cut=True),
+    Column("RESTORABLE ON", cut=True),
 )
 
 
 @click.command()
 @click.argument("job")
 def checkpoint(job: str) -> None:
-    """Take a checkpoint of JOB now, and wait until it is kept.  JOB was started with `omview run --checkpoint`."""
+    """Take a checkpoint of JOB now, and wait until it is stored.
+
+    JOB must have been started with `omview run --checkpoint`.
+    """
 
     async def session(client: Client) -> str:
         return await client.checkpoint(find_job(await view_with(client, job), job).id)
@@ -48,9 +51,10 @@ def checkpoint(job: str) -> None:
 @click.argument("job", required=False)
 @as_json
 def checkpoints(job: str | None, as_json: bool) -> None:
-    """List the checkpoints of JOB, or of all jobs, on the nodes that answer; the newest first.
+    """List the checkpoints of JOB, or of all jobs, newest first.
 
-    Each of these nodes looks whether the job could go on there with its files as they are now.
+    RESTORABLE ON lists the nodes that could restore the job with its files as they are now. Nodes that do not respond
+    are left out.
     """
 
     async def session(client: Client) -> list[CheckpointView]:
@@ -62,7 +66,7 @@ def checkpoints(job: str | None, as_json: bool) -> None:
     if as_json:
         print_json([_fields(one) for one in found])
     elif not found:
-        click.echo("No checkpoints. A job gets them with: omview run --checkpoint 10m -- COMMAND")
+        click.echo("No checkpoints. To enable them: omview run --checkpoint 10m -- COMMAND")
     else:
         print_table(COLUMNS, [_row(one) for one in found])
         for line in dict.fromkeys(f"{one.name} {one.why_not}" for one in found if one.why_not):
@@ -71,17 +75,22 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 
 @click.command()
 @click.argument("job")
-@click.option("--at", default="", metavar="NO|TIME", help="From this checkpoint, or the last one up to 12:40.")
-@click.option("--on", default="", metavar="NODE", help="On this node; else where it ran, at home, or on a keeper.")
-@click.option("--as-is", is_flag=True, help="Go on despite a rotated or grown log, or what is not proven the same.")
-@click.option("--put-back", is_flag=True, help="Put changed inputs and grown logs back; what is new is set aside.")
-@click.option("--dry-run", is_flag=True, help="Only say what it would cost; nothing is changed.")
+@click.option("--at", default="", metavar="NO|TIME", help="Use this checkpoint, or the last one up to a time (12:40).")
+@click.option(
+    "--on",
+    default="",
+    metavar="NODE",
+    help="Restore on NODE (default: where it ran, its home, or a node that stores the checkpoint).",
+)
+@click.option("--as-is", is_flag=True, help="Restore even if a log has rotated or grown, or a file cannot be verified.")
+@click.option("--put-back", is_flag=True, help="Roll back changed inputs and grown logs; newer data is set aside.")
+@click.option("--dry-run", is_flag=True, help="Show what would be repeated or lost; change nothing.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bool, yes: bool) -> None:
-    """Let the lost JOB go on from its last checkpoint, with its files and output put back to that moment.
+    """Restore a lost JOB from its last checkpoint, and roll its files and output back to that moment.
 
-    It asks where a silent node may still run the job. If the job's home is gone, a node that keeps the checkpoint
-    becomes its home. A job that runs, or has ended, is refused.
+    If a node that is not responding may still run the job, omview asks first. If the job's home is gone, a node that
+    stores the checkpoint becomes its home. A job that is running or has ended cannot be restored.
     """
 
     async def session(client: Client) -> str:
@@ -111,11 +120,13 @@ def number_at(kept: Sequence[CheckpointView], word: str, now: float) -> int:
         try:
             wanted, clock = time.strptime(word, form), time.localtime(now)
         except ValueError:
-            raise UsageError(f"--at {ascii(word[:40])} is no number and no time.", "Such are 7 and 12:40.") from None
+            raise UsageError(
+                f"--at {ascii(word[:40])} is not a checkpoint number or a time.", "Examples: --at 7, --at 12:40"
+            ) from None
         ago_s = sum(unit * (clock[at] - wanted[at]) for at, unit in ((3, 3600), (4, 60), (5, 1))) % 86400 + now % 1
         found = [one for one in kept if one.age_s > ago_s - span_s]
     if not found:
-        raise UsageError(f"No checkpoint fits --at {word[:40]}.", "See: omview checkpoints")
+        raise UsageError(f"No checkpoint matches --at {word[:40]}.", "See: omview checkpoints")
     return found[0].number
 
 

@@ -26,8 +26,8 @@ _JOBS, _NODES = ("job", "what"), ("node", "nodes", "on", "to")  # names of param
 
 @click.command()
 @click.argument("shell", type=click.Choice(list(SCRIPTS)), required=False)
-@click.option("--install", is_flag=True, help="Put the scripts of all shells and the man pages into ~/.local/share.")
-@click.option("--remove", is_flag=True, help="Take them away again.")
+@click.option("--install", is_flag=True, help="Install the scripts for all shells and the man pages in ~/.local/share.")
+@click.option("--remove", is_flag=True, help="Remove the installed files.")
 @click.pass_context
 def completion(ctx: click.Context, shell: str | None, install: bool, remove: bool) -> None:
     """Print the completion script of a shell, or install it with the man pages."""

@@ -44,7 +44,7 @@ async def first(stream: AsyncIterator[T]) -> T:
     try:
         return await anext(stream)
     except StopAsyncIteration:
-        raise EngineUnreachable("The engine hung up.", "Try again; omview doctor looks at it.") from None
+        raise EngineUnreachable("The engine hung up.", "Try again, or run: omview doctor") from None
     finally:
         await close_stream(stream)
 

@@ -40,24 +40,24 @@ REMEMBERED = 4000  # decisions that are not said again
 STYLES = {Thought.ACCEPTED: "good", Thought.REFUSED: "bad", Thought.ACCEPTABLE: ""}
 
 until = click.option(
-    "--until", metavar="TIME", default="", help="The last ones before then: 03:00, 'yesterday 22:15', 2h."
+    "--until", metavar="TIME", default="", help="Show the last decisions before TIME: 03:00, 'yesterday 22:15', 2h."
 )
 
 
 @click.command()
 @click.option("--here", is_flag=True, help="Only what this node decided.")
-@click.option("--follow", "-f", is_flag=True, help="Go on printing decisions as they are made, until ^C.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing decisions as they are made, until ^C.")
 @until
 @as_json
 def decisions(here: bool, follow: bool, until: str, as_json: bool) -> None:
-    """Show which jobs the balancers of all nodes moved and why, and why nothing could leave a node that is too full.
+    """Show which jobs were moved automatically and why, and why none could leave an overloaded node.
 
-    Nodes balance by themselves after: omview node all balance on. Decisions are kept on disk for 30 days.
-    With --follow --json each decision is one JSON object on a line of its own.
+    Turn balancing on with `omview node all balance on`. Decisions are kept for 30 days. --follow --json prints one JSON
+    object per line.
     """
     age_s = _age_s(until)
     if follow and until:
-        raise UsageError("--follow and --until do not go together.", "leave one of them out")
+        raise UsageError("--follow and --until cannot be used together.", "leave one of them out")
     if follow:
         with_client(lambda client: _follow(client, here, as_json))
         return
@@ -72,7 +72,7 @@ def decisions(here: bool, follow: bool, until: str, as_json: bool) -> None:
         return
     if not found.decisions:
         when = "until then" if until else "yet"
-        click.echo(f"Nothing was decided {when}. Nodes balance by themselves after: omview node all balance on")
+        click.echo(f"Nothing was decided {when}. To turn on automatic balancing: omview node all balance on")
     else:
         print_table(
             [
@@ -127,12 +127,10 @@ def _line(view: ClusterView, one: DecisionView) -> str:
 @until
 @as_json
 def why(job: str, until: str, as_json: bool) -> None:
-    """Explain the last decisions about a job: what was known of each node, how old, and what spoke against it.
+    """Explain why JOB was moved or stayed, or what it waits for in the queue.
 
-    For a job or list in the queue: what it waits for.
-
-    Also why this job and not another one there, and what came of the move beside what was expected of it.
-    Moves that a person or a drain asked for are named, too. The job may have ended up to 30 days ago.
+    Each decision shows the nodes and jobs that were considered, why they were rejected, and the move's forecast and
+    result. Moves requested by a user or a drain are listed too. JOB may have ended up to 30 days ago.
     """
     age_s = _age_s(until)
     view, found, name, note = with_client(lambda client: _about(client, job, age_s))
@@ -222,14 +220,14 @@ def _explain(view: ClusterView, one: DecisionView) -> None:
     said = f"{_ago(one.age_s)} on {node}, load {_load(view, one)}: {one.name} {went}: {one.why}"
     click.echo(clean(said, 400))
     if one.gain_s is not None:
-        click.echo(f"expected gain {gain(one.gain_s)}, its move counted in")
+        click.echo(f"expected gain {gain(one.gain_s)}, after the cost of the move")
     if one.outcome and one.outcome != "done":
         click.echo(clean(f"but: {one.outcome}", 400))
     move = _move(view, one)
     if move is not None and move.step is Step.DONE:
         click.echo("; ".join(_took(*figures) for figures in measured(move)))
     print_table(
-        [Column("NODE"), Column("LOAD", "right"), Column("NEWS", "right"), Column("THOUGHT", cut=True)],
+        [Column("NODE"), Column("LOAD", "right"), Column("AGE", "right"), Column("VERDICT", cut=True)],
         [_considered(view, seen) for seen in one.considered],
     )
     if one.weighed:
@@ -240,7 +238,7 @@ def _explain(view: ClusterView, one: DecisionView) -> None:
                 Column("LOAD", "right"),
                 Column("MEM", "right"),
                 Column("GAIN", "right"),
-                Column("THOUGHT", cut=True),
+                Column("VERDICT", cut=True),
             ],
             [_weighed(one, job) for job in one.weighed],
         )

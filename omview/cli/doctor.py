@@ -12,19 +12,19 @@ STYLES = {"ok": "good", "warn": "busy", "bad": "bad"}
 
 
 @click.command()
-@click.option("--fix", is_flag=True, help="Fix what needs no decision: get CRIU and passt, close directories.")
-@click.option("--security", is_flag=True, help="Ask instead whether keys, ports and files are as safe as meant.")
+@click.option("--fix", is_flag=True, help="Fetch CRIU and passt, and make omview's directories private.")
+@click.option("--security", is_flag=True, help="Check the security of keys, ports and files instead.")
 @as_json
 def doctor(fix: bool, security: bool, as_json: bool) -> int:
-    """Say what this machine can do, a line each, with a remedy.
+    """Check whether this machine can run and move jobs, and suggest a fix for each problem.
 
-    The exit code is 1 while something is bad; a warning is worth knowing and no failure.
+    The exit status is 1 if a check is marked bad. Warnings do not affect it.
     """
     from omcore.client import Elsewhere
     from omcore.setup.doctor import examine, mend
 
     if fix and Elsewhere.looking:
-        raise UsageError("This omview may only look.", "--fix changes something: leave --look out.")
+        raise UsageError("This session is read-only.", "--fix changes something: leave --look out.")
     if fix:
         mend(lambda line: click.echo(line, err=True))
     if security:

@@ -18,13 +18,13 @@ from omview.json_text import Json
 
 WAITS_FOR = {
     "frozen": "being sent",
-    "sealed": "the destination's or its home's word",
+    "sealed": "confirmation from the destination or its home",
     "invited": "its images",
-    "held": "the death of the source's copy",
+    "held": "the source's copy to end",
     "restoring": "its restore",
-    "ready": "its home's word",
-    "void": "the source's word",
-    "parked": "a restore that works",
+    "ready": "confirmation from its home",
+    "void": "confirmation from the source",
+    "parked": "a successful restore",
 }
 
 
@@ -46,7 +46,7 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
 
 def _say_checkpoints(job: JobView, checkpoints: Protection) -> None:
     if job.doubt is not None and job.doubt.unheard_s is not None and checkpoints.age_s is not None:
-        click.echo(f"    omview restore {job.name}: it goes on from its last checkpoint, after a question")
+        click.echo(f"    omview restore {job.name}: resume it from its last checkpoint (asks first)")
     elif checkpoints.failed:
         click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}.")
 
@@ -56,7 +56,7 @@ def doubt_lines(job: JobView, doubt: DoubtView) -> list[str]:
     name = job.name or job.id[:SHORT_ID]
     head = "without a home" if doubt.runs else "waits" if doubt.waits else "in doubt"
     head = head if doubt.unheard_s is None else "may be lost"
-    cut = f" Cut at {cut_time(doubt.cut_age_s)}." if doubt.cut_age_s is not None else ""
+    cut = f" Frozen at {cut_time(doubt.cut_age_s)}." if doubt.cut_age_s is not None else ""
     lines = [
         "",
         f"{paint(f'! {name} {head}:', 'bad' if not doubt.waits else 'busy', wants_colour())} {doubt.text}.{cut}",

@@ -19,20 +19,20 @@ from omview.json_text import Json
 
 @click.command()
 @click.argument("node")
-@click.option("--deadline", callback=seconds, metavar="TIME", help="Leave what has not left by then: 90s, 5m, 2h.")
-@click.option("--dry-run", is_flag=True, help="Only the plan; nothing is changed.")
-@click.option("--last", is_flag=True, help="What became of its jobs when it last went down, or was drained.")
+@click.option("--deadline", callback=seconds, metavar="TIME", help="Stop moving jobs after this time: 90s, 5m, 2h.")
+@click.option("--dry-run", is_flag=True, help="Show the plan; change nothing.")
+@click.option("--last", is_flag=True, help="Show what happened to the jobs at the last shutdown or drain.")
 @click.option("--suspend", is_flag=True, help="Suspend the node's own jobs that cannot leave; undrain resumes them.")
 @as_json
 def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, as_json: bool) -> int:
-    """Empty NODE: all jobs on it move elsewhere, none come or start, until `omview undrain NODE`.
+    """Move all jobs off NODE, and keep new ones away until `omview undrain NODE`.
 
-    The plan is printed first: which job goes where, how long it stands still, who cannot go and why. Then each job as
-    it leaves. Exit status 0 says that it is safe to reboot, and that each job that left was seen running elsewhere. ^C
-    leaves the drain going on; undrain ends it.
+    The plan is printed first: where each job goes, how long it is frozen, and which jobs cannot move. Exit status 0
+    means that NODE is safe to reboot and every moved job was seen running elsewhere. ^C does not stop the drain;
+    undrain does.
     """
     if last and (dry_run or deadline or suspend):
-        raise click.UsageError("--last only tells: it takes no other option")
+        raise click.UsageError("--last cannot be used with other options")
     return _carry_out(
         node, "look" if last else "plan" if dry_run else "drain", deadline, as_json, suspend and not dry_run
     )
@@ -42,7 +42,7 @@ def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, 
 @click.argument("node")
 @as_json
 def undrain(node: str, as_json: bool) -> int:
-    """Let jobs come to NODE again, and bring back those that a drain sent away and nobody has moved since."""
+    """Let NODE accept jobs again, and bring back the drained jobs that have not moved since."""
     return _carry_out(node, "undrain", 0.0, as_json)
 
 
@@ -170,7 +170,7 @@ class _Teller:
                 words = f"{name} is not done: {_jobs(stay)} stay" if stay != 1 else f"{name} is not done: 1 job stays"
             click.echo(words + (", the deadline passed" if now.late else ""))
         elif now.unseen:
-            click.echo(f"{name} is empty, but not all that left it runs elsewhere. See: omview jobs --all")
+            click.echo(f"{name} is empty, but not all of its jobs were seen running elsewhere. See: omview jobs --all")
         elif self._what in ("drain", "shutdown"):
             back = f" {_jobs(left)} left it; omview undrain {name} brings them back." if left else ""
             click.echo(f"{name} is empty and safe to reboot.{back}")
@@ -184,13 +184,13 @@ class _Teller:
             terminals = (
                 "Their terminals and outputs wait for it" if now.away != 1 else "Its terminal and output wait for it"
             )
-            click.echo(f"{_jobs(now.away)} of {name} on other nodes go on while it is off. {terminals}.")
+            click.echo(f"{_jobs(now.away)} of {name} on other nodes keep running while it is off. {terminals}.")
         if self._what in ("drain", "plan") and now.networks:
             click.echo(f"The connections of {_jobs(now.networks)} with --net home break when {name} goes off.")
 
 
 DONE = {
-    "undrain": "{name} takes part again; {jobs} came back.",
+    "undrain": "{name} accepts jobs again; {jobs} came back.",
     "expel": "{name} has no guests and takes none (block); {jobs} left it.",
     "bring": "All jobs of {name} are at home (lstay); {jobs} came.",
     "isolate": "{name} is on its own; {jobs} moved. omview node {name} rejoin ends it.",

@@ -9,13 +9,9 @@ from omcore.types import ClusterView, MoveChoice, MovePlan, Verdict, replace
 from omview import format as fmt
 from omview.cli.can_move import check_line, plan_fields, whole_verdict
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
+from omview.cli.find import find_node, node_name
+from omview.cli.move_arguments import best_for, check_order, means_best, plan_for
 from omview.cli.output import print_json
-
-
-def is_process(view: ClusterView, word: str) -> bool:
-    """Whether a word means a process of this machine: a number that is no job's name and too short for a job's id."""
-    return word.isdecimal() and len(word) < SHORT_ID and all(job.name != word for job in view.jobs)
 
 
 def foretell(
@@ -25,14 +21,12 @@ def foretell(
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int]:
         view = await view_with(client, what)
-        if is_process(view, what):
-            plan = await client.plan_process(int(what), container)
-        elif (part := find_part(view, what)) is not None:
-            plan = await client.plan_part(part[0].id, part[1])
-        else:
-            plan = await client.plan(find_job(view, what).id, choice)
-        home = next((job.home for job in view.jobs if job.id == (plan.job or plan.part_of)), view.number)
-        return view, plan, home if node == "home" else find_node(view, node).number
+        check_order(view, what, node)
+        plan = await plan_for(client, view, what, choice, container)
+        if node == "home":
+            return view, plan, _home(view, plan)
+        word = await best_for(client, view, plan) if means_best(view, node) else node
+        return view, plan, find_node(view, word).number
 
     view, plan, dest = with_client(ask)
     if allow_unknown:
@@ -57,6 +51,10 @@ def foretell(
     return 1 if answer is Verdict.NO else 0
 
 
+def _home(view: ClusterView, plan: MovePlan) -> int:
+    return next((job.home for job in view.jobs if job.id == (plan.job or plan.part_of)), view.number)
+
+
 def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
     """What a move does, in order."""
     here, there = node_name(view, plan.source), node_name(view, dest)
@@ -66,16 +64,17 @@ def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
         whole = next((job.name for job in view.jobs if job.id == plan.part_of), "its job")
         frozen = f", frozen for about {target.freeze_s:.2f} s" if target is not None and target.ok else ""
         return [
-            f"process {plan.pid} of {whole} is saved by CRIU, with all below it{frozen}",
+            f"process {plan.pid} of {whole} is saved by CRIU, with its descendants{frozen}",
             f"a deputy takes its place on {here}: same PID, parent and streams",
-            f"it goes on on {there}; any doubt before the step above lets it go on where it was",
+            f"it resumes on {there}; after a failure before the previous step, it continues where it was",
         ]
     if not plan.job:
         steps = [
-            "it is frozen by a control group, with all processes below it, and saved by CRIU",
-            f"it is restored beside itself, stopped, in a pod on {here}",
+            "it is frozen by a control group, with its descendants, and saved by CRIU",
+            f"a stopped copy is restored in a pod (its own namespaces) on {here}",
             f"the program of process {plan.pid} becomes a deputy, in place: same PID, parent and terminal",
-            f"it goes on in the pod, as a job of {here}; any doubt before the step above lets it go on where it was",
+            f"it resumes in the pod, as a job of {here}; after a failure before the previous step, it continues "
+            "where it was",
         ]
     if dest != plan.source:
         frozen = f", frozen for about {target.freeze_s:.2f} s" if target is not None and target.ok else ""
@@ -83,6 +82,6 @@ def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
             steps.append(f"{fmt.size(target.ahead_bytes)} of its memory are copied ahead while it runs")
         elif target is not None and target.ahead_why_not:
             steps.append(f"copy ahead is not expected to help: {target.ahead_why_not}")
-        steps.append(f"it moves to {there} as every job does{frozen}")
-        steps.append(f"its terminal, pipes, signals and exit status stay on {here}")
+        steps.append(f"it moves to {there}{frozen}")
+        steps.append(f"its terminal, pipes, signals and exit status stay on {node_name(view, _home(view, plan))}")
     return steps

@@ -62,5 +62,5 @@ def _crash(error: Exception) -> int:
         with open(descriptor, "a") as log:
             log.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} omview\n{story}\n")
         where = f"please report it with the end of {path}"
-    complain(f"this should not have happened: {type(error).__name__}: {error}", where)
+    complain(f"internal error: {type(error).__name__}: {error}", where)
     return 1

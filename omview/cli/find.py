@@ -33,9 +33,11 @@ def find_job(view: ClusterView, word: str) -> JobView:
             return live[0]
         if live:
             ids = ", ".join(job.id[:SHORT_ID] for job in live[:6])
-            raise UsageError(f"{ascii(word)} may be any of {len(live)} jobs.", f"name one by its id: {ids}")
+            raise UsageError(f"{ascii(word)} matches {len(live)} jobs.", f"name one by its id: {ids}")
     if task := _task(view, word):
         raise UsageError(f"Task {task[1]} of {task[0].name} is not running.", f"See: omview tasks {task[0].name}")
+    if any(node.name == word for node in view.nodes):
+        raise UsageError(f"There is no job {word!a}.", f"{word} is a node. To list its jobs: omview jobs node={word}")
     names = [job.name for job in jobs if job.name]
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
 

@@ -36,21 +36,24 @@ def pages() -> dict[str, str]:
 def show_help(ctx: click.Context, words: tuple[str, ...]) -> None:
     """Show a page of the manual or the help of a command. Any other words search the manual.
 
-    \b
-      omview help                 list the pages
-      omview help moving
-      omview help key rotate
-      omview help firewall port
+    Without arguments, list the pages. `omview help all` describes every command and global option.
     """
     known, asked = pages(), " ".join(words) or INDEX
     if asked in known:
         _show(known[asked])
+    elif asked == "all":
+        click.echo(full_help(ctx.find_root()))
     elif command := _command(ctx.find_root(), asked.split()):
         click.echo(command.get_help())
     elif found := search(known, asked):
         _show("\n\n---\n\n".join(f"{text}\n\nMore: `omview help {page}`" for page, text in found))
     else:
         raise UsageError(f"The manual says nothing about {asked[:60]!a}.", "omview help lists its pages.")
+
+
+def full_help(ctx: click.Context) -> str:
+    """Return the help of a command with all options and subcommands, which `omview --help` abridges."""
+    return click.Command.get_help(ctx.command, ctx)
 
 
 def _command(ctx: click.Context, words: Sequence[str]) -> click.Context | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 from collections.abc import Awaitable, Callable
 
@@ -12,6 +13,8 @@ from omcore.text import clean
 from omcore.types import JobView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job
+from omview.cli.listing import as_json, job_fields
+from omview.cli.output import print_json
 
 
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:
@@ -26,15 +29,25 @@ def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int
     return number
 
 
+class _Kill(click.Command):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Accept -9 and -TERM, as kill(1) does."""
+        for at, word in enumerate(itertools.takewhile(lambda word: word not in ("--", "-s", "--signal"), args)):
+            name = word[1:].upper().removeprefix("SIG")
+            if word[:1] == "-" and (name.isdecimal() or word.isupper() or f"SIG{name}" in signal.Signals.__members__):
+                return super().parse_args(ctx, [*args[:at], "--signal", word[1:], *args[at + 1 :]])
+        return super().parse_args(ctx, args)
+
+
 job_words = click.argument("job", nargs=-1, required=True)
 
 
 @click.command()
 @job_words
 def lock(job: tuple[str, ...]) -> None:
-    """Forbid that JOB moves: it stays where it is now until it is unlocked.
+    """Keep JOB on its current node until it is unlocked.
 
-    JOB is a name, an id, or the beginning of an id.
+    JOB is a name, an id, or a prefix of an id.
     """
     _each(job, lambda client, found: client.lock(found.id, True), "locked")
 
@@ -42,11 +55,11 @@ def lock(job: tuple[str, ...]) -> None:
 @click.command()
 @job_words
 def unlock(job: tuple[str, ...]) -> None:
-    """Allow that JOB moves again."""
+    """Allow JOB to move again."""
     _each(job, lambda client, found: client.lock(found.id, False), "unlocked")
 
 
-@click.command()
+@click.command(cls=_Kill)
 @click.option(
     "--signal",
     "-s",
@@ -55,15 +68,15 @@ def unlock(job: tuple[str, ...]) -> None:
     default="TERM",
     metavar="SIGNAL",
     show_default=True,
-    help="Which signal: a name or a number.",
+    help="Signal name or number; -9 and -TERM work too.",
 )
 @job_words
 def kill(number: int, job: tuple[str, ...]) -> int:
-    """Send a signal to JOB, to all of its processes, wherever it runs; it arrives exactly once.
+    """Send a signal to all processes of JOB, wherever they run. It is delivered exactly once.
 
-    Where the job's node is not heard of the signal waits and arrives when it is; the exit code is 1 then.
-    KILL does not wait for a lost node, or for a decision about a move: it gives the job up.
-    TERM, KILL, INT, HUP and QUIT also cancel a job that waits, and the waiting tasks of a list.
+    If the job's node is not responding, the signal is delivered when it is back, and the exit status is 1. KILL does
+    not wait for a lost node or a move in doubt: it abandons the job. TERM, KILL, INT, HUP and QUIT also cancel a queued
+    job, and the queued tasks of a list.
     """
     try:
         said = signal.Signals(number).name
@@ -75,28 +88,36 @@ def kill(number: int, job: tuple[str, ...]) -> int:
 @click.command("job", context_settings={"ignore_unknown_options": True})
 @click.argument("job")
 @click.argument("words", nargs=-1, metavar="[WISH VALUE]...")
-def settings(job: str, words: tuple[str, ...]) -> None:
-    """Show the settings of JOB, or change them.  They hold for all its processes, wherever it runs.
+@as_json
+def settings(job: str, words: tuple[str, ...], as_json: bool) -> None:
+    """Show or change the settings of JOB. They apply to all its processes, wherever they run.
 
     \b
-    only LIST|any       it runs on these nodes and no others: gpu[1-4],birch
-    not LIST|none       not on these
-    priority -9..9      higher starts first, moves first to a better node, and last where memory is short
-    max-moves N|any     so often an hour it may be moved by itself; by hand it may more
-    hint cpu|io|none    it will always compute; or it should stay near its files
-    together on|off     balancing moves it whole, not process by process
-    port PORT[:JOB_PORT]  this port of its home leads to a job with --net home
+    only LIST|any         run only on these nodes: gpu[1-4],birch
+    not LIST|none         never run on these nodes
+    priority -9..9        higher starts first, moves first to a better node,
+                          and moves last when memory is short
+    max-moves N|any       allow at most N automatic moves per hour
+    hint cpu|io|none      cpu: always CPU-bound; io: keep it near its files
+    together on|off       balance the whole job, not single processes
+    port PORT[:JOB_PORT]  forward this port of its home to it (--net home)
     no-port PORT          close that port; open connections stay
 
-    A job stays where it runs now, whatever is set. `omview lock` forbids all moves.
+    Changing a setting does not move the job. `omview lock` prevents all moves.
     """
+    if as_json:
+        if words:
+            raise click.UsageError(f"--json only shows settings. Change them first, then: omview job {job} --json")
+        view = with_client(lambda client: view_with(client, job))
+        print_json(job_fields(view, find_job(view, job)))
+        return
 
     async def session(client: Client) -> str:
         found = find_job(await view_with(client, job), job)
         if words:
             return await client.set_job(found.id, words)
         ports = (*(f"port {port.word}" for port in found.ports), *(f"home-port {port}" for port in found.home_ports))
-        said = ", ".join((*found.wishes.words, *ports)) or "nothing is set, it goes where there is room"
+        said = ", ".join((*found.wishes.words, *ports)) or "nothing is set, so it may run on any node"
         return f"{found.name or found.id[:SHORT_ID]}: {said}" + (", locked" if found.locked else "")
 
     click.echo(clean(with_client(session), 1000))

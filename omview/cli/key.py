@@ -24,17 +24,17 @@ MAX_FILE_BYTES = 4096
 
 @click.group()
 def key() -> None:
-    """Show this node's and the cluster's keys, and keep copies of the cluster key.
+    """Show, back up and replace the keys of this node and the cluster.
 
-    The cluster key signs who belongs. The nodes that hold it, the keyholders, admit and remove; losing all copies costs
-    that power and nothing else.
+    The cluster key signs the member list. Only the nodes that hold it, the keyholders, can add and remove nodes. If all
+    copies are lost, everything else keeps working.
     """
 
 
 @key.command()
 @as_json
 def show(as_json: bool) -> None:
-    """Print fingerprints, the keyholders, and how old the roster is; never a secret."""
+    """Print the key fingerprints, the keyholders and the age of the member list. No secret is printed."""
     view = asyncio.run(_show())
     if as_json:
         print_json(key_fields(view))
@@ -47,7 +47,7 @@ def show(as_json: bool) -> None:
         click.echo(f"{'keyholder':14}{holder.fingerprint}  {holder.name}, {where}")
     click.echo(f"{'roster':14}{view.members} members, {view.removals} removed, {roster_age(view)}")
     if view.pass_left_s is not None:
-        left = f"runs out in {fmt.age(view.pass_left_s)}, unless renewed" if view.pass_left_s > 0 else "has run out"
+        left = f"expires in {fmt.age(view.pass_left_s)}, unless renewed" if view.pass_left_s > 0 else "has expired"
         click.echo(f"{'pass':14}{left}")
     if view.invitations:
         click.echo(f"{'invitations':14}{view.invitations} open")
@@ -95,14 +95,16 @@ async def _show() -> KeysView:
 @key.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 def export(file: Path) -> None:
-    """Write the cluster key to FILE, sealed with a passphrase that is asked for. Keep it on another machine."""
+    """Back up the cluster key to FILE, encrypted with a passphrase. Keep the file on another machine."""
     if os.path.lexists(file):
-        raise UsageError(f"{file} is there already.", "Name another file.")
+        raise UsageError(f"{file} already exists.", "Name another file.")
     if not os.access(file.parent, os.W_OK | os.X_OK):
         text = "cannot be written to" if file.parent.is_dir() else "does not exist"
         raise UsageError(f"The directory {file.parent} {text}.", "Name a file in another one.")
     if sys.stdin.isatty():
-        click.echo(f"The file and its passphrase give away the cluster key {asyncio.run(_show()).cluster}", err=True)
+        click.echo(
+            f"Anyone with the file and its passphrase has the cluster key {asyncio.run(_show()).cluster}", err=True
+        )
     passphrase = _passphrase(confirm=True)
     data = asyncio.run(_export(passphrase))
     try:
@@ -113,7 +115,7 @@ def export(file: Path) -> None:
         out.write(data)
         out.flush()
         os.fsync(descriptor)
-    click.echo(f"The cluster key is in {file}; without the passphrase nobody can use it, you neither.")
+    click.echo(f"The cluster key is in {file}. It cannot be recovered without the passphrase.")
 
 
 async def _export(passphrase: str) -> bytes:
@@ -124,7 +126,7 @@ async def _export(passphrase: str) -> bytes:
 @key.command("import")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 def import_(file: Path) -> None:
-    """Make this node a keyholder by the backup in FILE."""
+    """Make this node a keyholder from the backup in FILE."""
     with open(file, "rb") as backup:
         data = backup.read(MAX_FILE_BYTES)
     click.echo(asyncio.run(_import(data, _passphrase(confirm=False))))
@@ -139,7 +141,7 @@ async def _import(data: bytes, passphrase: str) -> str:
 @click.argument("node")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def share(node: str, yes: bool) -> None:
-    """Make NODE a keyholder as well, so that the loss of one machine costs nothing.
+    """Make NODE a keyholder as well, so that the cluster key survives the loss of one machine.
 
     At a terminal it asks first: compare the fingerprint with what `omview key show` prints on NODE.
     """
@@ -147,7 +149,7 @@ def share(node: str, yes: bool) -> None:
     click.echo(f"{found.name} is node {found.number}, with the key {fingerprint or found.id}", err=True)
     if not yes and sys.stdin.isatty() and not confirmed("With the cluster key it can admit and remove nodes. Send it?"):
         raise UsageError(
-            "The key was not shared: nobody said yes.", f"without a question: omview key share --yes {found.number}"
+            "The key was not shared: not confirmed.", f"to skip the question: omview key share --yes {found.number}"
         )
     click.echo(asyncio.run(_share(found.id)))  # its name may have gone to another node since the question
 
@@ -167,9 +169,9 @@ async def _share(node: str) -> str:
 
 
 @key.command()
-@click.option("--node", is_flag=True, help="This node's own key instead; everything goes on.")
+@click.option("--node", is_flag=True, help="Replace this node's key instead; jobs keep running.")
 def rotate(node: bool) -> None:
-    """Replace the cluster key: the old one signs nothing any more once all living nodes have heard, or in 24 hours."""
+    """Replace the cluster key. The old one expires when all live nodes know the new one, or after 24 hours."""
     click.echo(asyncio.run(_rotate(node)))
 
 
@@ -181,7 +183,7 @@ async def _rotate(node: bool) -> str:
 @key.command()
 @click.argument("fingerprint")
 def accept(fingerprint: str) -> None:
-    """Of two new cluster keys that were announced, follow the one with FINGERPRINT. To be said on every node."""
+    """Choose the key with FINGERPRINT when two new cluster keys conflict. Run this on every node."""
     click.echo(asyncio.run(_accept(fingerprint)))
 
 

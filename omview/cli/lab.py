@@ -19,7 +19,7 @@ from omview.json_text import Json
 MIB = 2**20
 
 name_option = click.option(
-    "--name", default=DEFAULT_NAME, show_default=True, metavar="LAB", help="Which lab; several may be up at once."
+    "--name", default=DEFAULT_NAME, show_default=True, metavar="LAB", help="Name of the lab; several can run at once."
 )
 
 
@@ -33,14 +33,14 @@ def lab() -> None:
 
 
 @lab.command()
-@click.option("-n", "hosts", default=3, show_default=True, metavar="N", help="How many hosts.")
+@click.option("-n", "hosts", default=3, show_default=True, metavar="N", help="Number of hosts.")
 @click.option(
     "--cpu",
     type=float,
     metavar="CORES",
-    help="What each may use, e.g. 0.5; 0 for no limit. A fair share of this machine if not given.",
+    help="Cores per host, e.g. 0.5; 0 for no limit (default: an equal share of this machine).",
 )
-@click.option("--memory", type=int, metavar="MIB", help="Memory that each may use; no limit if not given.")
+@click.option("--memory", type=int, metavar="MIB", help="Memory per host (default: no limit).")
 @click.option("--jobs", is_flag=True, help="Start a few demo jobs, too.")
 @click.option(
     "--set",
@@ -62,11 +62,15 @@ def up(
     engine_command: str,
     name: str,
 ) -> None:
-    """Make the hosts and start their engines; returns when they answer."""
+    """Create the hosts, start their engines, and wait until they respond. CRIU is fetched if it is missing."""
     if jobs and engine_command:
         raise click.UsageError("--jobs needs real engines; leave --engine-command out.")
     if settings and engine_command:
         raise click.UsageError("--set is for real engines; leave --engine-command out.")
+    if not engine_command:
+        from omview.cli.fetch_criu import fetch  # here: it would slow down `lab exec`
+
+        fetch()
     share = _fair_share(hosts) if cpu is None else cpu or None
     made = make_lab(
         name,
@@ -128,7 +132,7 @@ def off(name: str, node: str) -> int:
 
 
 @lab.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON value, for programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 @name_option
 def status(as_json: bool, name: str) -> None:
     """Show the hosts of the lab."""
@@ -140,10 +144,10 @@ def status(as_json: bool, name: str) -> None:
 
 
 @lab.command()
-@click.option("--all", "every", is_flag=True, help="All labs of yours.")
+@click.option("--all", "every", is_flag=True, help="Remove all your labs.")
 @name_option
 def down(every: bool, name: str) -> None:
-    """End the lab: its jobs, engines, hosts and all that belonged to them."""
+    """Remove the lab with its jobs, engines, hosts and their files."""
     for one in all_labs() if every else (name,):
         click.echo(f"lab {one} is down" if end_lab(one) else f"there is no lab {one}: nothing to do")
 

@@ -64,8 +64,9 @@ as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON (fiel
 def nodes(words: tuple[str, ...], as_json: bool) -> None:
     """List the nodes with their loads.
 
-    LOAD is runnable tasks per core: above 1.00 somebody waits. AGE says how old the figures are. A filter such as
-    'load>1 free>4G !drain' keeps those that match.
+    LOAD is runnable tasks per core: above 1.00, tasks wait for a CPU. OWN counts the node's own jobs that run on it,
+    GUESTS the jobs of other nodes, and AWAY its jobs that run elsewhere. AGE is the age of these values. For FILTER,
+    see `omview help filters`.
     """
     test = parse(" ".join(words), NODES)
     view = with_client(first_view)
@@ -78,9 +79,7 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
 
 @click.command()
 @filtered
-@click.option(
-    "--all", "everything", is_flag=True, help="Also the jobs that have ended, and the running tasks of lists."
-)
+@click.option("--all", "everything", is_flag=True, help="Include ended jobs, and the running tasks of lists.")
 @as_json
 def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """List the jobs of the cluster: where each started (HOME) and where it runs now (ON).
@@ -112,7 +111,7 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
 @click.option("--node", "-N", "only", multiple=True, metavar="NODE", help="Only this node (name or number).")
 @click.option("--jobs", "only_jobs", is_flag=True, help="Only processes that belong to jobs.")
 @click.option("--sort", type=click.Choice(list(SORTS)), default="cpu", show_default=True)
-@click.option("--stopped", is_flag=True, help="Instead: the stopped copies of jobs on all nodes, with their sizes.")
+@click.option("--stopped", is_flag=True, help="List the stopped copies of jobs instead, with their sizes.")
 @click.option("-n", "rows", type=click.IntRange(min=1), metavar="ROWS", help="At most this many rows.")
 @as_json
 def ps(
@@ -124,10 +123,9 @@ def ps(
     rows: int | None,
     as_json: bool,
 ) -> None:
-    """List processes of all nodes, once, the busiest first.
+    """List the processes of all nodes, busiest first, and then any jobs whose move is in doubt.
 
-    A filter such as 'cpu>50 user=ana node=gpu[1-4] !locked' keeps those that match; see omview help filters.
-    On a terminal as many rows as it has; into a pipe all of them. Below them the jobs whose move is in doubt.
+    A terminal gets one screenful, and a pipe all rows. For FILTER, see `omview help filters`.
     """
     test = parse(" ".join(words), PROCESSES)
     if stopped:
@@ -334,7 +332,7 @@ def _print_nodes(nodes: Sequence[NodeView], warnings: Sequence[str]) -> None:
         Column("CPU%", "right"),
         Column("MEMORY", "right"),
         Column("CORES", "right", keep=4),
-        Column("HERE", "right", keep=5),
+        Column("OWN", "right", keep=5),
         Column("GUESTS", "right", keep=5),
         Column("AWAY", "right", keep=5),
         Column("AGE", "right"),

@@ -38,9 +38,9 @@ NAME = 12
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @as_json
 def matrix(nodes: tuple[str, ...], as_json: bool) -> None:
-    """Show between which nodes jobs can move, as far as the machines decide that: a row is from, a column is to.
+    """Show which nodes are compatible for moves. Rows are sources, and columns are destinations.
 
-    Without NODE all nodes, up to 60. Users and files differ by job: omview can-move JOB asks for those, too.
+    The default is all nodes, up to 60. `omview can-move JOB` also checks a job's user and files.
     """
 
     async def ask(client: Client) -> MatrixView:
@@ -54,7 +54,7 @@ def matrix(nodes: tuple[str, ...], as_json: bool) -> None:
     _print_machines(view)
     click.echo()
     if len(nodes) == 1:
-        click.echo("Name two nodes or more, or none for all, to see what can go where.")
+        click.echo("Name at least two nodes, or none to compare all.")
         return
     for line in matrix_lines(view, wants_colour()):
         click.echo(line)
@@ -192,7 +192,7 @@ def _cell(row: MatrixNode, column: MatrixNode, checks: tuple[Check, ...], letter
 
 
 def _legend(seen: set[str], letters: bool, silent: bool) -> list[str]:
-    lines = ["a row is from, a column is to" + ("; + yes, capital letters: no" if letters else "")]
+    lines = ["rows are sources, columns are destinations" + ("; + yes, capital letters: no" if letters else "")]
     lines += [f"  {letter}  {meaning}" for code, (letter, meaning) in WORDS.items() if code in seen]
     if silent:
         lines.append("  ?  it did not answer")

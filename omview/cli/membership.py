@@ -23,10 +23,12 @@ MOST_TOKEN_BYTES = 64 << 10
 
 
 @click.command()
-@click.option("--look", is_flag=True, help="It may see figures, and neither jobs move there nor orders come from it.")
-@click.option("--revoke", is_flag=True, help="End all open invitations of this machine instead.")
+@click.option(
+    "--look", is_flag=True, help="Invite it read-only: it sees metrics, but takes no jobs and changes nothing."
+)
+@click.option("--revoke", is_flag=True, help="Revoke all open invitations of this machine.")
 def invite(look: bool, revoke: bool) -> None:
-    """Make a token that admits one more machine to this cluster."""
+    """Create a token that lets one machine join this cluster."""
     if revoke:
         click.echo(asyncio.run(_revoke()))
         return
@@ -41,7 +43,7 @@ async def _invite(look: bool) -> tuple[str, str]:
     async with await connect_or_start() as client:
         token = await client.invite(look)
         if look:
-            return token, "see the figures of all nodes and jobs"
+            return token, "see the metrics of all nodes and jobs"
         if (await client.security()).kind == "system":
             return token, "take users' jobs, and act as the users of nodes whose `homes` include it"
         return token, "run programs as you on the nodes"
@@ -53,10 +55,12 @@ async def _revoke() -> str:
 
 
 @click.command()
-@click.option("--token-file", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="Read it from a file.")
+@click.option(
+    "--token-file", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="Read the token from a file."
+)
 @click.argument("token", required=False, default="")
 def join(token_file: Path | None, token: str) -> None:
-    """Make this machine a member of the cluster whose token you type at the prompt (or `-`: standard input)."""
+    """Join a cluster with a token from `omview invite`. Paste it at the prompt, or use `-` for standard input."""
     if token and token != "-":
         raise UsageError(
             "A token on the command line could be read by every user of this machine.",
@@ -86,11 +90,11 @@ async def _join(token: str) -> str:
 @click.option("--with-invited", is_flag=True, help="Also remove the nodes it invited, and those they invited.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def forget(node: str, with_invited: bool, yes: bool) -> None:
-    """Remove NODE from the cluster for good."""
+    """Remove NODE from the cluster permanently."""
     found = asyncio.run(_known(node))
     name = found.name
     if not yes and not confirmed(f"{name} can never come back with its present key. Remove it?"):
-        raise UsageError(f"{name} was not removed: nobody said yes.", f"without a question: omview forget --yes {name}")
+        raise UsageError(f"{name} was not removed: not confirmed.", f"to skip the question: omview forget --yes {name}")
     click.echo(asyncio.run(_forget(found.id, with_invited)))
 
 
@@ -116,12 +120,12 @@ async def _forget(node: str, with_invited: bool) -> str:
 
 
 @click.command()
-@click.option("--anyway", is_flag=True, help="Whatever speaks against it: guests here, jobs away, nobody to sign.")
+@click.option("--anyway", is_flag=True, help="Leave even with guests here, jobs away, or no keyholder online.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def leave(anyway: bool, yes: bool) -> None:
-    """Leave the cluster: the others remove this machine, and it begins anew, alone, with new keys."""
-    if not yes and not confirmed("This machine's keys are wiped, and it is alone again. Leave the cluster?"):
-        raise UsageError("This machine did not leave: nobody said yes.", "without a question: omview leave --yes")
+    """Leave the cluster. The other nodes remove this machine, and it continues alone with new keys."""
+    if not yes and not confirmed("This machine's keys will be deleted. Leave the cluster?"):
+        raise UsageError("This machine did not leave: not confirmed.", "to skip the question: omview leave --yes")
     click.echo(asyncio.run(_leave(anyway)))
 
 

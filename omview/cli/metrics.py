@@ -12,11 +12,11 @@ from omview.model.cluster import live_jobs
 
 @click.command()
 @click.option("--node", "-N", "only", multiple=True, metavar="NODE", help="Only this node (name or number).")
-@click.option("--jobs", is_flag=True, help="Also CPU time, memory and moves of each job.")
+@click.option("--jobs", is_flag=True, help="Include the CPU time, memory and moves of each job.")
 def metrics(only: tuple[str, ...], jobs: bool) -> None:
-    """Print the figures of all nodes as OpenMetrics, once.
+    """Print the metrics of all nodes in OpenMetrics format.
 
-    For Prometheus the engine serves them by itself: metrics = "127.0.0.1:9633" in config.toml.
+    To serve them to Prometheus, set metrics = "127.0.0.1:9633" in config.toml.
     """
     view = with_client(first_view)
     wanted = {find_node(view, word).number for word in only}

@@ -17,9 +17,10 @@ from omcore.text import clean
 from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client
-from omview.cli.dry_run import foretell, is_process
+from omview.cli.dry_run import foretell
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.listing import as_json
+from omview.cli.move_arguments import best_for, check_order, is_process, means_best, plan_for
 from omview.cli.output import paint, print_json, wants_colour
 from omview.json_text import Json
 
@@ -31,57 +32,59 @@ Say = Callable[[str], None]
 @click.command()
 @click.argument("job", metavar="JOB|PID")
 @click.argument("node", required=False, default="")
+@click.option("--to", default="", metavar="NODE", help="Another way to give NODE.")
 @click.option(
     "--tcp",
     type=click.Choice(["refuse", "close"]),
     default=None,
-    help="What open connections do this time; not given: as the job was started.",
+    help="With open TCP connections, refuse the move or close them (default: the job's setting).",
 )
 @click.option(
     "--files",
     type=click.Choice(FILES),
-    help="Where it finds its files there: the same ones must be there (check), they go along (ship), or they are "
-    "home's (home); not given: as the job was started.",
+    help="Require the same files on NODE (check), copy them (ship), or access them at the job's home (home). "
+    "Default: the job's setting.",
 )
-@click.option("--limit", metavar="RATE", help="Bytes of memory a second at most, e.g. 50M or 800K.")
+@click.option("--limit", metavar="RATE", help="Limit the memory transfer to RATE bytes per second: 50M, 800K.")
 @click.option(
     "--compress",
     type=click.Choice(["off", "zstd", "auto"]),
-    help="Compress memory on its way, where both nodes have zstd; auto: while that is faster. Not given: as the "
-    "settings of the job's node say.",
+    help="Compress memory if both nodes have zstd; auto does so while that is faster. Default: the source node's "
+    "setting.",
 )
 @click.option(
     "--lazy/--plain",
     default=None,
-    help="Let it run before its memory is there, or not; not given: as the job was started.",
+    help="Resume before all memory has arrived, or after (default: the job's setting).",
 )
 @click.option(
     "--freeze",
     "freeze_s",
     type=float,
     metavar="SECONDS",
-    help="Copy memory ahead only until the job would stand still this long; not given: as short as it gets.",
+    help="Stop copying ahead once the expected freeze is this short (default: as short as possible).",
 )
 @click.option("--no-ahead", is_flag=True, help="Copy no memory while the job runs: freeze it at once.")
 @click.option(
     "--park-images",
     "park",
     is_flag=True,
-    help="For a job that holds file locks: its home keeps its memory on disk, encrypted, while no copy of it lives.",
+    help="For a job with file locks: keep an encrypted image on its home's disk while no copy of the job exists.",
 )
 @click.option(
     "--allow-unknown",
     is_flag=True,
-    help="Move it although it holds something of which omview does not know whether it survives a move.",
+    help="Move the job even if it holds a resource that is not known to survive a move.",
 )
 @click.option("--verify", is_flag=True, help="Also compare all memory with the original; the freeze is longer.")
-@click.option("--container", is_flag=True, help="PID may be a member of a container.")
-@click.option("--dry-run", is_flag=True, help="Say all that would happen, and do nothing.")
-@click.option("--cancel", is_flag=True, help="Take the running move of JOB back: it goes on where it was.")
+@click.option("--container", is_flag=True, help="Allow a PID inside a container.")
+@click.option("--dry-run", is_flag=True, help="Show what would happen; change nothing.")
+@click.option("--cancel", is_flag=True, help="Cancel the move in progress; JOB continues where it was.")
 @as_json
 def migrate(
     job: str,
     node: str,
+    to: str,
     tcp: str | None,
     files: Files | None,
     limit: str | None,
@@ -97,26 +100,33 @@ def migrate(
     cancel: bool,
     as_json: bool,
 ) -> int:
-    """Move JOB to NODE (a name, a number, or `home`) while it runs.
+    """Move a running JOB to NODE: a name, a number, `home` or `best`. `omview move` does the same.
 
-    JOB is a name, an id, or the beginning of an id. JOB/PID, or just the PID on this machine, is one process of a job:
-    it goes alone, with all below it, and a deputy keeps its place; `home` brings the parts of a job back. Any other
-    PID, a number below 8 digits, is adopted where the engine is run by root: what it was in its shell is a deputy from
-    then on; with `home` it is adopted and stays. Whatever goes wrong before the last step leaves it running where it
-    was; the exit code is then 1. ^C leaves the move going on; `omview migrate --cancel JOB` takes
-    it back, until the last step.
+    JOB is a name, an id, or a prefix of an id. If the move fails before its last step, the job continues where it was,
+    and the exit status is 1. ^C does not stop the move; --cancel does, until the last step.
+
+    JOB/PID, or the PID on this machine, moves one process of a job with its descendants. A small stand-in, the deputy,
+    keeps its place. Moving the job `home` brings such processes back.
+
+    Any other PID (up to 7 digits) is first adopted as a job, and leaves a deputy in its shell. This needs an engine run
+    by root. With `home`, it is adopted but not moved.
     """
+    if node and to:
+        raise click.UsageError("Give either NODE or --to, not both.")
+    node = node or to
     if cancel == bool(node):
-        raise click.UsageError("Name a NODE, or --cancel." if not node else "--cancel takes no NODE.")
+        missing = f"Name a NODE, or let omview choose one: omview migrate {job} best"
+        raise click.UsageError("--cancel takes no NODE." if node else missing)
     paced = limit is not None or compress or freeze_s is not None or no_ahead or verify
     if cancel and (tcp or files or paced or lazy is not None or park or allow_unknown or container or dry_run):
-        raise click.UsageError("--cancel takes a running move back; it goes with no other option.")
+        raise click.UsageError("--cancel cannot be used with other options.")
     if cancel:
         click.echo(with_client(lambda client: _cancel(client, job)))
         return 0
     pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0, verify)
+    choice = MoveChoice(files, tcp or "", lazy)
     if dry_run:
-        return foretell(job, node, MoveChoice(files, tcp or "", lazy), container, as_json, allow_unknown)
+        return foretell(job, node, choice, container, as_json, allow_unknown)
     watched = sys.stdout.isatty() and not as_json
     name = job
     told: list[str] = []  # steps on the line that is not ended yet
@@ -130,15 +140,18 @@ def migrate(
         _step_line(step)
 
     async def session(client: Client) -> tuple[str, MoveResult]:
-        nonlocal name
+        nonlocal name, node
         view = await view_with(client, job)
+        check_order(view, job, node)
+        if means_best(view, node):
+            node = await best_for(client, view, await plan_for(client, view, job, choice, container))
         part = find_part(view, job)
         if part is not None or is_process(view, job):
             if tcp or paced or lazy is not None or park:
                 raise UsageError(
                     "--tcp, --limit, --compress, --freeze, --no-ahead, --verify, --lazy and --park-images"
                     " are for jobs.",
-                    "Move it without them." if part else "omview migrate PID home, first",
+                    "Move it without them." if part else "Adopt it first: omview migrate PID home",
                 )
             if part is None:
                 return await _adopt(client, view, job, node, files, container, allow_unknown)
@@ -159,7 +172,7 @@ def migrate(
     try:
         name, result = with_client(session)
     except KeyboardInterrupt:
-        text = f"omview: the move of {name} goes on. To take it back: omview migrate --cancel {name}"
+        text = f"omview: the move of {name} continues. To cancel it: omview migrate --cancel {name}"
         click.echo(f"{chr(10) if told else ''}{text}", err=True)
         raise
     except OmError as error:
@@ -231,7 +244,7 @@ def _rate(text: str | None) -> int:
         return 0
     found = re.fullmatch(r"(\d{1,12})([KMG]?)(?:i?B)?(?:/s)?", text.strip(), re.IGNORECASE)
     if found is None:
-        raise click.UsageError(f"--limit {text[:40]!r} is no rate: for example 50M or 800K.")
+        raise click.UsageError(f"--limit {text[:40]!r} is not a rate. Use a value such as 50M or 800K.")
     return int(found[1]) << {"": 0, "K": 10, "M": 20, "G": 30}[found[2].upper()]
 
 

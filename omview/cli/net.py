@@ -37,11 +37,11 @@ WORDS = {
 @click.command()
 @as_json
 def net(as_json: bool) -> None:
-    """Show what this node sent to and heard from each other node, and what was dropped and why.
+    """Show this node's traffic with each other node, and what was dropped and why.
 
-    LINK is the connection that this node made: up, dialling, waiting (it failed and is dialled again), idle (none is
-    needed), nowhere (no address known). Each node makes its own to send by. SENT and CAME are bytes, MESSAGES how many
-    went/came, HEARD how long ago the last one came, FAILED dials that failed or connections that ended.
+    LINK is the state of the outgoing connection: up, dialling, waiting (to retry), idle (not needed) or nowhere (no
+    known address). SENT and CAME are bytes sent and received, and MESSAGES counts both directions. HEARD is the time
+    since the last message. FAILED counts failed attempts and closed connections.
     """
 
     async def look(client: Client) -> NetView:
@@ -127,7 +127,7 @@ def _print(view: NetView) -> None:
         f"{view.inbound_most}); {view.refused} refused."
     )
     if view.dropped:
-        click.echo(f"Dropped of no member: {_words(view.dropped)}.")
+        click.echo(f"Dropped from non-members: {_words(view.dropped)}.")
 
 
 def _row(peer: PeerNet) -> list[Cell | str]:

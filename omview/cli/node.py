@@ -16,14 +16,16 @@ from omview.cli.listing import as_json, settings_fields
 from omview.cli.output import print_json
 from omview.json_text import Json
 
-ABOUT = (
-    ("balance", "jobs leave it by themselves when it is loaded"),
-    ("stay", "nothing leaves it by itself"),
-    ("lstay", "its own jobs do not leave by themselves, guests may"),
-    ("block", "no guests come, neither by themselves nor by hand"),
-    ("quiet", "no part in balancing: nothing comes or leaves by itself"),
-)
-
+SWITCHES = {
+    "balance": ("jobs are moved away only manually", "jobs move away automatically when the node is busy"),
+    "stay": ("balancing may move jobs away", "no job moves away automatically"),
+    "lstay": ("balancing treats its own jobs like guests", "its own jobs do not move away automatically"),
+    "block": ("guests are allowed", "guests are refused, even in a manual move"),
+    "quiet": ("it takes part in balancing", "no automatic moves to or from it"),
+    "together": ("balancing may move single processes of a job", "balancing moves only whole jobs"),
+}
+"""What each switch means while it is off, and while it is on."""
+VALUES = ("speed", "max-guests", "price", "lend")
 ALONE = ("expel", "bring", "isolate", "rejoin")
 
 
@@ -32,32 +34,37 @@ ALONE = ("expel", "bring", "isolate", "rejoin")
 @click.argument("words", nargs=-1, metavar="[SETTING VALUE]...")
 @as_json
 def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
-    """Show what NODE does, or change it while it runs; kept over restarts, and known to all nodes.
+    """Show or change the settings of NODE. Changes apply at once and survive restarts.
 
-    To change several at once, NODE is a list such as gpu[1-4],birch, or: all
+    To change several nodes, give a list such as gpu[1-4],birch, or `all`.
 
     \b
-    balance on|off     jobs leave it by themselves when it is loaded
-    together on|off    balancing sends its jobs away whole, not process by process
-    stay on|off        nothing leaves it by itself; by hand it may
-    lstay on|off       its own jobs do not leave by themselves, guests may
-    block on|off       no guests come, neither by themselves nor by hand
-    quiet on|off       no part in balancing: nothing comes or leaves by itself
-    speed N|auto       of a core; 1 is the standard one
-    max-guests N|auto  guests at the same time
-    price N:S:MB|auto  a move to node number N takes S seconds, and MB go a second
-    lend WHEN          takes guests only while idle, at hours (19:00-07:00), or always
-    expel              block on, and all guests leave now
-    bring              lstay on, and its own jobs come home now
-    isolate            on its own: guests leave, its jobs come home, none go or come
-    rejoin             the end of isolate
+    balance on|off     move jobs away automatically when the node is busy
+    together on|off    balance whole jobs, not single processes
+    stay on|off        move no job away automatically
+    lstay on|off       move only guests away automatically
+    block on|off       accept no guests, not even by a manual move
+    quiet on|off       no automatic moves to or from the node
+    speed N|auto       relative speed of a core; 1 is the standard
+    max-guests N|auto  accept at most N guests at a time
+    price N:S:MB|auto  a move to node number N takes S seconds, at MB per second
+    lend WHEN          accept guests when: idle, 19:00-07:00, or always
+    expel              set block, and move all guests away now
+    bring              set lstay, and bring the node's own jobs home now
+    isolate            expel guests, bring jobs home, allow no further moves
+    rejoin             undo isolate
 
-    `nostay`, `nolstay`, `noblock`, `noquiet` are understood, too. Jobs that come home are no guests.
+    A guest is a job whose home is another node. `nostay`, `nolstay`, `noblock` and `noquiet` also work.
     """
-
+    if node in (*SWITCHES, *VALUES, *ALONE) and all(one.name != node for one in with_client(first_view).nodes):
+        where = "NODE" if node in ALONE else "all"
+        raise UsageError(f"Name a node before {node}.", " ".join(("omview node", where, node, *words)))
     if any(word in ALONE for word in words):
         if len(words) > 1:
-            raise UsageError(f"{' and '.join(words)[:80]} do not go together.", f"{', '.join(ALONE)} stand alone.")
+            raise UsageError(
+                f"{' and '.join(words)[:80]} cannot be used together.",
+                f"Use each of {', '.join(ALONE)} in a command of its own.",
+            )
         return carry_out(node, words[0])
 
     if words:
@@ -92,16 +99,19 @@ def _fields(found: NodeView) -> Json:
 def lines(found: NodeView) -> list[str]:
     """The settings of a node for people, each with what it does."""
     settings = found.info.settings
-    said = [f"{name:<11} {'on' if getattr(settings, name) else 'off':<6} {about}" for name, about in ABOUT]
+    *said, together = (_switch(name, bool(getattr(settings, name))) for name in SWITCHES)
     if settings.drain or settings.isolated:
-        said.insert(0, "drained: nothing comes or starts" if settings.drain else "isolated: it is on its own")
+        said.insert(0, "drained: no jobs arrive or start" if settings.drain else "isolated: no jobs arrive or leave")
     speed = f"{found.sample.speed:.3g}"
-    said.append(f"{'speed':<11} {speed:<6} of a core, {'set by hand' if settings.speed else 'as measured'}")
+    said.append(f"{'speed':<11} {speed:<6} of a core, {'set manually' if settings.speed else 'as measured'}")
     most = str(settings.guests_most) if settings.guests_most >= 0 else "auto"
     said.append(
-        f"{'max-guests':<11} {most:<6} {'set by hand' if settings.guests_most >= 0 else 'as its config.toml says'}"
+        f"{'max-guests':<11} {most:<6} {'set manually' if settings.guests_most >= 0 else 'from its config.toml'}"
     )
     if settings.lend:
         said.append(f"{'lend':<11} {settings.lend:<6} {settings.guests_why_not or 'it takes guests now'}")
-    together = "on" if settings.together else "off"
-    return [*said, f"{'together':<11} {together:<6} balancing sends its jobs away whole, not process by process"]
+    return [*said, together]
+
+
+def _switch(name: str, on: bool) -> str:
+    return f"{name:<11} {'on' if on else 'off':<6} {SWITCHES[name][on]}"

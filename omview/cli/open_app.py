@@ -32,7 +32,7 @@ def open_app(
     """
     in_browser = "TEXTUAL_DRIVER" in os.environ
     if not in_browser and not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise UsageError("The app needs a terminal.", "for scripts: omview nodes --json; all verbs: omview --help")
+        raise UsageError("The app needs a terminal.", "for scripts: omview nodes --json; all commands: omview --help")
     try:
         code = asyncio.run(_open(slow, mosmon, plain, first, begin))
         if in_browser or sys.stdin.isatty():

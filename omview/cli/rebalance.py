@@ -25,10 +25,11 @@ AT_ONCE = 4
 @click.option("--dry-run", is_flag=True, help="Only show the moves, and the loads before and after.")
 @as_json
 def rebalance(dry_run: bool, as_json: bool) -> int:
-    """Move jobs now so that the cluster is balanced, by the rules by which nodes balance by themselves.
+    """Balance the cluster once, by the same rules as automatic balancing.
 
-    The moves are printed first, with the loads before and after. A job moves only where it gains more than its move
-    costs; settings of nodes and jobs hold, and so do locks. Exit status 1: a move failed, and its job stays.
+    The moves are printed first, with the loads before and after. A job moves only if it gains more time than the move
+    costs. Locks and the settings of nodes and jobs are respected. If a move fails, its job stays, and the exit status
+    is 1.
     """
 
     async def session(client: Client) -> int:

@@ -25,13 +25,13 @@ SAVED_S = 30.0
 @click.command()
 @click.argument("file")
 @click.option(
-    "--for", "length_s", callback=seconds, metavar="TIME", help="Stop after this time: 90s, 5m, 2h; else at ^C."
+    "--for", "length_s", callback=seconds, metavar="TIME", help="Stop after this time: 90s, 5m, 2h (default: at ^C)."
 )
 def record(file: str, length_s: float) -> None:
-    """Record in FILE which jobs begin where on this cluster and how much they compute, until ^C.
+    """Record in FILE where jobs start and how much CPU they use, until ^C.
 
-    `omview sim replay FILE` then shows what another policy would have made of it. Written every half a minute and at
-    the end; names of jobs are in it, nothing of what they do.
+    `omview sim replay FILE` then shows how another policy would have done. FILE is written every 30 seconds and at the
+    end. It contains the names of jobs, but none of their data.
     """
     path = Path(file)
 

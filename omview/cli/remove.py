@@ -21,15 +21,17 @@ LEAVE_S = 120.0
 
 
 @click.command()
-@click.option("--anyway", is_flag=True, help="Also with guests that cannot leave, or jobs that cannot come home.")
+@click.option("--anyway", is_flag=True, help="Remove it even if guests cannot leave, or its jobs cannot come home.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--program", default="omview", show_default=True, metavar="COMMAND", help="omview on that machine.")
+@click.option(
+    "--program", default="omview", show_default=True, metavar="COMMAND", help="The command that runs omview on HOST."
+)
 @click.argument("host", metavar="[USER@]HOST")
 def remove(anyway: bool, yes: bool, program: str, host: str) -> None:
-    """Have the machine that ssh reaches as HOST leave this cluster, and end its engine.
+    """Remove HOST from this cluster and stop its engine, over ssh.
 
-    Jobs of others that run there leave it first, and its own come home, where they go on. If one cannot, nothing is
-    removed and everything goes on as before. A machine that ssh does not reach: omview forget NODE.
+    First its guests move away, and its own jobs return to it and keep running. If a job cannot move, HOST is not
+    removed. For a machine that ssh cannot reach, use `omview forget NODE`.
     """
     check_host(host)
     click.echo(asyncio.run(_remove(host, anyway, yes, program)))
@@ -44,7 +46,7 @@ async def _remove(host: str, anyway: bool, yes: bool, program: str) -> str:
             node = _member(view, me, host)
             question = f"{_said(view, node)} Remove {node.name}?"
             if not yes and not await asyncio.to_thread(confirmed, question):
-                raise UsageError(f"{node.name} was not removed: nobody said yes.", f"omview remove --yes {host}")
+                raise UsageError(f"{node.name} was not removed: not confirmed.", f"omview remove --yes {host}")
             isolated = await _emptied(client, view, node, anyway)
             try:
                 return await _left(session, anyway)
@@ -59,7 +61,7 @@ async def _remove(host: str, anyway: bool, yes: bool, program: str) -> str:
 def _member(view: ClusterView, me: str, host: str) -> NodeView:
     node = next((node for node in view.nodes if node.id == me), None)
     if node is None:
-        raise UsageError(f"{host} is no node of this cluster.", "omview nodes lists them")
+        raise UsageError(f"{host} is not a node of this cluster.", "omview nodes lists them")
     if node.me:
         raise UsageError("That is this machine.", "omview leave")
     return node
@@ -76,8 +78,12 @@ def counts(view: ClusterView, number: int) -> tuple[int, int]:
 
 def _said(view: ClusterView, node: NodeView) -> str:
     guests, away = counts(view, node.number)
-    first = f"{guests} of others' jobs leave it, and {away} of its own come home, first. " if guests or away else ""
-    return f"{first}{node.name}'s keys are wiped, and its engine ends."
+    first = (
+        f"First, {guests} of others' jobs will leave it, and {away} of its own will come home. "
+        if guests or away
+        else ""
+    )
+    return f"{first}{node.name}'s keys will be deleted, and its engine stopped."
 
 
 async def _emptied(client: SocketClient, view: ClusterView, node: NodeView, anyway: bool) -> bool:
@@ -90,8 +96,8 @@ async def _emptied(client: SocketClient, view: ClusterView, node: NodeView, anyw
         return True
     await last_of(client.drain_node(str(node.number), "rejoin"))
     names = ", ".join(clean(row.name, 64) for row in staying[:5])
-    text = f"{node.name} was not removed: {names} cannot go where it belongs: {clean(staying[0].why, 200)}"
-    raise UsageError(text, "End it; or lose it: --anyway")
+    text = f"{node.name} was not removed: {names} cannot be moved: {clean(staying[0].why, 200)}"
+    raise UsageError(text, "End the job first, or use --anyway and lose it.")
 
 
 async def _greeted(session: Session) -> str:
@@ -125,4 +131,4 @@ async def _left(session: Session, anyway: bool) -> str:
     if verdict == "no":
         raise UsageError(f"{session.host}: {clean(text, 300)}")
     failure = await session.failure()
-    raise OmError(failure.text, "See omview nodes whether it has left; then the same again, or omview forget.")
+    raise OmError(failure.text, "Check with omview nodes whether it has left. If not, try again, or use omview forget.")

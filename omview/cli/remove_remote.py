@@ -36,7 +36,7 @@ async def _unseat() -> str:
         print(GREETING + (await client.snapshot()).me, flush=True)
         word = (await asyncio.to_thread(sys.stdin.readline, 64)).strip()
         if word not in (GO, GO_ANYWAY):
-            raise UsageError("nobody said that it shall leave.")
+            raise UsageError("the removal was not confirmed.")
         await client.leave(word == GO_ANYWAY)
     client = await _in_its_new_life()
     async with client:
@@ -44,12 +44,12 @@ async def _unseat() -> str:
         if any(node.info.settings.isolated for node in view.nodes if node.me):
             await last_of(client.drain_node(str(view.number), "rejoin"))
         if view.engine == "system":
-            return f"it has left. There stays the engine of all users (omview service remove){_jobs(view)}."
+            return f"it has left. Still there: the system engine (omview service remove){_jobs(view)}."
         await client.stop_engine()
     await wait_until_ended()
     places = find_paths()
     return (
-        f"it has left, and its engine has ended. There stay omview and its settings, in {places.data} and "
+        f"it has left, and its engine has ended. Still there: omview and its settings, in {places.data} and "
         f"{places.config.parent}, logs and new keys in {places.state}{_jobs(view)}."
     )
 

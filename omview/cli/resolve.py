@@ -15,17 +15,16 @@ from omview.cli.find import SHORTEST_PREFIX, find_job, find_node, node_name
 CHOICES = ("rerun", "salvage", "drop", "off", "takeover", "void", "voided")
 CLEARER = {"source": "rerun", "destination": "salvage"}
 ASKED = {
-    "gone": "You say that {word} is off or was rebooted, and {job} lost with it. Should {word} turn up with it, it "
-    "runs on; a terminal that waits for it ends now.",
-    "off": "You say that {word} is off, or was rebooted since the cut, and that nobody took {job} over there. If that "
-    "is not so, {job} may run twice.",
-    "takeover": "{word} becomes the home of {job} for good. What {home} kept of its output, and a terminal there, stay "
-    "there.",
-    "anyway": "{home} is up and is the home of {job}. {word} becomes its home instead, for good: a terminal on {home} "
-    "is cut off from it.",
-    "voided": "You say that the destination of {job} gave it back, or is off for good. If that is not so, it may run "
-    "twice.",
-    "drop": "The stopped copy on this node is deleted. If it is the last one, {job} is lost.",
+    "gone": "Check that {word} is off or was rebooted. {job} will be marked as lost, and a terminal that waits for "
+    "it is released. If {word} comes back with the job, it keeps running.",
+    "off": "Check that {word} is off or was rebooted since the freeze, and that nobody took {job} over there. "
+    "Otherwise {job} may run twice.",
+    "takeover": "{word} becomes the home of {job} permanently. Its saved output and any terminal stay on {home}.",
+    "anyway": "{home} is up and is the home of {job}. {word} becomes its home permanently, and any terminal on {home} "
+    "is disconnected from the job.",
+    "voided": "Check that the destination of {job} has given up its copy, or is permanently off. Otherwise the job "
+    "may run twice.",
+    "drop": "The stopped copy on this node will be deleted. If it is the last one, {job} is lost.",
 }
 
 
@@ -33,45 +32,47 @@ ASKED = {
 @click.argument("job")
 @click.argument("choice", type=click.Choice((*CHOICES, *CLEARER)), metavar="CHOICE")
 @click.argument("word", required=False, default="")
-@click.option("--here", is_flag=True, help="With drop: delete the stopped copy that this node holds, home or not.")
+@click.option("--here", is_flag=True, help="With drop: delete this node's stopped copy, even if it is not the home.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
-    """Decide what becomes of JOB, whose move is in doubt: a node went down between a decision and its confirmation.
+    """Decide what happens to JOB after a node failure has left its state in doubt.
 
-    `omview jobs` says which jobs are in doubt, who holds what, and what each choice means there:
+    `omview jobs` lists such jobs, where their copies are, and the choices for each.
+
+    If a node failed during a move:
 
     \b
       rerun     resume at the source, where it was frozen; also: source
       salvage   resume at the destination; also: destination
-      drop      delete the stopped copy and give the job up
-      off NODE  you know that NODE is off, or was rebooted since the cut
+      drop      delete the stopped copy and abandon the job
+      off NODE  confirm that NODE is off, or was rebooted since the freeze
 
-    Where a job just ran on a node that is not heard of any more:
-
-    \b
-      off NODE  you know that NODE is off, or was rebooted: the job is lost;
-                should NODE turn up with it, it runs on
-      drop      give it up: should its node turn up with it, it is ended there
-
-    Where a job runs and its home is gone for good:
+    If the job's node is not responding:
 
     \b
-      takeover  the node that runs it becomes its home; nothing stands still
+      off NODE  confirm that NODE is off or was rebooted, and mark the job
+                as lost; if NODE comes back with it, it keeps running
+      drop      abandon the job; if its node comes back, the job is killed
 
-    Where it is gone for good in the middle of a move, run these on the nodes that hold stopped copies (omview ps
-    --stopped):
+    If the job is running and its home is permanently gone:
 
     \b
-      void           on the destination: it gives its copy back, and names a word
-      voided [WORD]  on the source: it goes on; without the word you swear that
-                     the destination cannot
+      takeover  make its current node its home, without freezing it
+
+    If its home was permanently lost during a move, run these on the nodes that `omview ps --stopped` lists:
+
+    \b
+      void           on the destination: give up its copy, and print a
+                     confirmation code
+      voided [WORD]  on the source: resume the job. WORD is that code; without
+                     it, you confirm that the destination cannot resume the job
       drop --here    delete the stopped copy on this node
     """
     choice = CLEARER.get(choice, choice)
     if (choice == "off") != bool(word) and not (choice == "voided" and word):
-        raise click.UsageError("off needs a NODE." if choice == "off" else f"{choice} takes no further word.")
+        raise click.UsageError("off needs a NODE." if choice == "off" else f"{choice} takes no further argument.")
     if here and choice != "drop":
-        raise click.UsageError("--here goes with drop only.")
+        raise click.UsageError("--here can be used only with drop.")
     local = choice in ("void", "voided") or here
     risky = choice in ("off", "takeover") or (choice == "voided" and not word) or here
 
@@ -97,7 +98,7 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
 async def _take_over(client: Client, view: ClusterView, job: JobView, yes: bool) -> str:
     """Make the node that runs a job its home, if the user confirms even when the old home is up."""
     if job.node == job.home:
-        raise OmError(f"{job.name} runs at its home.", "Only a node that runs somebody else's job can take it over.")
+        raise OmError(f"{job.name} runs at its home.", "Only a job that runs away from its home can be taken over.")
     up = any(node.number == job.home and node.state is NodeState.UP for node in view.nodes)
     word = "anyway" if up else "takeover"
     if not yes:
@@ -108,9 +109,9 @@ async def _take_over(client: Client, view: ClusterView, job: JobView, yes: bool)
 def ask(text: str) -> None:
     """Ask for a yes.  Raises UsageError if nobody can be asked, and OmError after a no."""
     if not sys.stdin.isatty():
-        raise UsageError(text, "If that is so, say it again with --yes.")
+        raise UsageError(text, "To confirm, repeat the command with --yes.")
     click.echo(text, err=True)
-    if click.prompt("Is that so? (yes/no)", default="no", err=True).strip().lower() not in ("yes", "y"):
+    if click.prompt("Continue? (yes/no)", default="no", err=True).strip().lower() not in ("yes", "y"):
         raise OmError("Nothing was changed.")
 
 
@@ -129,5 +130,5 @@ async def _held(client: Client, view: ClusterView, word: str) -> JobId:
         fits |= {one for one in mine if one.startswith(word.lower())}
     if len(fits) == 1:
         return fits.pop()
-    text = f"{ascii(word)} may be any of {len(fits)} jobs." if fits else f"No stopped copy of {ascii(word)} is here."
+    text = f"{ascii(word)} matches {len(fits)} jobs." if fits else f"No stopped copy of {ascii(word)} is here."
     raise UsageError(text, "omview ps --stopped lists them")

@@ -13,8 +13,10 @@ import click
 import msgspec
 
 from omcore import __version__, startup
-from omcore.errors import UsageError
+from omcore.errors import OmError, UsageError
 from omview.cli.errors import INTERRUPTED, at_the_edge, complain
+from omview.cli.examples import add_examples
+from omview.cli.overview import GROUPS, overview
 
 WORDS = "omview.words"  # in the context: the verb and what follows it
 HOSTS = "omview.hosts"  # those behind --agentless
@@ -44,45 +46,40 @@ VERBS = {
     "run": Verb(
         "omview.cli.run",
         "run",
-        "Start a program as a job: it can move; with -d it outlives the terminal",
+        "Start a movable job; with -d it outlives the terminal",
         Reach.THERE,
         acts=True,
     ),
     "attach": Verb("omview.cli.run", "attach", "Connect this terminal to a job", Reach.THERE, acts=True),
-    "logs": Verb("omview.cli.run", "logs", "Show the kept output of a job"),
+    "logs": Verb("omview.cli.run", "logs", "Print a job's saved output"),
     "jobs": Verb("omview.cli.listing", "jobs", "List the jobs of the cluster"),
     "wait": Verb("omview.cli.wait", "wait", "Wait until jobs have ended, and exit with their status"),
     "tasks": Verb("omview.cli.tasks", "tasks", "List the tasks of a list, with status, time and node"),
     "retry": Verb("omview.cli.tasks", "retry", "Run the failed tasks of a list again", acts=True),
     "ps": Verb("omview.cli.listing", "ps", "List processes of all nodes, the busiest first"),
     "nodes": Verb("omview.cli.listing", "nodes", "List the nodes with their loads"),
-    "node": Verb("omview.cli.node", "node", "Show or set what a node does: balance, stay, block, speed"),
-    "rebalance": Verb(
-        "omview.cli.rebalance", "rebalance", "Move jobs so that the cluster is balanced, once", acts=True
-    ),
-    "drain": Verb("omview.cli.drain", "drain", "Empty a node: plan, moves, then safe to reboot", acts=True),
-    "undrain": Verb(
-        "omview.cli.drain", "undrain", "Let jobs come again, and bring back what a drain sent away", acts=True
-    ),
+    "node": Verb("omview.cli.node", "node", "Show or change a node's settings"),
+    "rebalance": Verb("omview.cli.rebalance", "rebalance", "Balance the cluster once", acts=True),
+    "drain": Verb("omview.cli.drain", "drain", "Move all jobs off a node, e.g. for a reboot", acts=True),
+    "undrain": Verb("omview.cli.drain", "undrain", "End a drain, and bring the jobs back", acts=True),
     "best": Verb("omview.cli.best", "best", "Print the best node to start something on"),
-    "sessions": Verb("omview.cli.sessions", "sessions", "Show who is logged in to which node, from where, over which"),
+    "sessions": Verb("omview.cli.sessions", "sessions", "List the logins on all nodes"),
     "tell": Verb("omview.cli.sessions", "tell", "Write a line to the terminal of a session", acts=True),
-    "disconnect": Verb("omview.cli.sessions", "disconnect", "End a session, after a question", acts=True),
+    "disconnect": Verb("omview.cli.sessions", "disconnect", "End a login session", acts=True),
     "board": Verb("omview.cli.board", "board", "Show how fresh each node's view of the cluster is"),
-    "net": Verb("omview.cli.net", "net", "Show what goes to and comes from each node, and what is dropped"),
+    "net": Verb("omview.cli.net", "net", "Show the traffic with each node"),
     "matrix": Verb("omview.cli.matrix", "matrix", "Show between which nodes jobs can move, and why not"),
-    "can-move": Verb(
-        "omview.cli.can_move", "can_move", "Say whether a job or process can move, and what would be lost"
-    ),
+    "can-move": Verb("omview.cli.can_move", "can_move", "Check whether a job or process can move"),
     "decisions": Verb("omview.cli.decisions", "decisions", "Show what the balancers decided, and why"),
-    "alerts": Verb("omview.cli.alerts", "alerts", "Show the alert rules and what they hold for, or try one"),
-    "metrics": Verb("omview.cli.metrics", "metrics", "Print the figures of the cluster as OpenMetrics"),
+    "alerts": Verb("omview.cli.alerts", "alerts", "List the alert rules, or test one"),
+    "metrics": Verb("omview.cli.metrics", "metrics", "Print metrics in OpenMetrics format"),
     "why": Verb("omview.cli.decisions", "why", "Explain why a job waits, was moved, or stayed"),
     "migrate": Verb("omview.cli.migrate", "migrate", "Move a running job to another node, or home", acts=True),
-    "resolve": Verb("omview.cli.resolve", "resolve", "Decide what becomes of a job whose move is in doubt", acts=True),
+    "move": Verb("omview.cli.migrate", "migrate", "", acts=True),
+    "resolve": Verb("omview.cli.resolve", "resolve", "Decide what happens to a job whose move is in doubt", acts=True),
     "checkpoint": Verb("omview.cli.checkpoints", "checkpoint", "Take a checkpoint of a job now", acts=True),
-    "checkpoints": Verb("omview.cli.checkpoints", "checkpoints", "List the checkpoints of jobs, and who keeps them"),
-    "restore": Verb("omview.cli.checkpoints", "restore", "Let a lost job go on from a checkpoint", acts=True),
+    "checkpoints": Verb("omview.cli.checkpoints", "checkpoints", "List checkpoints and where they are stored"),
+    "restore": Verb("omview.cli.checkpoints", "restore", "Restore a lost job from a checkpoint", acts=True),
     "save": Verb("omview.cli.saved", "save", "Save a job in a file, and end it", Reach.THERE, acts=True),
     "suspend": Verb("omview.cli.saved", "suspend", "Write a job to the disk, and free its memory", acts=True),
     "resume": Verb("omview.cli.saved", "resume", "Resume a suspended job, or one from a file", Reach.THERE, acts=True),
@@ -90,34 +87,30 @@ VERBS = {
         "omview.cli.batch", "batch", "Run a program under Slurm, beyond its time limit", Reach.HERE, acts=True
     ),
     "batch-node": Verb("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # what `batch` calls there
-    "lock": Verb("omview.cli.jobs", "lock", "Forbid that a job moves", acts=True),
+    "lock": Verb("omview.cli.jobs", "lock", "Keep a job on its current node", acts=True),
     "unlock": Verb("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
-    "job": Verb("omview.cli.jobs", "settings", "Show or set where a job may run, its priority, how often it may move"),
+    "job": Verb("omview.cli.jobs", "settings", "Show or change a job's settings"),
     "kill": Verb("omview.cli.jobs", "kill", "Send a signal to a job, wherever it runs", acts=True),
-    "invite": Verb("omview.cli.membership", "invite", "Make a token that admits one more machine", acts=True),
-    "join": Verb("omview.cli.membership", "join", "Make this machine a member of a cluster, with its token", acts=True),
-    "add": Verb("omview.cli.add", "add", "Bring another machine into this cluster over ssh: install, admit", acts=True),
+    "invite": Verb("omview.cli.membership", "invite", "Create a token that lets one machine join", acts=True),
+    "join": Verb("omview.cli.membership", "join", "Join a cluster with a token", acts=True),
+    "add": Verb("omview.cli.add", "add", "Add a machine to the cluster, over ssh", acts=True),
     "seat": Verb("omview.cli.add_remote", "seat", "", acts=True),  # what `add` calls there
-    "remove": Verb("omview.cli.remove", "remove", "Have a machine leave this cluster, over ssh", acts=True),
+    "remove": Verb("omview.cli.remove", "remove", "Remove a machine from the cluster, over ssh", acts=True),
     "unseat": Verb("omview.cli.remove_remote", "unseat", "", acts=True),  # what `remove` calls there
-    "leave": Verb("omview.cli.membership", "leave", "Leave the cluster; this machine begins anew, alone", acts=True),
-    "forget": Verb("omview.cli.membership", "forget", "Remove a node from the cluster for good", acts=True),
-    "serve": Verb("omview.cli.serve", "serve", "Run the engine by itself, without the app", Reach.HERE, acts=True),
-    "service": Verb(
-        "omview.cli.service", "service", "Have systemd run the engine: install, status, remove", Reach.HERE, acts=True
-    ),
+    "leave": Verb("omview.cli.membership", "leave", "Take this machine out of the cluster", acts=True),
+    "forget": Verb("omview.cli.membership", "forget", "Remove a node permanently, without ssh", acts=True),
+    "serve": Verb("omview.cli.serve", "serve", "Run the engine without the app", Reach.HERE, acts=True),
+    "service": Verb("omview.cli.service", "service", "Run the engine as a systemd service", Reach.HERE, acts=True),
     "classic": Verb(
         "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
     ),
-    "lab": Verb("omview.cli.lab", "lab", "A cluster of test hosts on this one machine", Reach.HERE),
+    "lab": Verb("omview.cli.lab", "lab", "Run a test cluster on this machine", Reach.HERE),
     "proc": Verb("omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True),
     "sim": Verb("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
-    "record": Verb("omview.cli.record", "record", "Record what the jobs of the cluster do, for omview sim replay"),
-    "key": Verb("omview.cli.key", "key", "Show keys and keyholders; export, import or share the cluster key"),
-    "audit": Verb("omview.cli.audit", "audit", "Say who did what on this node", Reach.THERE),
-    "doctor": Verb(
-        "omview.cli.doctor", "doctor", "Say what this machine can do, and fix what can be fixed", Reach.THERE
-    ),
+    "record": Verb("omview.cli.record", "record", "Record the workload for omview sim replay"),
+    "key": Verb("omview.cli.key", "key", "Show, back up, share or replace keys"),
+    "audit": Verb("omview.cli.audit", "audit", "Show who did what on this node", Reach.THERE),
+    "doctor": Verb("omview.cli.doctor", "doctor", "Check this machine, and fix problems", Reach.THERE),
     "version": Verb("omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE),
     "help": Verb("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
     "completion": Verb("omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE),
@@ -146,6 +139,7 @@ class LazyGroup(click.Group):
         command: object = getattr(import_module(verb.module), verb.attribute)
         startup.loaded()
         assert isinstance(command, click.Command)
+        add_examples(command, "migrate" if cmd_name == "move" else cmd_name)
         if ctx and ctx.resilient_parsing:  # a shell asks for completions
             from omview.cli.completion import offer_names
 
@@ -170,14 +164,22 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the verb, or fail with the nearest one there is."""
         if args and args[0] not in VERBS and not args[0].startswith("-") and not ctx.resilient_parsing:
-            raise click.UsageError(f"There is no verb {ascii(args[0])}.{_did_you_mean(args[0])}", ctx)
+            from omview.cli.mistakes import command_hint
+
+            complain(f"Unknown command {args[0]!a}.", command_hint(args[0], self.list_commands(ctx)))
+            ctx.exit(click.UsageError.exit_code)
         ctx.meta[WORDS] = list(args)
         return super().resolve_command(ctx, args)
 
+    def get_help(self, ctx: click.Context) -> str:
+        """Return one screen for --help; `full_help` has the rest."""
+        return overview().rstrip()
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the help's list of verbs from the table."""
-        with formatter.section("Verbs"):
-            formatter.write_dl([(name, verb.help) for name, verb in VERBS.items() if verb.help])
+        """Write each command with its line from the table, by task."""
+        for title, names in GROUPS.items():
+            with formatter.section(title):
+                formatter.write_dl([(f"{name:11}", VERBS[name].help) for name in names.split()])
 
 
 @click.command(
@@ -186,17 +188,17 @@ class LazyGroup(click.Group):
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(__version__, "-V", "--version", message="omview %(version)s", help="Print the version and exit.")
-@click.option("--host", metavar="HOST", help="Look at the cluster of another machine, by your ssh: ana@ash, ash, ...")
+@click.option("--host", metavar="HOST", help="Use the cluster of another machine, over ssh: ash, ana@ash.")
+@click.option(AGENTLESS, is_flag=True, help="Watch the hosts that follow over ssh, without installing anything.")
+@click.option("--look", is_flag=True, help="Read-only: refuse anything that makes a change.")
+@click.option("--slow", is_flag=True, help="Refresh the app every 5 seconds, for slow connections.")
+@click.option("--ascii", "plain", is_flag=True, help="Draw the app with ASCII characters only.")
+@click.option("--keys", type=click.Choice(["mosmon"]), help="Use mosmon's keys on screen 1 of the app.")
+@click.option("--web", is_flag=True, help="Show the app in a browser on this machine, read-only.")
+@click.option("--web-control", is_flag=True, help="Like --web, but allow changes.")
 @click.option(
-    AGENTLESS, is_flag=True, help="Look at the machines that are named behind it by plain ssh; nothing is installed."
+    "--web-port", type=click.IntRange(0, 65535), default=0, metavar="PORT", help="Port for --web (default: a free one)."
 )
-@click.option("--look", is_flag=True, help="Only look: nothing that changes anything is asked of the engine.")
-@click.option("--slow", is_flag=True, help="For a slow line to your terminal: the app refreshes every 5 seconds.")
-@click.option("--ascii", "plain", is_flag=True, help="For a terminal or a font without other signs than ASCII.")
-@click.option("--keys", type=click.Choice(["mosmon"]), help="Screen 1 of the app has all the keys of mosmon.")
-@click.option("--web", is_flag=True, help="Show the app in a browser of this machine; it may look only.")
-@click.option("--web-control", is_flag=True, help="The same, and it may act.")
-@click.option("--web-port", type=click.IntRange(0, 65535), default=0, metavar="PORT", help="Its port; 0: a free one.")
 @click.pass_context
 def root(
     ctx: click.Context,
@@ -210,12 +212,12 @@ def root(
     web_control: bool,
     web_port: int,
 ) -> int | None:
-    """Watch a group of Linux machines as one, and move running programs between them.
+    """Use several Linux machines as one, and move running programs between them.
 
-    Without a verb the terminal app opens. Inside it, ? lists the keys. With +N it begins at node N.
+    Without a command, the app opens; press ? there for its keys. With +N it starts at node N.
     """
     if agentless and (host is not None or web or web_control):
-        raise click.UsageError("--agentless goes with no --host and no --web.")
+        raise click.UsageError("--agentless cannot be used with --host or --web.")
     if host is not None:
         _go(host, ctx.meta.get(WORDS, []), look)
     if agentless:
@@ -223,7 +225,7 @@ def root(
     if look:
         if ctx.invoked_subcommand is not None and VERBS[ctx.invoked_subcommand].acts:
             raise UsageError(
-                "This omview may only look.", f"{ctx.invoked_subcommand} changes something: leave --look out."
+                "This session is read-only.", f"{ctx.invoked_subcommand} changes something: leave --look out."
             )
         from omcore.client import Elsewhere
 
@@ -241,7 +243,7 @@ def root(
 def _show_in_browser(port: int, control: bool, words: list[str], host: str | None) -> None:
     """The app as a page, until ^C."""
     if words or host is not None:
-        raise click.UsageError("--web shows the app of this machine; it goes with no verb and no --host.")
+        raise click.UsageError("--web shows the app of this machine; it cannot be used with a command or --host.")
     try:
         from omview.web import serve
     except ImportError as error:
@@ -257,9 +259,9 @@ def _go(host: str, words: list[str], look: bool) -> None:
     ssh.check_host(host)
     reach = VERBS[words[0]].reach if words else Reach.ENGINE
     if reach is Reach.HERE:
-        raise click.UsageError(f"{words[0]} is about this machine. On {host}: ssh -t {host} omview {words[0]} ...")
+        raise click.UsageError(f"{words[0]} works only locally. On {host}: ssh -t {host} omview {words[0]} ...")
     if reach is Reach.THERE and look:
-        raise click.UsageError(f"{words[0]} is run there as it is; leave --look out.")
+        raise click.UsageError(f"{words[0]} cannot be made read-only with --host; leave --look out.")
     if reach is Reach.THERE:
         ssh.become(host, ssh.remote_command("omview", *words), terminal=sys.stdin.isatty() and sys.stdout.isatty())
     Elsewhere.host = host
@@ -276,7 +278,7 @@ def _look_at(hosts: tuple[str, ...], words: list[str]) -> None:
     for host in hosts:
         ssh.check_host(host)
     if words and words[0] not in LOOKED_AT:
-        text = f"{words[0]} needs an engine there, and these machines are only looked at."
+        text = f"{words[0]} needs an engine there, and --agentless starts none."
         raise UsageError(text, f"omview add {hosts[0]}")
     Elsewhere.door = Onlooker(hosts).door
 
@@ -289,6 +291,14 @@ def run_cli(args: Sequence[str]) -> int:
             return root.main(list(args), prog_name="omview", standalone_mode=False)
         except click.ClickException as error:
             return _usage(error)
+        except OmError as error:
+            if "CRIU" not in error.text or "doctor --fix" not in error.text + error.hint:
+                raise
+            from omview.cli.fetch_criu import offer
+
+            complain(error.text, error.hint)
+            offer()
+            return error.exit_code
         except click.Abort:
             return INTERRUPTED
 
@@ -299,17 +309,7 @@ def _usage(error: click.ClickException) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         print(error.format_message(), file=sys.stderr)
         return error.exit_code
-    hint = ""
-    if isinstance(error, click.UsageError) and error.ctx is not None:
-        hint = f"{error.ctx.command_path} --help"
-    # Where an argument is missing click puts its choices on lines of their own.
-    text, _, near = " ".join(error.format_message().split()).partition(" Did you mean ")
-    complain(text, f"did you mean {near}" if near else hint)
+    from omview.cli.mistakes import explain
+
+    complain(*explain(error))
     return error.exit_code
-
-
-def _did_you_mean(word: str) -> str:
-    import difflib
-
-    near = difflib.get_close_matches(word, VERBS, n=1)
-    return f" Did you mean {near[0]}?" if near else ""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shlex
 import signal
 import sys
 
 import click
 
 from omcore.client import SocketClient, connect
-from omcore.errors import EngineUnreachable, ProtocolError, Refused, UsageError
+from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, Refused, UsageError
 from omcore.language.ports import parse_ports
 from omcore.launch import connect_or_start
 from omcore.protocol import requests
@@ -31,24 +32,31 @@ from omview.terminal.delivery import DIFFERS, Deliveries
 
 
 @click.command(context_settings={"ignore_unknown_options": False, "allow_interspersed_args": False})
-@click.option("--name", default="", metavar="NAME", help="A name for the job; the program's name if not given.")
+@click.option("--name", default="", metavar="NAME", help="Name of the job (default: the program's name).")
+@click.option("--on", default="", metavar="NODE", help="Start on this node, or on the `best` one (default: here).")
+@click.option("--only", metavar="LIST", help="Run only on these nodes: gpu[1-4],birch.")
+@click.option("--not", "never", metavar="LIST", help="Never run on these nodes.")
+@click.option("--priority", type=int, metavar="N", help="From -9 to 9; higher-priority jobs start and move first.")
+@click.option("--max-moves", type=int, metavar="N", help="Allow at most N automatic moves per hour.")
+@click.option("--hint", type=click.Choice(["cpu", "io"]), help="cpu: always CPU-bound; io: keep it near its files.")
+@click.option("--together", is_flag=True, help="Balance the whole job, not single processes.")
 @click.option(
-    "--on", default="", metavar="NODE", help="Start it on this node, or on the best one now (best); else here."
+    "--share-memory", is_flag=True, help="Also spread processes that share memory; losing a node ends the job."
 )
-@click.option("--only", metavar="LIST", help="It may run on these nodes and no others: gpu[1-4],birch.")
-@click.option("--not", "never", metavar="LIST", help="It may not run on these nodes.")
-@click.option("--priority", type=int, metavar="N", help="-9 to 9, see omview job --help.")
-@click.option("--max-moves", type=int, metavar="N", help="So often an hour it may be moved by itself.")
-@click.option("--hint", type=click.Choice(["cpu", "io"]), help="It will always compute, or it stays near its files.")
-@click.option("--together", is_flag=True, help="Balancing moves it whole, not process by process.")
-@click.option("--share-memory", is_flag=True, help="Processes that share memory may leave too; a lost node ends it.")
 @click.option("--mem", callback=size, metavar="SIZE", help="Memory that it needs (2G); -q and --on best reserve it.")
 @click.option("--queue", "-q", is_flag=True, help="Wait until a node has room for it, and reserve that.")
 @click.option("--cores", type=click.IntRange(1, MOST_CORES), metavar="N", help="With -q: cores it needs; 1 by default.")
 @click.option("--gpus", type=click.IntRange(0, MOST_CORES), metavar="N", help="With -q: whole GPUs that it needs.")
 @click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), on the best node each.")
-@click.option("-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: N at a time.")
-@click.option("--failed", default="", metavar="FILE", help="With --each: where lines that failed go; FILE.failed.")
+@click.option(
+    "-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: run N commands at a time."
+)
+@click.option(
+    "--failed",
+    default="",
+    metavar="FILE",
+    help="With --each: write failed lines here (default: the list's name plus .failed).",
+)
 @click.option(
     "--retries",
     type=click.IntRange(0, MOST_RETRIES),
@@ -56,7 +64,9 @@ from omview.terminal.delivery import DIFFERS, Deliveries
     metavar="N",
     help="With --each: repeat a failed line up to N times.",
 )
-@click.option("--detach", "-d", is_flag=True, help="Leave it in the background and print its id.")
+@click.option(
+    "--detach", "-d", is_flag=True, help="Run in the background, so that it outlives this terminal; print its id."
+)
 @click.option(
     "--fd",
     "fds",
@@ -65,27 +75,28 @@ from omview.terminal.delivery import DIFFERS, Deliveries
     metavar="N",
     help="Pass this inherited descriptor even if it looks like a leak.",
 )
-@click.option("--no-tty", is_flag=True, help="Give it pipes even where you have a terminal.")
+@click.option("--no-tty", is_flag=True, help="Give the job pipes instead of a terminal.")
 @click.option(
     "--tcp",
     type=click.Choice(["refuse", "close"]),
     default="refuse",
     show_default=True,
-    help="While it is connected to others it is not moved, or its connections close with a move.",
+    help="With open TCP connections, refuse a move or close them.",
 )
 @click.option(
     "--net",
     default="",
     metavar="NET",
-    help="Its network: the node's (host); this node's, so that connections survive moves (home); only a loopback "
-    "(none); or an address that moves along (own=ADDRESS, or own: one of job_addresses).  Else the setting net: host.",
+    help="Network: that of the node it runs on (host); this node's, so that connections survive moves (home); "
+    "loopback only (none); or an address that moves with it (own=ADDRESS, or own for one of job_addresses). "
+    "Default: net in config.toml, or host.",
 )
 @click.option(
     "--port",
     "ports",
     multiple=True,
     metavar="[ADDRESS:]PORT[:JOB_PORT]",
-    help="This TCP port here leads to the job wherever it runs; means --net home.",
+    help="Forward this TCP port to the job wherever it runs; implies --net home.",
 )
 @click.option(
     "--home-port",
@@ -93,37 +104,37 @@ from omview.terminal.delivery import DIFFERS, Deliveries
     multiple=True,
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="The job reaches this port of this node's 127.0.0.1 wherever it runs; means --net home.",
+    help="Let the job reach this port on this node's 127.0.0.1 wherever it runs; implies --net home.",
 )
 @click.option(
     "--files",
     type=click.Choice(FILES),
     default="check",
     show_default=True,
-    help="Where it finds its files on another node: the same ones must be there (check), they go along (ship), or they "
-    "are home's (home).",
+    help="On another node, require the same files (check), copy them (ship), or access them at the job's home (home).",
 )
 @click.option(
     "--processor",
     type=click.Choice(("auto", "any", "common", "own")),
-    help="Where processors differ: you may move it to one with fewer instructions (auto), the balancer may too (any), "
-    "it uses only what all nodes have (common), or it stays with its kind (own).",
+    help="Moves to a CPU with fewer instructions: manual only (auto), also automatic (any), or never (own). With "
+    "common, the job uses only the instructions that all nodes have.",
 )
 @click.option("--lazy", is_flag=True, help="Resume before all memory has arrived; for large programs.")
 @click.option(
     "--checkpoint",
     callback=seconds,
     metavar="EVERY",
-    help="Save it so often (10m), here and on other nodes: it goes on from there when its machine is lost.",
+    help="Take a checkpoint at this interval (10m), stored here and on other nodes, so that the job can be "
+    "restored if its node fails.",
 )
 @click.option(
     "--restart",
     type=click.Choice(["auto", "ask"]),
-    help="With --checkpoint: it goes on by itself where the old copy is proven gone (auto, the default), or only by "
-    "omview restore.",
+    help="With --checkpoint: restore automatically once the old copy is known to be gone (auto, the default), or "
+    "wait for omview restore (ask).",
 )
 @click.option(
-    "--keep", type=click.IntRange(1, MOST_KEPT), metavar="N", help="With --checkpoint: keep so many; 2 if not given."
+    "--keep", type=click.IntRange(1, MOST_KEPT), metavar="N", help="With --checkpoint: keep the last N (default: 2)."
 )
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def run(
@@ -159,23 +170,19 @@ def run(
     failed: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run COMMAND as a job: it may move to another node and back while its terminal stays here.
+    """Run COMMAND as a job, which can move between nodes while its terminal stays here.
 
-    Streams, signals, window size, ^C, ^Z and the exit status are the program's own: pipes and redirections work as
-    they would without `omview run --`. That includes descriptors above 2; omview says if it cannot pass one.
+    Closing the terminal sends the job SIGHUP, which ends most programs. With -d, it outlives this terminal.
 
-    With --each every line of FILE is a command for the shell, run without input. A command may continue over several
-    lines, as in a script. As many run at a time as -j says, else as the cluster has cores. Commands that failed are
-    written to a file that --each takes again; then the status is 1.
+    Pipes, redirections, signals, window size, ^C, ^Z and the exit status work as they do without omview. So do
+    descriptors above 2; omview warns if it cannot pass one.
 
-    With -d and --each the engine keeps the list, also over a logout or a reboot, and each line waits for room as
-    with -q. See: omview help queue
+    With --each, every line of FILE is a shell command, run without input. A command may span lines, as in a script. By
+    default, one runs per core of the cluster. Failed commands are written to a file that you can pass to --each again,
+    and the exit status is 1.
 
-    \b
-    Examples:
-      omview run -- ./simulate
-      omview run -q --cores 8 --mem 16G -- ./simulate
-      omview run -d --name sweep --each runs.txt
+    With -d and --each, the list survives a logout or a reboot, and each line waits for room as with -q. See `omview
+    help queue`.
     """
     request = Resources(cores or 1, mem, gpus or 0) if queue or (detach and each is not None) else None
     if request is None and (cores or gpus):
@@ -200,11 +207,13 @@ def run(
 
     if each is not None:
         if command or ports:
-            raise click.UsageError("--each takes its commands from a file: no COMMAND or --port with it.")
+            raise click.UsageError("--each takes its commands from a file, and cannot be used with COMMAND or --port.")
         if name and not detach:
             raise click.UsageError("Only a list that the engine keeps has a --name: add -d.")
         if failed and detach:
-            raise click.UsageError("--failed does not go with -d; omview retry runs the failed lines of such a list.")
+            raise click.UsageError(
+                "--failed cannot be used with -d; omview retry runs the failed lines of such a list."
+            )
         lines = read_commands(each)
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
@@ -218,21 +227,37 @@ def run(
         _say(passing.afterthought() if status == 1 else "")
         return status
     if at_once or failed:
-        raise click.UsageError("-j and --failed go with --each.")
+        raise click.UsageError("-j and --failed require --each.")
     if retries:
-        raise click.UsageError("--retries goes with --each.")
+        raise click.UsageError("--retries requires --each.")
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
     passing = descriptors.plan(spec, fds)
     spec = _with_descriptors(spec, without_pipes(passing) if queue and detach else passing)
-    if detach:
-        started = asyncio.run(_start(spec))
-        courier.serve_in_background(spec.descriptors, connect, started)
-        return 0
-    status = asyncio.run(_run(spec))
+    try:
+        if detach:
+            started = asyncio.run(_start(spec))
+            courier.serve_in_background(spec.descriptors, connect, started)
+            return 0
+        status = asyncio.run(_run(spec))
+    except CommandNotFound as error:
+        error.hint = _start_hint(command) or error.hint
+        raise
     _say(passing.afterthought() if status > 0 else "")
     sys.exit(end_like(status))
+
+
+def _start_hint(command: tuple[str, ...]) -> str:
+    """Return how to start a command that was not found, if its form shows the mistake."""
+    name, equals, _ = command[0].partition("=")
+    if equals and name.isidentifier() and command[1:]:
+        return f"To set a variable: omview run -- env {shlex.join(command)}"
+    if "/" not in command[0] and os.path.isfile(command[0]):
+        return f"For a file in this directory: omview run -- ./{shlex.join(command)}"
+    if set(command[0]) & set(" ;|&<>"):
+        return f"For a shell command line: omview run -- sh -c {shlex.quote(' '.join(command))}"
+    return ""
 
 
 def _with_descriptors(spec: RunSpec, passing: descriptors.Passing) -> RunSpec:
@@ -255,11 +280,11 @@ def _policy(every_s: float, restart: Restart | None, keep: int | None) -> Checkp
             try:
                 await client.checkpoints(here=True)
             except (ProtocolError, EngineUnreachable) as error:
-                raise UsageError("The engine that runs here knows no checkpoints.", "omview serve --restart") from error
+                raise UsageError("The running engine is too old for checkpoints.", "omview serve --restart") from error
 
     if not every_s:
         if restart or keep:
-            raise click.UsageError("--restart and --keep go with --checkpoint.")
+            raise click.UsageError("--restart and --keep require --checkpoint.")
         return None
     asyncio.run(probe())
     return CheckpointPolicy(every_s, restart or "auto", keep or 2)
@@ -312,7 +337,7 @@ async def _start(spec: RunSpec) -> requests.Attached:
 @click.command()
 @click.argument("job")
 def attach(job: str) -> None:
-    """Connect this terminal to JOB again; `~.` at the start of a line leaves it running."""
+    """Connect this terminal to JOB. To detach and leave it running, type `~.` at the start of a line."""
     fill_standard_fds()
     sys.exit(end_like(asyncio.run(_attach(job))))
 
@@ -328,10 +353,10 @@ async def _attach(word: str) -> int:
 
 @click.command()
 @click.argument("job")
-@click.option("--follow", "-f", is_flag=True, help="Go on printing until the job ends.")
-@click.option("--criu", is_flag=True, help="Print instead what CRIU said where a move of JOB failed.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing until the job ends.")
+@click.option("--criu", is_flag=True, help="Print CRIU's log of a failed move instead.")
 def logs(job: str, follow: bool, criu: bool) -> None:
-    """Print the kept output of JOB: its standard output and terminal on ours, its errors on our errors.
+    """Print the saved output of JOB. Its stderr goes to stderr.
 
     JOB may be a list, or one of its tasks: sweep.17
     """

@@ -115,7 +115,9 @@ def read_commands(path: str) -> list[str]:
         hint = "Complete that command, or quote what the shell should not interpret."
         raise UsageError(f"{where}, {clean(str(error), 200)}. Nothing was run.", hint) from error
     if not lines:
-        raise UsageError(f"There is no command in {path}.", "One a line, as you would type it in a shell.")
+        raise UsageError(
+            f"There is no command in {path}.", "Write one command per line, as you would type it in a shell."
+        )
     if len(lines) > MOST_LINES:
         raise UsageError(f"{path} has more than {MOST_LINES} commands.", "Split it.")
     return lines
@@ -233,7 +235,7 @@ class Each:
             if errand:
                 errand.cancel()
             lines.flush()
-        return "the engine stopped telling"
+        return "the connection to the engine was lost"
 
     def _waits(self, stream: Stream, waits: bool) -> None:
         (self._waiting.add if waits else self._waiting.discard)(stream)

@@ -22,11 +22,11 @@ from omview.terminal.attach import Attachment, end_like
 from omview.terminal.caller import fill_standard_fds
 from omview.terminal.resumed import attach_request, input_missing, skip_input
 
-tcp_option = click.option("--tcp", type=click.Choice(["close"]), help="Close its connections; else it is refused.")
+tcp_option = click.option("--tcp", type=click.Choice(["close"]), help="Close open connections instead of refusing.")
 as_is_option = click.option(
-    "--as-is", is_flag=True, help="Resume despite a changed log, or what is not proven the same."
+    "--as-is", is_flag=True, help="Resume even if a log has changed, or a file cannot be verified."
 )
-put_back_option = click.option("--put-back", is_flag=True, help="Put changed files back; what is new is set aside.")
+put_back_option = click.option("--put-back", is_flag=True, help="Roll back changed files; newer data is set aside.")
 libraries_option = click.option(
     "--no-libraries", is_flag=True, help="Leave the program and its libraries out; they must not change then."
 )
@@ -35,14 +35,14 @@ libraries_option = click.option(
 @click.command()
 @click.argument("job")
 @click.argument("file")
-@click.option("--keep-running", is_flag=True, help="The job runs on; else it ends with status 75.")
+@click.option("--keep-running", is_flag=True, help="Keep the job running (default: it ends with status 75).")
 @libraries_option
 @tcp_option
 def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str | None) -> None:
     """Save JOB in FILE, and end it.  `omview resume FILE` resumes it later, here or on another machine.
 
-    FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job runs on and an older
-    FILE stays whole.
+    FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job keeps running and an
+    older FILE stays intact.
     """
     path = os.path.abspath(file)
 
@@ -54,7 +54,7 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
         return await client.save(Save(found.id, path, keep_running, not no_libraries, tcp or ""))
 
     saved, name = with_client(session), clean(shlex.quote(file), 500)
-    then = "It runs on." if keep_running else f"To resume it: omview resume {name}"
+    then = "It keeps running." if keep_running else f"To resume it: omview resume {name}"
     click.echo(f"{saved.name} is saved in {name} ({mib(saved.size_bytes)}). {then}")
 
 
@@ -72,11 +72,13 @@ def suspend(job: str, tcp: str | None) -> None:
 
 @click.command()
 @click.argument("job", metavar="JOB|FILE")
-@click.option("--dry-run", is_flag=True, help="Only say what it is, and whether it can resume here.")
-@click.option("--on", default="", metavar="NODE", help="JOB: on this node; else on the best one.")
-@click.option("--detach", "-d", is_flag=True, help="FILE: leave it in the background and print its id.")
-@click.option("--again", is_flag=True, help="FILE: although it was resumed before.")
-@click.option("--new-input", is_flag=True, help="FILE: standard input is the rest of the job's input, not all of it.")
+@click.option("--dry-run", is_flag=True, help="Describe the saved job, and check whether it can resume here.")
+@click.option("--on", default="", metavar="NODE", help="For JOB: resume on this node (default: the best one).")
+@click.option("--detach", "-d", is_flag=True, help="For FILE: run in the background and print the job's id.")
+@click.option("--again", is_flag=True, help="For FILE: resume even if it was resumed before.")
+@click.option(
+    "--new-input", is_flag=True, help="For FILE: standard input is the rest of the job's input, not all of it."
+)
 @as_is_option
 @put_back_option
 def resume(
@@ -84,8 +86,8 @@ def resume(
 ) -> None:
     """Resume a suspended JOB, or the job that was saved in FILE.
 
-    A job from FILE prints here, from where it was saved, and its exit status is ours. If it was reading standard
-    input, give it the same input again: omview skips what the job has had.
+    A job from FILE continues its output here, and omview exits with its status. If it was reading standard input, give
+    it the same input again: omview skips what the job has already received.
     """
     fill_standard_fds()
     wish = ResumeFile(os.path.abspath(job), detach, again, as_is, put_back, dry_run)
@@ -97,7 +99,9 @@ def resume(
                 click.echo(clean(await client.resume(Resume(found.id, on, as_is, put_back, dry_run)), 2000))
                 return 0
             if on:
-                raise UsageError("A job from a file resumes on this node.", "Leave out --on, and move the job then.")
+                raise UsageError(
+                    "A job from a file resumes on this node.", "Leave out --on, and move the job afterwards."
+                )
             return await _from_file(client, wish, new_input)
 
     sys.exit(end_like(asyncio.run(session())))
@@ -139,7 +143,7 @@ def _describe(saved: SavedView) -> None:
         "saved": f"{time.strftime('%F %T', time.localtime(saved.saved_at))} on {saved.node}",
         "size": f"{mib(saved.size_bytes)}, of which {mib(saved.memory_bytes)} are memory",
         "libraries": f"{saved.libraries} in the file",
-        "input": saved.skip_input_bytes and f"it has had {saved.skip_input_bytes} bytes, and waits for more",
+        "input": saved.skip_input_bytes and f"it has received {saved.skip_input_bytes} bytes, and waits for more",
     }
     for name, fact in facts.items():
         if fact:

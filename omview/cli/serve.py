@@ -13,20 +13,20 @@ from omcore.language.node_names import check_name
 
 
 @click.command()
-@click.option("--name", default="", metavar="NAME", help="The name of this node; its host name if not given.")
+@click.option("--name", default="", metavar="NAME", help="Name of this node (default: the host name).")
 @click.option("--listen", multiple=True, metavar="ADDR", help="Listen for peers on this address; may be repeated.")
 @click.option("--daemon", is_flag=True, help="Go to the background once the engine answers.")
 @click.option("--system", is_flag=True, help="As root: one engine for all users of this machine (see service).")
-@click.option("--stop", is_flag=True, help="End the engine that runs; its jobs go on and wait for the next one.")
-@click.option("--restart", is_flag=True, help="Replace the engine that runs by this version; its jobs go on.")
+@click.option("--stop", is_flag=True, help="Stop the engine; its jobs keep running.")
+@click.option("--restart", is_flag=True, help="Restart the engine with this version; its jobs keep running.")
 def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: bool, restart: bool) -> None:
-    """Run this machine's engine until ^C; jobs outlive it and are found again at the next start.
+    """Run this machine's engine until ^C. Jobs outlive it, and the next engine picks them up.
 
-    No root needed: it serves you alone. Alone it opens no port to the network. With --system it serves all users of
-    this machine: the kernel decides what each may do, and jobs run as their owners.
+    By default it serves only you and needs no root. It opens no network port until a second machine joins. With
+    --system it serves all users of this machine: normal permissions apply, and jobs run as their owners.
     """
     if stop and restart:
-        raise click.UsageError("--stop and --restart do not go together.")
+        raise click.UsageError("--stop and --restart cannot be used together.")
     if stop:
         if (old := replace_engine.running(system)) is None:
             raise EngineUnreachable("No engine runs here.", "Start one: omview serve --daemon (or just: omview)")

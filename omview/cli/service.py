@@ -7,21 +7,19 @@ import os
 
 import click
 
-_WHOSE = click.option(
-    "--system/--user", default=None, help="The engine of all users (root's default), or one of your own."
-)
+_WHOSE = click.option("--system/--user", default=None, help="The engine for all users (root's default), or your own.")
 
 
 @click.group()
 def service() -> None:
-    """Have systemd run the engine: for root that of all users of this machine, for others one of their own."""
+    """Run the engine as a systemd service: for all users if you are root, otherwise for you."""
 
 
 @service.command()
 @_WHOSE
 @click.option("--print", "only_print", is_flag=True, help="Print the unit and do nothing.")
 def install(system: bool | None, only_print: bool) -> None:
-    """Write the unit, start it now and at every boot; again after an update."""
+    """Install the unit, and start it now and at every boot. Run this again after an update."""
     from omcore.setup.systemd import Service
 
     found = Service(_which(system))
@@ -35,7 +33,7 @@ def install(system: bool | None, only_print: bool) -> None:
 @service.command()
 @_WHOSE
 def status(system: bool | None) -> int:
-    """Say whether it is installed and runs; the exit code is 0 if it runs, else 1."""
+    """Show whether the service is installed and running. The exit status is 0 if it runs, otherwise 1."""
     from omcore.setup.systemd import Service
 
     found = Service(_which(system)).status()
@@ -48,9 +46,9 @@ def status(system: bool | None) -> int:
 @service.command("drain", hidden=True)
 @_WHOSE
 def drain(system: bool | None) -> None:
-    """What the unit says as it is stopped: if the machine goes down, its jobs leave first; else nothing moves.
+    """Move all jobs away if the machine is shutting down. The unit runs this when it stops.
 
-    They have `shutdown_s` of config.toml to do so. After the reboot `omview undrain NODE` brings them back.
+    The time limit is `shutdown_s` in config.toml. After the reboot `omview undrain NODE` brings them back.
     """
     from omcore.config import load_config
     from omcore.errors import EngineUnreachable
@@ -72,7 +70,7 @@ def drain(system: bool | None) -> None:
 @service.command()
 @_WHOSE
 def remove(system: bool | None) -> None:
-    """Stop it and take the unit away; keys, settings and running jobs stay."""
+    """Stop the service and remove its unit. Keys, settings and running jobs are kept."""
     from omcore.setup.systemd import Service
 
     for line in Service(_which(system)).remove():

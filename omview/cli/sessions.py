@@ -27,10 +27,10 @@ HOME_AND_CLEAR = "\x1b[H\x1b[J"
 
 
 @click.command()
-@click.option("--watch", is_flag=True, help="Show them again every two seconds, until ^C.")
+@click.option("--watch", is_flag=True, help="Refresh every two seconds, until ^C.")
 @as_json
 def sessions(watch: bool, as_json: bool) -> None:
-    """Show who is logged in to which node over ssh or at its console, from where, and what runs in front.
+    """Show who is logged in to which node over ssh or at its console, from where, and what runs in the foreground.
 
     An ordinary user's engine sees other users' sessions only as `ps` shows them.
     """
@@ -59,9 +59,9 @@ where_argument = click.argument("where", metavar="NODE:TTY")
 @where_argument
 @click.argument("text", nargs=-1, required=True)
 def tell(where: str, text: tuple[str, ...]) -> None:
-    """Write a line to somebody's terminal, such as birch:pts/3; to all terminals of a node with its name alone.
+    """Write a line to one terminal, such as birch:pts/3, or to all terminals of a node.
 
-    You may write to whom you could signal: your own sessions, as root everybody's.
+    You can write to your own sessions; root can write to all.
     """
 
     async def act(client: Client) -> list[str]:
@@ -80,14 +80,14 @@ def tell(where: str, text: tuple[str, ...]) -> None:
     for line in said:
         click.echo(line)
     if not said:
-        raise Refused(f"Nobody was told on {where}.")
+        raise Refused(f"The message reached no terminal on {where}.")
 
 
 @click.command()
 @where_argument
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def disconnect(where: str, yes: bool) -> None:
-    """End somebody's session, such as birch:pts/3. Shows what would lose its terminal, and asks."""
+    """End a login session, such as birch:pts/3. Lists the programs that would lose their terminal, and asks first."""
 
     async def look(client: Client) -> SessionView:
         view = await first_view(client)
@@ -178,7 +178,7 @@ def _print(view: ClusterView, seen: SessionsSeen) -> None:
             Column("CPU", "right"),
             Column("MEM", "right", keep=2),
             Column("MOVABLE", "right", keep=5),
-            Column("IN FRONT", cut=True),
+            Column("FOREGROUND", cut=True),
         )
         print_table(columns, [_row(path) for path in every])
         total = sums(every)

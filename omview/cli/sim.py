@@ -38,25 +38,25 @@ Row = tuple[str, float | None, float | None, float | None]
 
 @click.group()
 def sim() -> None:
-    """Simulate a cluster: the engine's own machines, in virtual time, without engines or a network."""
+    """Simulate a cluster with the engine's own algorithms, in virtual time and without a network."""
 
 
 @sim.command()
-@click.option("-n", "nodes", type=int, default=128, show_default=True, metavar="N", help="How many nodes.")
-@click.option("-w", "window", type=int, metavar="W", help="Entries in a message; as the engine chooses if not given.")
-@click.option("--rounds", type=int, default=30, show_default=True, metavar="R", help="Intervals that are measured.")
-@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="The same seed, the same result.")
+@click.option("-n", "nodes", type=int, default=128, show_default=True, metavar="N", help="Number of nodes.")
+@click.option("-w", "window", type=int, metavar="W", help="Entries per message (default: as in the engine).")
+@click.option("--rounds", type=int, default=30, show_default=True, metavar="R", help="Number of intervals to measure.")
+@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
 @click.option("--loss", type=float, default=0.0, metavar="P", help="Share of the messages that is lost, e.g. 0.05.")
 @click.option("--dead", type=float, default=0.0, metavar="F", help="Share of the nodes that crash, e.g. 0.1.")
-@click.option("--split", type=float, default=0.0, metavar="S", help="Cut the network in halves for so many seconds.")
+@click.option("--split", type=float, default=0.0, metavar="S", help="Split the network in two for this many seconds.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def gossip(
     nodes: int, window: int | None, rounds: int, seed: int, loss: float, dead: float, split: float, as_json: bool
 ) -> None:
-    """Show how old the news is that nodes have of each other, what it costs, and how soon the dead are known.
+    """Simulate the exchange of load reports: their age, the traffic, and how soon failed nodes are detected.
 
-    Ages are in seconds, which are intervals of the gossip. PREDICTED is this project's formula, PUBLISHED that of
-    the MOSIX papers (2009). 10,000 nodes take some minutes and 3 GB of memory.
+    Ages are in seconds; one gossip interval is one second. PREDICTED is this project's formula, PUBLISHED that of the
+    MOSIX papers (2009). 10,000 nodes take some minutes and 3 GB of memory.
     """
     try:
         plan = Plan(nodes, window, rounds, seed, loss, dead, split)
@@ -73,8 +73,8 @@ def gossip(
 
 
 @sim.command()
-@click.option("--nodes", type=int, default=16, show_default=True, metavar="N", help="How many nodes.")
-@click.option("--jobs", type=int, default=24, show_default=True, metavar="K", help="How many jobs.")
+@click.option("--nodes", type=int, default=16, show_default=True, metavar="N", help="Number of nodes.")
+@click.option("--jobs", type=int, default=24, show_default=True, metavar="K", help="Number of jobs.")
 @click.option(
     "--length",
     default="300",
@@ -87,10 +87,10 @@ def gossip(
     type=click.Choice(["one", "all", "uneven"]),
     default="all",
     show_default=True,
-    help="All on one node, in turn on all, or drawn by shares that change every ten minutes.",
+    help="Where jobs start: on one node, round robin, or at random with weights that change every ten minutes.",
 )
 @click.option(
-    "--busy", type=float, default=0.0, metavar="P", help="Jobs arrive and keep the cores busy for this share, e.g. 0.5."
+    "--busy", type=float, default=0.0, metavar="P", help="Let jobs arrive over time at this CPU utilisation, e.g. 0.5."
 )
 @click.option("--speeds", default="1", show_default=True, metavar="S,..", help="Speeds of the nodes, in turn.")
 @click.option("--cores", type=float, default=1.0, show_default=True, metavar="C", help="Cores of each node.")
@@ -100,12 +100,17 @@ def gossip(
     type=click.Choice([policy.value for policy in Policy]),
     default=Policy.BALANCE.value,
     show_default=True,
-    help="What places and moves the jobs.",
+    help="Policy that places and moves the jobs.",
 )
 @click.option(
-    "--margin", type=float, default=1.3, show_default=True, metavar="M", help="What a move must leave behind."
+    "--margin",
+    type=float,
+    default=1.3,
+    show_default=True,
+    metavar="M",
+    help="Load difference that a move requires, in jobs.",
 )
-@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="The same seed, the same result.")
+@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def balance(
     nodes: int,
@@ -121,10 +126,10 @@ def balance(
     seed: int,
     as_json: bool,
 ) -> None:
-    """Show what balancing makes of some jobs, beside no moves at all and moves that cost nothing.
+    """Simulate balancing, and compare it with no moves and with moves that cost nothing.
 
-    The balancer is the engine's own. Jobs use one core each as long as they run; a job's move costs 0.3 s and the
-    time that its memory takes at 110 MB/s.
+    The balancer is the engine's own. Jobs use one core each as long as they run; a job's move costs 0.3 s and the time
+    that its memory takes at 110 MB/s.
     """
     try:
         plan = BalancePlan(
@@ -159,15 +164,20 @@ def balance(
     type=click.Choice([policy.value for policy in Policy]),
     default=Policy.BALANCE.value,
     show_default=True,
-    help="What places and moves the jobs.",
+    help="Policy that places and moves the jobs.",
 )
 @click.option(
-    "--margin", type=float, default=1.3, show_default=True, metavar="M", help="What a move must leave behind."
+    "--margin",
+    type=float,
+    default=1.3,
+    show_default=True,
+    metavar="M",
+    help="Load difference that a move requires, in jobs.",
 )
-@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="The same seed, the same result.")
+@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool) -> None:
-    """Show what a policy would have made of the jobs in FILE, as `omview record` wrote it.
+    """Replay a FILE from `omview record` under a balancing policy.
 
     Each job begins when and where it did, and computes as much as it did, without a pause; jobs that slept or waited
     look busier than they were.
@@ -182,7 +192,7 @@ def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool)
     except OSError as error:
         raise UsageError(f"{file} cannot be read: {error.strerror}.") from error
     except (RemoteProtocolError, NotText) as error:
-        raise UsageError(f"{file} is no recording.", "omview record makes one.") from error
+        raise UsageError(f"{file} is not a recording.", "omview record makes one.") from error
     try:
         report = replay(recording, Policy(policy), margin, seed, _progress)
     finally:
@@ -389,9 +399,9 @@ def _show(report: Report) -> None:
     columns = [Column(""), Column("MEASURED", "right"), Column("PREDICTED", "right"), Column("PUBLISHED", "right")]
     print_table(columns, [[name, *map(_figure, values)] for name, *values in rows])
     if report.detection is not None and report.detection.missed:
-        click.echo(f"\n{report.detection.missed} verdicts were still missing when the waiting ended.")
+        click.echo(f"\n{report.detection.missed} detections were still missing when the simulation ended.")
     if split is not None and split.heal_s is None:
-        click.echo("\nNot all knew each other again when the waiting ended.")
+        click.echo("\nThe cluster had not fully healed when the simulation ended.")
 
 
 def _figure(value: float | None) -> str:

@@ -19,7 +19,7 @@ def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> fl
     length = float(found[1]) * TIME_UNITS[found[2] or "s"] if found else 0.0
     if not 1 <= length <= MOST_DAYS * TIME_UNITS["d"]:
         raise click.BadParameter(
-            f"{value[:40]!a} is no time from 1 s to {MOST_DAYS} d; such are 90s, 5m, 2h", ctx, param
+            f"{value[:40]!a} is not a time from 1 s to {MOST_DAYS} d; examples: 90s, 5m, 2h", ctx, param
         )
     return length
 
@@ -31,5 +31,5 @@ def size(ctx: click.Context, param: click.Parameter, value: str | None) -> int:
     found = re.fullmatch(r"(\d{1,12}(?:\.\d{1,3})?)([KMGT]?)(?:i?B)?", value.strip(), re.IGNORECASE)
     number = int(float(found[1]) * (1 << UNITS[found[2].upper()])) if found else 0
     if not 0 < number < 1 << 50:
-        raise click.BadParameter(f"{ascii(value[:40])} is no size; such are 512M, 2G", ctx, param)
+        raise click.BadParameter(f"{ascii(value[:40])} is not a size; examples: 512M, 2G", ctx, param)
     return number

@@ -10,11 +10,13 @@ from omcore.remote.stdio import carry
 
 
 @click.command(hidden=True)
-@click.option("--read-only", is_flag=True, help="Pass on only what shows, jobs' output too; nothing that changes.")
+@click.option(
+    "--read-only", is_flag=True, help="Allow only requests that change nothing, including reading jobs' output."
+)
 def stdio(read_only: bool) -> None:
     """Connect standard input and output with the engine, as `omview --host` needs it at the other end of ssh.
 
-    It has the authority of this login, nothing more. For a key that may only look, in authorized_keys:
+    It has the authority of this login, nothing more. For a read-only key, in authorized_keys:
     restrict,command="omview stdio --read-only" ssh-ed25519 ...
     """
     asyncio.run(carry(read_only))

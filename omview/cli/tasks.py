@@ -24,14 +24,7 @@ STYLES = {"failed": "bad", "cancelled": "busy", "waiting": "faint"}
 @click.option("--failed", is_flag=True, help="Only the tasks that have failed.")
 @as_json
 def tasks(job: str, failed: bool, as_json: bool) -> None:
-    """List the tasks of a list, with the status, time and node of each.
-
-    \b
-    Examples:
-      omview run -d --name sweep --each runs.txt
-      omview tasks sweep --failed
-      omview logs sweep.17
-    """
+    """List the tasks of a list, with the status, time and node of each."""
 
     async def read(client: Client) -> tuple[JobView, list[TaskView]]:
         found = find_job(await view_with(client, job), job)

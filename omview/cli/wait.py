@@ -28,11 +28,6 @@ def wait(job: tuple[str, ...]) -> int:
 
     The status of a list is 1 unless all its tasks are done. A signal gives 128 plus its number, and a lost job 255.
     Interrupting this command leaves the jobs running.
-
-    \b
-    Example:
-      omview run -d --name sweep --each runs.txt
-      omview wait sweep && ./plot
     """
     view = with_client(lambda client: view_with(client, *job))
     found = {one.id: one for one in (find_job(view, word) for word in job)}

@@ -173,7 +173,7 @@ class Attachment:
                 return client, client.attach(requests.Attach(self._job, offsets, rows, cols))
             if waited > 3 and not self._alone:
                 self._alone = True
-                self._say("the engine is gone; the job goes on. Waiting for an engine (omview serve --daemon).")
+                self._say("the engine is gone; the job keeps running. Waiting for an engine (omview serve --daemon).")
                 self._say(f"^C leaves; to come back: omview attach {self._job}")
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause):
@@ -366,7 +366,7 @@ class Attachment:
         if self._escape is not None and 0 in self._caller.tty:
             data, leave = self._escape.filter(data)
             if leave:
-                self._say("detached; the job goes on")
+                self._say("detached; the job keeps running")
                 self._leave(0)
         self._kept += data
         self._push()

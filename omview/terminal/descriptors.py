@@ -171,7 +171,7 @@ def _way(
     elif plain and not (meant and kind == stat.S_IFREG and (spec.checkpoints or _is_lock_file(found, path, evidence))):
         return stream
     if not meant:
-        return f"{clean(path, 200)} would keep the job from moving. To pass it all the same: --fd {fd}"
+        return f"{clean(path, 200)} would keep the job from moving. To pass it anyway: --fd {fd}"
     if not path.startswith("/") or path.startswith(NOT_IN_A_JOB) or not found.st_nlink:
         return f"the job cannot open {clean(path, 200)}. Use a file that has a name outside of /run"
     offset = os.lseek(fd, 0, os.SEEK_CUR) if kind == stat.S_IFREG and not flags & os.O_PATH else 0
@@ -189,7 +189,7 @@ def _is_lock_file(found: os.stat_result, path: str, evidence: Evidence) -> bool:
 
 def _within_bounds(way: Descriptor, spec: RunSpec, passed: list[Descriptor], shared: bool) -> Descriptor | str:
     if len(passed) >= MOST_DESCRIPTORS:
-        return f"at most {MOST_DESCRIPTORS} can be"
+        return f"at most {MOST_DESCRIPTORS} can be passed"
     if way.kind in ("in", "out") and spec.checkpoints:
         return "a restart could not rewind it. Use a file, or leave out --checkpoint"
     if way.kind == "in" and way.number in jobserver():

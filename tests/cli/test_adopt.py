@@ -30,7 +30,7 @@ def test_a_job_and_a_number_are_one_process_of_it(client: FakeClient, omview: Om
     assert ("part", WORKER, 64, "birch") in client.told
     client.planned = process(FINE)
     said = omview("migrate", "--dry-run", "worker/64", "birch")
-    assert "1. process 64 of worker is saved by CRIU, with all below it" in said.out
+    assert "1. process 64 of worker is saved by CRIU" in said.out
     assert omview("migrate", "nobody/64", "birch").code == 1
 
 

@@ -24,23 +24,23 @@ def test_names_best_first_for_a_script(client: FakeClient, omview: Omview) -> No
 def test_none_is_a_failure(client: FakeClient, omview: Omview) -> None:
     said = omview("best", "--mem", "2T")
     assert (said.code, said.out) == (1, "")
-    assert said.err == "omview: no node takes a job now and has that much memory\n"
+    assert said.err == "omview: no node accepts a job now and has that much memory\n"
 
 
 @pytest.mark.parametrize("word", ["much", "-1", "0", "1.5.2G", "9999999T"])
 def test_a_size_that_is_none_is_refused(client: FakeClient, omview: Omview, word: str) -> None:
     said = omview("best", f"--mem={word}")
     assert (said.code, client.told) == (2, [])
-    assert "is no size" in said.err
+    assert "is not a size" in said.err
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
         (("--each", "f", "true"), "--each takes its commands from a file"),
-        (("--each", "f", "--detach"), "--each takes its commands from a file"),
-        (("-j", "2", "true"), "go with --each"),
-        (("--failed", "f", "true"), "go with --each"),
+        (("--each", "f", "--port", "8080"), "--each takes its commands from a file"),
+        (("-j", "2", "true"), "require --each"),
+        (("--failed", "f", "true"), "require --each"),
         ((), "Missing argument"),
         (("--each", "f", "-j", "201"), "1<=x<=200"),
         (

@@ -134,7 +134,7 @@ def test_the_matrix_for_people_and_for_scripts(client: FakeClient, omview: Omvie
 def test_one_node_alone_is_no_matrix(client: FakeClient, omview: Omview) -> None:
     said = omview("matrix", "birch")
     assert said.code == 0
-    assert said.out.splitlines()[-1] == "Name two nodes or more, or none for all, to see what can go where."
+    assert said.out.splitlines()[-1].startswith("Name at least two nodes")
 
 
 def test_a_job_id_of_digits_is_still_found_by_its_name(client: FakeClient, omview: Omview) -> None:

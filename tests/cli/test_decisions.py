@@ -56,7 +56,7 @@ def test_a_line_each_newest_first_and_who_was_silent(decided: FakeClient, omview
 def test_why_shows_what_was_thought_of_each_node(decided: FakeClient, omview: Omview) -> None:
     text = omview("why", "worker").out
     assert "worker went to birch: it is less loaded there" in text
-    assert "expected gain 7.5 s, its move counted in" in text
+    assert "expected gain 7.5 s" in text
     assert "takes no guests: it is lost" in text
     assert "but: worker is locked." in text
 

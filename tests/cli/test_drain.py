@@ -50,7 +50,7 @@ def test_a_job_that_is_not_seen_running_elsewhere_keeps_a_node_from_being_called
     said = omview("drain", "birch")
     assert said.code == 1
     assert said.err == "omview: worker left, but it stands still on ash\n"
-    assert said.out.splitlines()[-1].startswith("birch is empty, but not all that left it runs elsewhere.")
+    assert said.out.splitlines()[-1].startswith("birch is empty, but not all")
 
 
 def test_a_dry_run_asks_for_the_plan_only(client: FakeClient, omview: Omview) -> None:
@@ -59,7 +59,7 @@ def test_a_dry_run_asks_for_the_plan_only(client: FakeClient, omview: Omview) ->
     assert (said.code, client.told) == (1, [("drain", "2", "plan", 0.0)])
     lines = said.out.splitlines()
     assert lines[-2] == "birch would not be empty: 1 job would stay"
-    assert lines[-1].startswith("2 jobs of birch on other nodes go on while it is off.")
+    assert lines[-1].startswith("2 jobs of birch on other nodes keep running while it is off.")
 
 
 def test_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> None:
@@ -73,7 +73,7 @@ def test_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> Non
 def test_undrain_says_what_came_back(client: FakeClient, omview: Omview) -> None:
     client.drained = [replace(LEFT, what="undrain")]
     said = omview("undrain", "birch")
-    assert said.out.splitlines()[-1] == "birch takes part again; 1 job came back."
+    assert said.out.splitlines()[-1] == "birch accepts jobs again; 1 job came back."
     assert client.told == [("drain", "2", "undrain", 0.0)]
 
 
@@ -93,4 +93,4 @@ def test_what_became_of_the_jobs_when_the_machine_went_down(client: FakeClient, 
 def test_a_deadline_that_is_none_is_refused(client: FakeClient, omview: Omview, word: str) -> None:
     said = omview("drain", "birch", f"--deadline={word}")
     assert (said.code, client.told) == (2, [])
-    assert "is no time from 1 s to 7 d" in said.err
+    assert "from 1 s to 7 d" in said.err

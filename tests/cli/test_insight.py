@@ -40,8 +40,8 @@ def test_board_for_people_has_ages_and_their_spread(client: FakeClient, omview: 
     lines = omview("board").out.splitlines()
     assert lines[0].split() == ["NODE", "NR", "STATE", "AGE", "LOAD"]
     assert lines[3].split() == ["cedar", "3", "lost", "?", "?"]
-    assert "The news of the other node is 12.0 s old (expected 1.2 s)." in lines
-    assert "From 10.0 s on it counts as stale." in lines
+    assert "The report of the other node is 12.0 s old (expected 1.2 s)." in lines
+    assert "A report is stale after 10.0 s." in lines
     assert lines[-1].split()[:3] == ["8-16", "s", "1"]
 
 
@@ -69,7 +69,7 @@ def test_net_for_people_names_why_something_was_dropped(client: FakeClient, omvi
     assert said.splitlines()[0].split()[:7] == ["NODE", "NR", "LINK", "SENT", "CAME", "MESSAGES", "HEARD"]
     up = next(line for line in said.splitlines() if " up " in line)
     assert "the connection ended" not in up  # what failed before it was up is over
-    assert "Dropped of no member: 3 from strangers." in said
+    assert "Dropped from non-members: 3 from strangers." in said
     assert "Connections: 1 made (at most 64), 1 taken (at most 256); 5 refused." in said
     client.network = client.network.__class__(1, "ash", (), "off", 1.0, (), 0, 64, 0, 256, 0)
     assert "There is no other node." in omview("net").out

@@ -144,7 +144,7 @@ def test_a_backup_is_a_new_private_file(omview: Omview, engine: Membership, type
     assert path.stat().st_mode & 0o777 == 0o600
     assert engine.told == [("export", "correct horse")]
     said = omview("key", "export", str(path))
-    assert (said.code, "is there already" in said.err) == (1, True)
+    assert (said.code, "already exists" in said.err) == (1, True)
     assert omview("key", "export", str(tmp_path / "no" / "where")).code == 1
 
 
@@ -176,7 +176,7 @@ def test_the_audit_log_is_read_without_an_engine(
     omview: Omview, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    assert omview("audit").out == "Nothing is written down yet.\n"
+    assert omview("audit").out == "The audit log is empty.\n"
     state = find_paths().state
     state.mkdir(parents=True)
     audit = Audit(state, clock=lambda: 1_800_000_000.5)

@@ -44,7 +44,7 @@ def test_several_nodes_are_told_at_once_and_one_that_refuses_stops_no_other(
 def test_what_moves_jobs_stands_alone(client: FakeClient, omview: Omview) -> None:
     said = omview("node", "birch", "expel", "stay", "on")
     assert (said.code, client.told) == (1, [])
-    assert "expel and stay and on do not go together" in said.err
+    assert "expel and stay and on cannot be used together" in said.err
     client.drained = [DrainView(2, "birch", "expel")]
     said = omview("node", "birch", "expel")
     assert (said.code, said.out) == (0, "birch has no guests and takes none (block); 0 jobs left it.\n")
@@ -59,11 +59,11 @@ def test_an_unknown_node_is_refused_and_nothing_is_sent(client: FakeClient, omvi
 
 def test_it_shows_the_true_state_with_what_it_means(stubborn: FakeClient, omview: Omview) -> None:
     said = omview("node", "birch").out.splitlines()
-    assert said[0] == "balance     off    jobs leave it by themselves when it is loaded"
-    assert said[1] == "stay        on     nothing leaves it by itself"
+    assert said[0] == "balance     off    jobs are moved away only manually"
+    assert said[1] == "stay        on     no job moves away automatically"
     assert said[3].startswith("block       off ")
-    assert said[5].endswith("of a core, set by hand")
-    assert said[6] == "max-guests  3      set by hand"
+    assert said[5].endswith("of a core, set manually")
+    assert said[6] == "max-guests  3      set manually"
     assert "stay, speed 1.5, max-guests 3" in omview("nodes").out
 
 

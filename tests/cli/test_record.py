@@ -42,5 +42,5 @@ def test_a_file_that_is_none_is_refused(client: FakeClient, omview: Omview, tmp_
     file = tmp_path / "day"
     assert "cannot be read: No such file" in omview("sim", "replay", str(file)).err
     file.write_text("[]")
-    assert "is no recording" in omview("sim", "replay", str(file)).err
+    assert "is not a recording" in omview("sim", "replay", str(file)).err
     assert "cannot be written" in omview("record", str(tmp_path / "no" / "day"), "--for", "1").err

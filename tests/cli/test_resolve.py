@@ -31,7 +31,8 @@ def test_a_doubt_stands_below_the_list_with_its_time_and_what_each_choice_means(
     in_doubt(client)
     lines = omview(verb).out.splitlines()[-3:]
     assert re.fullmatch(
-        r"! worker in doubt: birch was rebooted\. ash still has it\. Cut at (\d+-\d+-\d+ )?\d\d:\d\d:\d\d\.", lines[0]
+        r"! worker in doubt: birch was rebooted\. ash still has it\. Frozen at (\d+-\d+-\d+ )?\d\d:\d\d:\d\d\.",
+        lines[0],
     )
     assert lines[1:] == [
         "    omview resolve worker rerun   it goes on on ash",
@@ -79,7 +80,7 @@ def test_a_job_whose_node_is_gone_may_be_lost(client: FakeClient, omview: Omview
     said = omview("resolve", "worker", "off", "birch")
     assert (said.code, client.told) == (1, [])
     assert "may run twice" not in said.err
-    assert "Should birch turn up with it, it runs on" in said.err
+    assert "If birch comes back" in said.err
 
 
 def test_a_lost_job_says_why(client: FakeClient, omview: Omview) -> None:
@@ -89,7 +90,7 @@ def test_a_lost_job_says_why(client: FakeClient, omview: Omview) -> None:
 
 
 @pytest.mark.parametrize(
-    ("up", "asks", "word"), [(True, "ash is up and is the home of worker", "anyway"), (False, "What ash", "")]
+    ("up", "asks", "word"), [(True, "ash is up and is the home of worker", "anyway"), (False, "stay on ash", "")]
 )
 def test_a_takeover_is_asked_about_first(client: FakeClient, omview: Omview, up: bool, asks: str, word: str) -> None:
     worker = replace(client.view.jobs[0], home=1, node=2)
@@ -135,7 +136,7 @@ def test_stopped_copies_with_their_sizes(client: FakeClient, omview: Omview) -> 
     head, row = said.out.splitlines()
     assert head.split() == "ID NAME ON STATE IMAGES MEMORY AGE HOME OTHER END WAITS FOR".split()
     assert row.split()[:6] == ["bb220000", "twin", "ash", "sealed", "5M", "9M"]
-    assert row.endswith("cedar  birch      the destination's or its home's word")
+    assert row.endswith("cedar  birch      confirmation from the destination or its home")
     assert said.err == "omview: cedar did not answer within 3 s.\n"
     (copy,) = json.loads(omview("ps", "--stopped", "--json").out)
     assert (copy["job"], copy["node"], copy["images_bytes"], copy["peer"]) == (TWIN_A, "ash", 5 << 20, "birch")
@@ -161,7 +162,7 @@ def test_an_oath_is_asked_for_and_changes_nothing_before(
     in_doubt(client)
     said = omview("resolve", *words)
     assert (said.code, said.out, client.told) == (1, "", [])
-    assert "hint: If that is so, say it again with --yes." in said.err
+    assert "with --yes" in said.err
     assert omview("resolve", *words, "--yes").code == 0
     assert client.told == [told]
 
@@ -216,4 +217,4 @@ def test_ctrl_c_says_that_the_move_goes_on_and_how_to_cancel_it(
     monkeypatch.setattr(client, "migrate", interrupted)
     said = omview("migrate", "worker", "ash")
     assert said.code == 130
-    assert said.err.strip() == "omview: the move of worker goes on. To take it back: omview migrate --cancel worker"
+    assert said.err.strip() == "omview: the move of worker continues. To cancel it: omview migrate --cancel worker"

@@ -39,7 +39,7 @@ def test_json_has_the_promised_fields(visited: FakeClient, omview: Omview) -> No
 def test_a_line_each_and_who_was_silent(visited: FakeClient, omview: Omview) -> None:
     said = omview("sessions")
     lines = said.out.splitlines()
-    assert lines[0].split() == ["USER", "PATH", "TTY", "SINCE", "IDLE", "CPU", "MEM", "MOVABLE", "IN", "FRONT"]
+    assert lines[0].split() == ["USER", "PATH", "TTY", "SINCE", "IDLE", "CPU", "MEM", "MOVABLE", "FOREGROUND"]
     assert lines[1].split()[:5] == ["ana", "laptop", ">", "birch", "pts/3"]
     assert "\x1b" not in said.out
     assert "1 session of 1 person, 0 chains, 1 idle for an hour or more." in said.out

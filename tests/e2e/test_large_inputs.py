@@ -26,7 +26,7 @@ PLACES = (
     *("restore his --at @", "checkpoints @", "tell @ hello", "record ~/recording --for @", "audit -n @", "help @"),
 )
 FILES = ("run --each /dev/zero", "join --token-file /dev/zero", "sim replay /dev/zero", "add --list /dev/zero")
-UNCLEAR = ("should not have happened", "Traceback", "serialize", "Error:", "Expected `", "Exceeds the limit")
+UNCLEAR = ("internal error", "Traceback", "serialize", "Error:", "Expected `", "Exceeds the limit")
 
 
 @pytest.fixture(scope="module")

@@ -134,7 +134,7 @@ async def test_whoever_wants_more_than_to_look_is_told_how(near: Path, monkeypat
         (["--agentless", "-oProxyCommand=x", "nodes"], "No such option"),
         (["--agentless", "a;b"], "is no host name"),
         (["--agentless", "ash", "migrate", "x", "y"], "migrate needs an engine there"),
-        (["--agentless", "ash", "--host", "birch", "nodes"], "goes with no --host"),
+        (["--agentless", "ash", "--host", "birch", "nodes"], "cannot be used with --host"),
     ],
 )
 def test_a_wrong_word_is_one_sentence(words: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -126,7 +126,7 @@ def test_without_an_engine_there_it_says_where_to_start_one(there: There) -> Non
 
 @pytest.mark.parametrize("verb", ["serve", "lab", "sim"])
 def test_what_is_about_this_machine_is_refused(there: There, verb: str) -> None:
-    assert f"{verb} is about this machine" in complaint(there.omview(verb))
+    assert f"{verb} works only locally" in complaint(there.omview(verb))
 
 
 @pytest.mark.parametrize(

@@ -43,11 +43,11 @@ async def alone(engine: Engine) -> None:
 async def test_a_node_without_jobs_leaves_and_its_engine_ends(removing: Engine, there: There) -> None:
     await admit()
     said = await go()
-    assert said.startswith("cedar: it has left, and its engine has ended. There stay omview and its settings, in ")
+    assert said.startswith("cedar: it has left, and its engine has ended. Still there: omview and its settings, in ")
     await alone(removing)
     with pytest.raises(EngineUnreachable):
         await connect(there.socket)
-    with pytest.raises(UsageError, match="cedar is no node of this cluster"):
+    with pytest.raises(UsageError, match="cedar is not a node of this cluster"):
         await go()
     assert "node 3" in await admit()  # and it may come back, as a new one
 
@@ -61,9 +61,9 @@ async def test_nobody_said_yes(removing: Engine, there: There, monkeypatch: pyte
         return False
 
     monkeypatch.setattr(remove, "confirmed", no)
-    with pytest.raises(UsageError, match="cedar was not removed: nobody said yes"):
+    with pytest.raises(UsageError, match="cedar was not removed: not confirmed"):
         await go(yes=False)
-    assert asked == ["cedar's keys are wiped, and its engine ends. Remove cedar?"]
+    assert asked == ["cedar's keys will be deleted, and its engine stopped. Remove cedar?"]
     await removing.names("ash", "cedar")
 
 
@@ -74,7 +74,7 @@ async def test_guests_go_first_and_what_cannot_go_keeps_the_node(removing: Engin
     guest = await attached(stream)
     await removing.until(lambda view: any(job.id == guest and job.node == 2 for job in view.jobs))
     await removing.client.lock(guest, True)
-    with pytest.raises(UsageError, match="cedar was not removed: .* cannot go where it belongs"):
+    with pytest.raises(UsageError, match="cedar was not removed: .* cannot be moved"):
         await go()
     view = await removing.names("ash", "cedar")
     assert [job.node for job in view.jobs] == [2]

@@ -171,7 +171,7 @@ def test_who_may_only_look_is_refused_by_the_face_itself() -> None:
         [OMVIEW, "--look", "run", "--", "true"], capture_output=True, text=True, check=False, timeout=60
     )
     assert said.returncode != 0
-    assert "may only look" in said.stderr
+    assert "read-only" in said.stderr
 
 
 @pytest.mark.parametrize("words", [("--web", "nodes"), ("--web", "--host", "ash")])

@@ -35,7 +35,7 @@ def classic() -> None:
 @_directory
 @click.option("--without", multiple=True, type=click.Choice(list(COMMANDS)), metavar="NAME", help="Leave this one out.")
 def install(directory: Path | None, without: tuple[str, ...]) -> None:
-    """Put links with the old names into DIR, or beside omview.
+    """Create links with the openMosix names in DIR, or in omview's directory.
 
     If another program in DIR or on your PATH has one of the names, nothing is done.
     """
@@ -62,7 +62,7 @@ def install(directory: Path | None, without: tuple[str, ...]) -> None:
 @classic.command()
 @_directory
 def remove(directory: Path | None) -> None:
-    """Take the links out of DIR, or from beside omview.  Other programs stay."""
+    """Remove the links from DIR, or from omview's directory. Other programs are not touched."""
     folder = directory or _program().parent
     links = [folder / name for name in COMMANDS if _is_ours(folder / name)]
     try:

@@ -41,7 +41,7 @@ def proc() -> None:
 def mount(directory: str | None, system: bool) -> None:
     """Show nodes/ID/load, admin/stay, PID/goto and the others in DIR, until the engine ends.
 
-    The files are yours alone, and do what you may do with the verbs.
+    Only you can access the files, with the same permissions as omview's commands.
     """
     places = places_of(system) if system else paths.places_in_use()
     if not directory and not system:
@@ -66,7 +66,7 @@ def mount(directory: str | None, system: bool) -> None:
 @proc.command()
 @click.argument("directory", metavar="DIR")
 def unmount(directory: str) -> None:
-    """Take the files out of DIR."""
+    """Unmount the files from DIR."""
     point = Path(os.path.realpath(directory))
     if not _is_ours(point):
         raise UsageError(f"omview has mounted nothing at {point}.", f"findmnt -t fuse.{KIND} lists what it has")

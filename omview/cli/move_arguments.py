@@ -1,0 +1,43 @@
+"""What the JOB and NODE of `omview migrate` mean."""
+
+from __future__ import annotations
+
+from omcore.client import Client
+from omcore.errors import Refused, UsageError
+from omcore.types import ClusterView, MoveChoice, MovePlan
+from omview.cli.find import SHORT_ID, find_job, find_part, names_live_job
+
+
+def is_process(view: ClusterView, word: str) -> bool:
+    """Whether a word means a process of this machine: a number that is no job's name and too short for a job's id."""
+    return word.isdecimal() and len(word) < SHORT_ID and all(job.name != word for job in view.jobs)
+
+
+def check_order(view: ClusterView, job: str, node: str) -> None:
+    """Raise UsageError if the job and the node are swapped."""
+    places = {"home", "best", *(one.name for one in view.nodes)}
+    if job in places and not names_live_job(view, job) and names_live_job(view, node):
+        raise UsageError("The job comes first, then the node.", f"omview migrate {node} {job}")
+
+
+async def plan_for(client: Client, view: ClusterView, word: str, choice: MoveChoice, container: bool) -> MovePlan:
+    """Ask where a JOB, a JOB/PID or a PID could move."""
+    if is_process(view, word):
+        return await client.plan_process(int(word), container)
+    if (part := find_part(view, word)) is not None:
+        return await client.plan_part(part[0].id, part[1])
+    return await client.plan(find_job(view, word).id, choice)
+
+
+def means_best(view: ClusterView, word: str) -> bool:
+    """Whether omview is to choose the node. A node that is named `best` takes precedence."""
+    return word == "best" and all(node.name != word for node in view.nodes)
+
+
+async def best_for(client: Client, view: ClusterView, plan: MovePlan) -> str:
+    """Return the best other node that can take the job. If none can, the best one: its refusal will say why."""
+    able = {target.node for target in plan.targets if target.ok}
+    others = [place for place in await client.best(0, len(view.nodes)) if place.node != plan.source]
+    if not others:
+        raise Refused("No other node accepts a job now.", "See: omview nodes")
+    return next((place for place in others if place.node in able), others[0]).name
