@@ -1,0 +1,176 @@
+"""The README's quick start and the tutorial, typed into the terminals of an ordinary user who has no CRIU.
+
+Two hosts are namespaces with an sshd on the loopback, each with its own home and without the checkout. Left out:
+
+- `make`, and the installation with git, apt and pipx (see test_install.py). omview is installed as `add` does it.
+- Debian's mirror: a stand-in for apt-get delivers this machine's CRIU as a package.
+- The tutorial's adoption, which needs root, and the app.
+- The output that the pages show. Checked are exit statuses, and that the first job prints its new node.
+"""
+
+import contextlib
+import os
+import re
+import select
+import shlex
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+from omcore.checkpoint.criu import find_criu
+from omcore.paths import find_paths
+from omcore.remote.install import bring, command
+from omcore.ssh import Session
+from tests import covering
+from tests.io.addkit import MARKS, PRIVSEP, SSHD
+from tests.io.sshkit import _wait_for
+from tests.io.test_add_install import fits
+
+pytestmark = [
+    pytest.mark.long,
+    *MARKS,
+    pytest.mark.criu,
+    pytest.mark.lab,
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("dpkg-deb"), reason="it takes root, and dpkg"),
+    pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+]
+
+PROJECT = Path(__file__).parents[2]
+UID = 61237
+PROMPT = r"<status (\d+)>"
+APT_GET = '#!/bin/sh\nfor word; do case $word in Dir::Cache=*) cp {deb} "${{word#*=}}/archives";; esac; done\n'
+
+
+def sh(script, place):
+    subprocess.run(["sh", "-ec", script], cwd=place, check=True, stdout=subprocess.DEVNULL)
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.fixture
+def hosts(monkeypatch):
+    """The hosts `desk` and `ash`, which ssh reaches. Their homes are the directories of these names."""
+    with tempfile.TemporaryDirectory(prefix="omv", dir="/var/tmp") as name, contextlib.ExitStack() as stack:
+        top = Path(name)
+        if not find_paths().criu.is_dir() or find_criu({"HOME": name}):
+            pytest.skip("it takes `make criu`, and a system without CRIU")
+        write(top / "passwd", f"{Path('/etc/passwd').read_text()}newcomer:*:{UID}:{UID}::{top}/home:/bin/bash\n")
+        write(top / "group", f"{Path('/etc/group').read_text()}newcomer:x:{UID}:\n")
+        write(top / "bin/apt-get", APT_GET.format(deb=top / "criu.deb"))
+        write(top / "bin/ssh", f'#!/bin/sh\nexec {shutil.which("ssh")} -F {top}/ssh "$@"\n')
+        shutil.copytree(find_paths().criu / "root", top / "criu", symlinks=True)
+        write(top / "criu/DEBIAN/control", "Package: criu\nVersion: 1\nArchitecture: all\n")
+        sh("mkdir home; chmod -R a+rX .; chmod 755 bin/*; dpkg-deb --nocheck -Znone -b criu criu.deb", top)
+        sh(f"for key in host me; do ssh-keygen -q -t ed25519 -N '' -f $key; done; chown {UID} me* criu.deb", top)
+        ports = "".join(start(top, host, number, stack) for number, host in enumerate(("desk", "ash"), 1))
+        write(top / "known", f"* {(top / 'host.pub').read_text()}")
+        write(
+            top / "ssh",
+            f"{ports}Host *\nHostName 127.0.0.1\nUser newcomer\nIdentityFile {top}/me\nIdentitiesOnly yes\n"
+            f"BatchMode yes\nUserKnownHostsFile {top}/known\nLogLevel ERROR\n",
+        )
+        sh("chmod 644 known ssh", top)
+        monkeypatch.setenv("PATH", f"{top}/bin:{os.environ['PATH']}")
+        yield top
+
+
+def start(top, host, number, stack):
+    """Start a host, all of whose processes end with it; return its lines for ssh's configuration."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port = probe.getsockname()[1]
+    write(top / host / ".config/omview/config.toml", f'listen = ["127.0.0.{number}"]\nport = 0\n')
+    write(top / host / ".bashrc", "PS1='<status $?>'\n")
+    sh(f"mkdir -m 700 {host}/run; chown -R {UID}:{UID} {host}", top)
+    write(
+        top / f"sshd.{host}",
+        f"ListenAddress 127.0.0.1:{port}\nHostKey {top}/host\nAuthorizedKeysFile {top}/me.pub\nPidFile none\n"
+        "StrictModes no\nUsePAM no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\n"
+        f"SetEnv PATH={top}/home/.local/bin:{top}/bin:/usr/bin:/bin XDG_RUNTIME_DIR={top}/home/run LANG=C.UTF-8"
+        " PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 OMVIEW_DEBIAN_MIRROR=file:/none\n",
+    )
+    PRIVSEP.mkdir(mode=0o755, exist_ok=True)
+    steps = [covering.accounts(str(top)), f"hostname {host}", f"mount --bind {host} home"]
+    steps += [f"mount -t tmpfs none {shlex.quote(str(place))}" for place in (PROJECT, "/dev/shm", "/var/log")]
+    script = " && ".join([*steps, f"exec {SSHD} -D -q -f {top}/sshd.{host}"])
+    words = ["unshare", "-mup", "--mount-proc", "--kill-child", "sh", "-c", script]
+    server = stack.enter_context(subprocess.Popen(words, cwd=top, stdout=subprocess.PIPE))
+    stack.callback(server.communicate)
+    stack.callback(server.kill)
+    _wait_for(port)
+    return f"Host {host}\nPort {port}\n"
+
+
+class Terminal:
+    """A shell on `desk`, in a directory that stands for the clone and that `ash` lacks."""
+
+    def __init__(self, stack):
+        words = ["ssh", "-tt", "desk", "mkdir -p omview; cd omview; stty cols 120 rows 40; TERM=dumb exec bash"]
+        self.ssh = stack.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        stack.callback(self.ssh.kill)
+        self.expect(PROMPT)
+
+    def expect(self, pattern):
+        text, end = "", time.monotonic() + 200
+        while not (found := re.search(pattern, text)):
+            assert time.monotonic() < end, text
+            if select.select([self.ssh.stdout], [], [], 1)[0]:
+                assert (data := os.read(self.ssh.stdout.fileno(), 65536)), text
+                text += data.decode(errors="replace")
+        print(text)
+        return found
+
+    def type(self, line, until):
+        os.write(self.ssh.stdin.fileno(), f"{line}\n".encode())
+        return self.expect(until)
+
+
+def follow(lines, source, destination):
+    """Type the lines. A job in the foreground keeps its terminal, and a second one is opened."""
+    moved = False
+    with contextlib.ExitStack() as stack:
+        first = terminal = Terminal(stack)
+        for line in lines:
+            if line.startswith("omview run") and not {"-d", "--detach"} & set(line.split()):
+                assert terminal.type(line, rf"{PROMPT}|{source}\r")[1] is None, line
+                terminal = Terminal(stack)
+                continue
+            assert terminal.type(line, PROMPT)[1] == "0", line
+            if line.startswith("omview migrate"):
+                moved = first.expect(rf"{destination}\r")
+            elif line.startswith("omview kill -INT"):
+                assert first.expect(PROMPT)[1] == "130"
+    assert moved
+
+
+def quick_start():
+    blocks = (PROJECT / "README.md").read_text("utf-8").split("```")[1::2]
+    block = next(block for block in blocks if "omview add" in block)
+    return block.partition("pipx install")[2].splitlines()[1:]
+
+
+def tutorial():
+    sections = (PROJECT / "docs/tutorial.md").read_text("utf-8").split("\n## ")
+    text = "".join(section for section in sections if not section.startswith(("Install", "Adopt")))
+    return re.findall(r"^\$ (.*)", text, re.MULTILINE)
+
+
+async def test_the_tutorial_and_the_quick_start_work_as_typed(hosts):
+    session = await Session.open("desk", command(), alone=True)
+    await bring(session, ("version",), lambda _: None)
+    await session.process.wait()
+    await session.close()
+
+    criu = hosts / "desk/.local/share/omview/criu"
+    assert not criu.exists()
+    follow(tutorial(), "node1", "node2")
+    shutil.rmtree(criu)
+    follow(quick_start(), "desk", "ash")
