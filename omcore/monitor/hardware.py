@@ -26,6 +26,7 @@ PAST_STEPS = 60
 """Ten minutes of all figures, whoever looks: a minute of looking would not say what was."""
 MOST_PAST_BYTES = 32 * 1024  # of very many cores less is told: an answer must fit a message
 MOST_CORES = 8192
+MOST_TASKS = 2**22  # the kernel's limit of PIDs
 MOST_BYTES = 2**60
 
 
@@ -137,6 +138,8 @@ def checked(view: HardwareView) -> HardwareView:
     good = (
         len(view.cores) <= MOST_CORES
         and all(0 <= share <= 100 for share in view.cores)
+        and len(view.load_averages) in (0, 3)
+        and all(0 <= load <= MOST_TASKS for load in view.load_averages)
         and len(view.past) <= PAST_STEPS
         and all(len(step) <= MOST_CORES and max(step, default=0) <= 100 for step in view.past)
         and 0 < view.past_step_s <= 3600

@@ -14,7 +14,7 @@ from omcore.types import DiskView
 MOST = 16
 PATH_LIMIT = 120
 WATCHED_S, LEAST_S = 600.0, 60.0  # the forecast rests on at most, and at least, so long a time
-FAR_S = 7 * 86400.0  # minutes say nothing about what comes later
+REACH = 12  # times the time watched: a few minutes of writes say nothing about tomorrow
 
 
 class SpaceSensor:
@@ -65,4 +65,4 @@ def full_in(past: Sequence[tuple[float, int]]) -> float | None:
     if end - start < LEAST_S or not start < middle < end:
         return None
     pace = min((first - between) / (middle - start), (between - last) / (end - middle))
-    return last / pace if pace > 0 and last / pace < FAR_S else None
+    return last / pace if pace > 0 and last / pace < REACH * (end - start) else None

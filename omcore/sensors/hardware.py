@@ -85,7 +85,8 @@ class HardwareSensor:
         cores = self._cores.read() if self._own_cpu else ()
         read, written = self._disks.read(now) if self._own_cpu else (None, None)
         used, total = self.swap()
-        return HardwareView(cores, used, total, read, written, self.temperature())
+        loads = tuple(map(float, _text(self._root / "proc/loadavg").split()[:3])) if self._own_cpu else ()
+        return HardwareView(cores, used, total, read, written, self.temperature(), load_averages=loads)
 
     def swap(self) -> tuple[int | None, int | None]:
         """Return the bytes of swap in use, and in all."""

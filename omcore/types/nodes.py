@@ -92,6 +92,7 @@ class HardwareView(msgspec.Struct, frozen=True):
     past: tuple[bytes, ...] = ()  # how busy each core was, one byte with its percent; oldest first
     past_step_s: float = 10.0  # over so long each of them
     past_figures: tuple[PastFigures, ...] = ()  # in the same steps, oldest first
+    load_averages: tuple[float, ...] = ()  # the kernel's, over 1, 5 and 15 minutes; empty: not known
 
 
 class GpuView(msgspec.Struct, frozen=True):
