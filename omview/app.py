@@ -243,7 +243,7 @@ class OmView(App[int]):
         new = [alert for key, alert in now.items() if key not in self._alerts and "notify" in alert.deeds]
         self._alerts = set(now)
         for rule in dict.fromkeys(alert.rule for alert in new):
-            names = [f"{alert.name} {alert.pid or ''}".strip() for alert in new if alert.rule == rule]
+            names = [fmt.with_pid(alert.name, alert.pid) for alert in new if alert.rule == rule]
             self.sentence(f"alert {rule}", f"{fmt.some(names)}: {rule}", spec="busy")
         if new and not self.lent:
             self.bell()
@@ -288,7 +288,7 @@ class OmView(App[int]):
     def _state_words(self) -> Ink:
         if self._gone is not None:
             left = max(0, round(self._retry_at - self.clock()))
-            what = f"no line to {fmt.cut_middle(self.host, 20)}" if self.host else "engine gone"
+            what = f"no connection to {fmt.cut_middle(self.host, 20)}" if self.host else "engine gone"
             text = f"{what}, next try in {left} s" if self._gone.retry_s is not None else what
             return [("× ", "bad b"), (text, "bad")]
         if self.paused:
@@ -389,12 +389,12 @@ class OmView(App[int]):
 
     def say_not_now(self, job: JobView | None, reason: str) -> None:
         """Say why the command behind a key cannot work now."""
-        name = f"{job_label(job)}: " if job else ""
-        self.sentence("not-now", f"Not now. {name}{reason}." if name else f"Not now: {reason}.", spec="busy")
+        text = f"Not possible for {job_label(job)}: {reason}." if job else f"{reason[:1].upper()}{reason[1:]}."
+        self.sentence("not-now", text, spec="busy")
 
     def say_past(self) -> None:
         """Say that commands do not work while a past moment is shown."""
-        text = f"You look at {fmt.clock(self.travel.at or 0.0)}. Press {key_for('time.now')} to act on what is now."
+        text = f"You are viewing {fmt.clock(self.travel.at or 0.0)}. Press {key_for('time.now')} to return to now."
         self.sentence("not-now", text, spec="move")
 
     # ---- verbs

@@ -64,7 +64,9 @@ class Feed:
     def current_client(self) -> Client:
         """Return the client for a request of `KNOWS_NEWS`; raises `UsageError` if the engine is too old for it."""
         if not self.current:
-            raise UsageError("The engine is older than this app.", "Start it anew; its jobs go on: omview serve --stop")
+            raise UsageError(
+                "The engine is older than this app.", "Restart it; its jobs keep running: omview serve --stop"
+            )
         return self.client
 
     def try_now(self) -> None:

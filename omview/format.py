@@ -84,12 +84,37 @@ def gib(value: int | None) -> str:
     return f"{amount:.1f}" if amount < 99.95 else f"{amount:.0f}"
 
 
-def rate(bytes_per_second: float | None) -> str:
-    """A rate as a bare number of MB/s, one decimal under 10: `0.4`, `88`."""
+def rate_unit(bytes_per_second: float) -> tuple[float, str]:
+    """The unit in which a rate has at most three digits, as its size and its name."""
+    for unit, name in ((1.0, "B/s"), (1e3, "kB/s"), (1e6, "MB/s")):
+        if bytes_per_second < 999.5 * unit:
+            return unit, name
+    return 1e9, "GB/s"
+
+
+def rate(bytes_per_second: float | None) -> tuple[str, str]:
+    """A rate as number and unit: `400`, `kB/s`."""
     if bytes_per_second is None:
-        return UNKNOWN
-    value = bytes_per_second / 1e6
-    return f"{value:.1f}" if value < 9.95 else f"{value:.0f}"
+        return UNKNOWN, ""
+    unit, name = rate_unit(bytes_per_second)
+    value = bytes_per_second / unit
+    return f"{value:.1f}" if value < 9.95 and unit > 1 else f"{value:.0f}", name
+
+
+def short_rate(bytes_per_second: float | None) -> str:
+    """A rate in at most four cells: `400k`, `1.2M`."""
+    number, unit = rate(bytes_per_second)
+    return number + unit[:1]
+
+
+def with_pid(name: str, pid: int | None) -> str:
+    """A name with its PID, if it has one: `nap (PID 22)`."""
+    return name + pid_suffix(pid)
+
+
+def pid_suffix(pid: int | None) -> str:
+    """A PID to follow a name.  Without its label it would read as part of the name."""
+    return f" (PID {pid})" if pid and pid > 0 else ""
 
 
 def freeze(seconds: float | None) -> str:
@@ -183,6 +208,11 @@ def crop(text: str, width: int) -> str:
     from rich.cells import set_cell_size
 
     return set_cell_size(text, width)
+
+
+def pad(text: str, width: int) -> str:
+    """Fill a text with blanks to `width` cells."""
+    return text + " " * (width - cells(text))
 
 
 def cut(text: str, width: int) -> str:

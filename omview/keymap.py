@@ -118,7 +118,7 @@ def _key(word: str, id_: str) -> str:
 
 
 def _none(id_: str) -> tuple[str, ...]:
-    raise UsageError(f"keys: {id_} needs a key", "leave the line out for the usual one")
+    raise UsageError(f"keys: {id_} needs a key", "remove the line to use the default")
 
 
 def in_force(keys: Keys, old_hand: bool) -> tuple[Sequence[Command], str]:
@@ -126,5 +126,5 @@ def in_force(keys: Keys, old_hand: bool) -> tuple[Sequence[Command], str]:
     try:
         wanted = remapped(COMMANDS, keys) if keys else COMMANDS
     except UsageError as error:
-        return COMMANDS, f"{error.text}: {error.hint}. The usual keys are in force."
+        return COMMANDS, f"{error.text}: {error.hint}. Using the default keys."
     return mosmon(wanted) if old_hand else wanted, ""

@@ -94,7 +94,7 @@ class Travel:
             since = self.past.oldest
             words = f"Nothing recorded before {fmt.day(since)} {fmt.clock(since, False)}." if since else "Nothing yet."
             return f"{words} History starts when the engine does."
-        return "Nothing is recorded of this minute: the engine did not run."
+        return "No data for this minute: the engine was not running."
 
     def _ask(self, at: float) -> None:
         now = self._clock()

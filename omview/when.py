@@ -88,7 +88,7 @@ def job(now: Situation) -> str:
         unheard = now.job.doubt is not None and now.job.doubt.unheard_s is not None
         return f"it {'may be lost' if unheard else 'is in doubt'}: {DECIDE_KEY} decides"
     if not now.heard:
-        return "its node is not heard"
+        return "its node is not responding"
     if now.job.state is JobState.LOST:
         return "it is lost"
     return "it is moving" if now.job.state is JobState.MOVING else ""
@@ -170,7 +170,7 @@ def kill(now: Situation) -> str:
     if now.job is not None and now.job.state is JobState.ENDED:
         return "it has ended"
     if now.job is not None and not now.heard:
-        return "its node is not heard"
+        return "its node is not responding"
     return live(now)
 
 
@@ -191,7 +191,7 @@ def undo(now: Situation) -> str:
 
 
 def node(now: Situation) -> str:
-    return live(now) if now.node_heard else "it is not heard"
+    return live(now) if now.node_heard else "it is not responding"
 
 
 def drain(now: Situation) -> str:
@@ -199,7 +199,7 @@ def drain(now: Situation) -> str:
 
 
 def best(now: Situation) -> str:
-    return live(now) if now.best else "no move would help now"
+    return live(now) if now.best else "no move would improve the balance"
 
 
 def add(now: Situation) -> str:

@@ -451,7 +451,16 @@ class DemoClient(Client):
         )
         self.decided = decided()
         self.hardware_of = {
-            1: HardwareView((100, 100, 100, 98, 100, 99, 97, 100), int(0.2 * GIB), 8 * GIB, 22e6, 140e6, 81.0, busy(8)),
+            1: HardwareView(
+                (100, 100, 100, 98, 100, 99, 97, 100),
+                int(0.2 * GIB),
+                8 * GIB,
+                22e6,
+                140e6,
+                81.0,
+                busy(8),
+                load_averages=(18.5, 14.2, 9.61),
+            ),
             2: HardwareView((88, 91, 90, 86, 88, 84, 92, 85), 0, 8 * GIB, 0.0, 1e6, 64.0, busy(8)),
             3: HardwareView((60, 44, 52, 52)),
             4: HardwareView(tuple(float(core * 7 % 23) for core in range(128)), 0, 0, 0.0, 0.0, past=busy(128)),

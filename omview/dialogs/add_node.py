@@ -17,10 +17,10 @@ from omview.dialogs.text_input import TypedDialog, draw_keys
 from omview.widgets.sheet import Sheet
 
 TEXT = (
-    "This very omview is installed there, in your home directory, and its engine is started. Then programs can move "
-    "between it and this machine. omview remove takes it back."
+    "This installs the same omview in your home directory there, and starts its engine. Then programs can move "
+    "between it and this machine. To undo it, use omview remove."
 )
-LOGIN = "Your own ssh logs in, by a key or an agent: nobody is asked for a password here."
+LOGIN = "ssh must be able to log in with a key or an agent; the app cannot ask for a password."
 EXAMPLE = "ana@ash"
 
 
@@ -39,7 +39,7 @@ class AddDialog(Confirm):
         )
         for row, line in enumerate(fmt.wrap(TEXT, sheet.width - 7, 4), 3):
             sheet.put(3, row, line, "text")
-        buttons(sheet, sheet.height - 3, self.leave, "Add it", on_no=self.on_no, keys=("enter, esc", "y"))
+        buttons(sheet, sheet.height - 3, self.leave, "Add it", on_no=self.on_no)
 
 
 class NameDialog(TypedDialog[str]):
@@ -77,19 +77,19 @@ class NameDialog(TypedDialog[str]):
         sheet.put(3, 4, "─" * width, "line")
         for row, line in enumerate(fmt.wrap(self.error or LOGIN, width, 3), 5):
             sheet.put(3, row, line, "busy" if self.error else "muted")
-        draw_keys(sheet, (("enter", "go on: you are asked first"), ("esc", "clear, close")))
+        draw_keys(sheet, (("enter", "continue"), ("esc", "clear, close")))
 
 
 def ask_add(om: AppContext) -> None:
     """Ask, then add the machine under the cursor."""
     node = node_at(om)
     if node is not None:
-        _ask(om, node.id, "Only look")
+        _ask(om, node.id, "View only")
 
 
 def ask_name(om: AppContext) -> None:
     """Ask for the name of a machine, then add it."""
-    om.push_screen(NameDialog(), lambda host: _ask(om, host, "Leave it") if host else None)
+    om.push_screen(NameDialog(), lambda host: _ask(om, host, "Cancel") if host else None)
 
 
 def _ask(om: AppContext, host: str, leave: str) -> None:
@@ -105,7 +105,7 @@ async def _add(om: AppContext, host: str) -> None:
     from omview.ssh_join import bring_in
 
     if Elsewhere.looking:  # else it would be refused after the installation there
-        raise Refused("This omview may only look.", "It was started with --look.")
+        raise Refused("This omview is read-only.", "It was started with --look.")
     name, key = host.rpartition("@")[2], f"add {host}"
 
     def say(text: str) -> None:

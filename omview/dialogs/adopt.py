@@ -8,8 +8,8 @@ from omview.dialogs.base import Confirm, buttons
 from omview.widgets.sheet import Sheet
 
 WHAT = (
-    "It is frozen for a moment and goes on in a pod, with all processes below it. A small deputy takes its place: its "
-    "shell, terminal and PID stay as they are. From then on it can move. If that cannot be it goes on as it is."
+    "It is frozen briefly and resumes as a job, with all its child processes. A small deputy takes its place: its "
+    "shell, terminal and PID stay as they are. From then on it can move. If adoption fails, it keeps running."
 )
 
 
@@ -24,9 +24,9 @@ class AdoptDialog(Confirm):
         self.proc = proc
 
     def draw(self, sheet: Sheet) -> None:
-        name, pid = fmt.cut_middle(self.proc.name, 30), f" {self.proc.key.pid} "
-        sheet.ink(3, 1, [("Make ", "text b"), (name, "move b"), (pid, "faint"), ("a job?", "text b")])
+        name, pid = fmt.cut_middle(self.proc.name, 30), fmt.pid_suffix(self.proc.key.pid)
+        sheet.ink(3, 1, [("Make ", "text b"), (name, "move b"), (pid, "faint"), (" a job?", "text b")])
         sheet.put(3, 2, fmt.cut_middle(self.proc.command, sheet.width - 7), "muted")
         for row, line in enumerate(fmt.wrap(WHAT, sheet.width - 7, 4)):
             sheet.put(3, 4 + row, line, "text")
-        buttons(sheet, sheet.height - 3, "Leave it", "Adopt it", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", "Adopt it", on_no=self.on_no)

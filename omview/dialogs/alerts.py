@@ -68,16 +68,14 @@ class AlertDialog(ScrolledDialog):
     def draw(self, sheet: Sheet) -> None:
         width = sheet.width - 6
         sheet.put(3, 1, "Alert rules", "text b")
-        sheet.right(
-            sheet.width - 3, 1, [("they are kept in config.toml, and watched also while nobody looks", "faint")]
-        )
+        sheet.right(sheet.width - 3, 1, [("stored in config.toml; active even when the app is closed", "faint")])
         x = sheet.ink(3, 3, [("try  ", "muted"), (self.text[-(width - 8) :], "text b")])
         sheet.fill(x, 3, 1, 1, "accent")
         if not self.text:
             sheet.put(x + 2, 3, EXAMPLE, "faint")
         sheet.put(3, 4, "─" * width, "line")
         self.draw_lines(sheet, 5, self._lines(width))
-        draw_keys(sheet, (("enter", "try: nothing is done"), ("ctrl+y", "copy for config.toml"), ("esc", "close")))
+        draw_keys(sheet, (("enter", "test (dry run)"), ("ctrl+y", "copy for config.toml"), ("esc", "close")))
 
     def _lines(self, width: int) -> list[Ink]:
         if self.error:
@@ -85,7 +83,7 @@ class AlertDialog(ScrolledDialog):
         if self.tried is not None:
             return self._about(self.tried, width, tried=True)
         if self.text:
-            return [[("enter says what it would mean.", "muted")]]
+            return [[("Press enter to test the rule.", "muted")]]
         if self.rules is None:
             return [[("Asking the engine for its rules …", "muted")]]
         if not self.rules:
@@ -96,26 +94,24 @@ class AlertDialog(ScrolledDialog):
         lines: list[Ink] = [[(fmt.cut(rule.rule, width), "text b")]]
         lines += [self._holds(alert, rule, tried=tried) for alert in rule.holds]
         if not rule.holds:
-            lines.append([("· ", "faint"), ("holds for nothing now", "muted")])
+            lines.append([("· ", "faint"), ("matches nothing now", "muted")])
         if not rule.acts and not {"notify", "mark"}.issuperset(rule.deeds):
-            lines.append([("· ", "faint"), ("locks and moves are only said: alerts_act is false", "muted")])
+            lines.append([("· ", "faint"), ("locks and moves are only reported: alerts_act is false", "muted")])
         view = self.om.view
         for past in rule.past if view is not None else ():
             when = fmt.clock(past.at, False)
             name = node_name(view, past.node) if view is not None else ""
             after = f" and held {fmt.age(past.for_s)} more" if past.for_s else ""
-            lines.append([("· ", "faint"), (when, "text"), (f"  would have spoken of {name}{after}", "muted")])
+            lines.append([("· ", "faint"), (when, "text"), (f"  would have fired for {name}{after}", "muted")])
         if rule.past_s and not rule.past:
-            lines.append([("· ", "faint"), ("would not have spoken in the last 24 hours", "muted")])
+            lines.append([("· ", "faint"), ("would not have fired in the last 24 hours", "muted")])
         return lines
 
     def _holds(self, alert: AlertView, rule: RuleView, *, tried: bool) -> Ink:
         view = self.om.view
         where = f" on {node_name(view, alert.node)}" if view is not None and rule.about != "nodes" else ""
-        name = f"{fmt.cut_middle(alert.name, 24)} {alert.pid or ''}".strip()
-        since = (
-            "true now" if tried else f"since {fmt.age(alert.age_s)}" + ("" if alert.told else ", not long enough yet")
-        )
+        name = fmt.with_pid(fmt.cut_middle(alert.name, 24), alert.pid)
+        since = "true now" if tried else f"for {fmt.age(alert.age_s)}" + ("" if alert.told else ", not long enough yet")
         mark = ("! ", "busy b") if alert.told or tried else ("… ", "faint")
         said = f"  {alert.said}" if alert.said and not tried else ""
         return [mark, (name, "text b"), (f"{where}  {since}{said}", "muted")]

@@ -7,10 +7,10 @@ from omview.dialogs.base import Confirm, buttons
 from omview.widgets.sheet import Sheet
 
 BEGINS = (
-    "A loaded node then sends jobs to where there is more room, first the one that gains most. "
-    "Locks and the settings of jobs and nodes hold. Files that a job opens later must be there, too."
+    "A loaded node then sends jobs to less loaded nodes, starting with the job that gains most. "
+    "Locks and the settings of jobs and nodes apply. Files that a job opens later must exist there, too."
 )
-ENDS = "Jobs then leave a node only where somebody says so. What is moving finishes its move."
+ENDS = "Jobs then leave a node only on request. Moves in progress finish."
 
 
 class BalanceDialog(Confirm):
@@ -30,4 +30,4 @@ class BalanceDialog(Confirm):
         sheet.put(3, 1, title, "text b")
         for row, line in enumerate(fmt.wrap(BEGINS if self.on else ENDS, sheet.width - 7, 4)):
             sheet.put(3, 3 + row, line, "text")
-        buttons(sheet, sheet.height - 3, "Leave it", "Balance" if self.on else "Stop it", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", "Balance" if self.on else "Turn off", on_no=self.on_no)

@@ -121,7 +121,11 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
 
 
 class Question(Dialog[Answer | None], Generic[Answer]):
-    """A dialog with the buttons No and Yes, No being chosen first.  No answers None."""
+    """A dialog with the buttons No and Yes, No being chosen first.  No answers None.
+
+    A dialog with rows to pick from starts with `on_no = None`: no button is chosen, and Enter takes the row and
+    chooses Yes.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape,n,q", "no", show=False),
@@ -131,7 +135,7 @@ class Question(Dialog[Answer | None], Generic[Answer]):
         Binding("up,k", "choose(-1)", show=False),
         Binding("left,right,tab,shift+tab", "switch", show=False),
     ]
-    on_no = True
+    on_no: bool | None = True
 
     @property
     def ready(self) -> bool:
@@ -152,8 +156,11 @@ class Question(Dialog[Answer | None], Generic[Answer]):
             self.dismiss(self.answer())
 
     def action_press(self) -> None:
-        """Press the chosen button."""
-        if self.on_no:
+        """Press the chosen button, or go from the rows to Yes."""
+        if self.on_no is None:
+            if self.ready:
+                self.action_switch()
+        elif self.on_no:
             self.action_no()
         else:
             self.action_yes()
@@ -163,7 +170,7 @@ class Question(Dialog[Answer | None], Generic[Answer]):
 
     def action_switch(self) -> None:
         """Choose the other button."""
-        self.on_no = not self.on_no or not self.ready
+        self.on_no = self.on_no is False or not self.ready
         self.redraw()
 
 
@@ -172,6 +179,23 @@ class Confirm(Question[bool]):
 
     def answer(self) -> bool:
         return True
+
+
+class ConfirmAction(Confirm):
+    """Asks "Stop nap?", and says what that does."""
+
+    BAR = "busy"
+    WIDTH, HEIGHT = 64, 10
+
+    def __init__(self, verb: str, label: str, effect: str) -> None:
+        super().__init__()
+        self.verb, self.label, self.effect = verb, label, effect
+
+    def draw(self, sheet: Sheet) -> None:
+        sheet.ink(3, 1, [(f"{self.verb} ", "text b"), (fmt.cut_middle(self.label, 30), "move b"), ("?", "text b")])
+        for y, line in enumerate(fmt.wrap(self.effect, sheet.width - 6, 3), 3):
+            sheet.put(3, y, line, "text")
+        buttons(sheet, sheet.height - 3, "Cancel", f"Yes, {self.verb.lower()} it", on_no=self.on_no)
 
 
 class ListQuestion(Question[Answer], Generic[Answer, Item]):
@@ -215,22 +239,20 @@ class ListQuestion(Question[Answer], Generic[Answer, Item]):
         if total > room:
             sheet.right(sheet.width - 3, 1, [(f"{self.at + 1} to {min(total, self.at + room)}", "faint")])
         sheet.ink(3, sheet.height - 4, [(f"{len(self.able)} of {total} can", "muted"), *foot])
-        buttons(sheet, sheet.height - 3, "No, leave them", yes if self.ready else "Nothing to do", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", yes if self.ready else "Nothing to do", on_no=self.on_no)
 
 
-def buttons(
-    sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool, keys: tuple[str, str] = ("enter, n, esc", "y")
-) -> None:
+def buttons(sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool | None) -> None:
     """Draw two buttons at the right, `no` first.  The chosen one is filled; their keys stand below."""
     end = sheet.width - 4
-    for text, below, chosen, key in ((yes, keys[1], not on_no, "y"), (no, keys[0], on_no, "n")):
+    for text, below, chosen, key in ((yes, "y", on_no is False, "y"), (no, "esc", on_no, "n")):
         block = f"  {text}  "
-        start = end - len(block)
-        sheet.fill(start, y, len(block), 1, "accent" if chosen else "button")
+        start = end - fmt.cells(block)
+        sheet.fill(start, y, fmt.cells(block), 1, "accent" if chosen else "button")
         sheet.put(start, y, block, "bg b" if chosen else "text")
         if y + 1 < sheet.height:
-            sheet.put(start + 2, y + 1, below, "faint")
-        sheet.hit(start, y, len(block), 1, "key", key)
+            sheet.put(start + 2, y + 1, f"enter, {below}" if chosen else below, "faint")
+        sheet.hit(start, y, fmt.cells(block), 1, "key", key)
         end = start - 2
 
 

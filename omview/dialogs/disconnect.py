@@ -26,7 +26,7 @@ class DisconnectDialog(Confirm):
             (fmt.cut_middle(one.user, 20), "move b"),
             (f" from {node_name(self.view, one.key.node)}", "text b"),
             (f", {one.tty}" if one.tty else "", "muted"),
-            (f", since {fmt.age(one.age_s)}", "muted"),
+            (f", open for {fmt.age(one.age_s)}", "muted"),
         ]
         sheet.ink(3, 1, [part for part in ink if part[0]])
         if not one.procs:
@@ -41,4 +41,4 @@ class DisconnectDialog(Confirm):
             sheet.put(x, row, fmt.cut_middle(proc.command, sheet.width - x - 3), "text b" if proc.front else "muted")
         if one.count > len(shown):
             sheet.put(5, 5 + len(shown), f"… and {one.count - len(shown)} more", "faint")
-        buttons(sheet, sheet.height - 3, "Leave it", "Disconnect", on_no=self.on_no, keys=("enter, esc", "y"))
+        buttons(sheet, sheet.height - 3, "Cancel", "Disconnect", on_no=self.on_no)

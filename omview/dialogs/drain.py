@@ -82,7 +82,7 @@ class DrainDialog(Confirm):
         if bottom - y >= self._below():
             y = self._before_and_after(sheet, y + 1, width)
             self._logged_in(sheet, y, width)
-        buttons(sheet, sheet.height - 3, "No, leave it", "Yes, drain", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", "Yes, drain", on_no=self.on_no)
 
     def _jobs(self, sheet: Sheet, y: int, rows: Sequence[DrainRow]) -> int:
         """Draw the jobs: user, CPU, memory, target and freeze time, or why it stays."""
@@ -182,8 +182,8 @@ def summary(name: str, plan: DrainView | None) -> str:
         text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(plan.expected_s)}."
         text += f" {name} is not empty until the others are dealt with: {names}."
     if plan.away:
-        text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes go on meanwhile."
-        text = text.replace(" nodes go on", " nodes goes on") if plan.away == 1 else text
+        text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes keep running."
+        text = text.replace(" nodes keep", " nodes keeps") if plan.away == 1 else text
     if plan.networks:
         text += f" The connections of {fmt.count(plan.networks, 'job')} with --net home break when {name} goes off."
     return text
@@ -214,4 +214,4 @@ class UndrainDialog(Confirm):
         sheet.put(3, 1, f"Undrain {self.node.name}?", "text b")
         for y, line in enumerate(fmt.wrap(f"{self.back} New jobs and guests may come again.", sheet.width - 7, 4), 3):
             sheet.put(3, y, line, "text")
-        buttons(sheet, sheet.height - 3, "No, keep it drained", "Yes, undrain", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", "Yes, undrain", on_no=self.on_no)

@@ -35,9 +35,9 @@ SIGNS: tuple[tuple[str, str, str], ...] = (
     ("■", "busy", "locked"),
     ("»", "move", "moving"),
     ("!", "busy", "in doubt"),
-    ("~", "busy", "older than it should be"),
+    ("~", "busy", "stale data"),
     ("×", "bad", "lost, failed"),
-    ("+", "move b", "tagged: verbs act on all"),
+    ("+", "move b", "tagged for a bulk action"),
     ("?", "muted", "not known"),
     ("┃", "text b", "1.0: one task per core"),
 )
@@ -72,7 +72,7 @@ class HelpDialog(ScrolledDialog):
             [
                 (_TITLES[self.of], "text b"),
                 (
-                    '   for config.toml:  [keys]  job.lock = "L"' if self.ids else "   keys and signs of this screen",
+                    '   for config.toml:  [keys]  job.lock = "L"' if self.ids else "   keys and symbols of this screen",
                     "muted",
                 ),
             ],
@@ -89,7 +89,7 @@ class HelpDialog(ScrolledDialog):
         columns = self._columns()
         if sheet.width < 118:
             columns = [[line for column in columns for line in [*column, []]]]
-        height = sheet.height - 7 if sheet.width >= 118 else sheet.height - 4
+        height = sheet.height - 6 if sheet.width >= 118 else sheet.height - 4
         longest = max(len(column) - 1 for column in columns)  # a blank line ends each
         seen = self.scrolled(longest, height)
         width = (sheet.width - 6) // len(columns)
@@ -99,7 +99,7 @@ class HelpDialog(ScrolledDialog):
         if longest > height:
             sheet.right(sheet.width - 3, sheet.height - 1, [("↓ more" if seen.stop < longest else "↑ top", "faint")])
         if sheet.width >= 118:
-            y = sheet.height - 4
+            y = sheet.height - 3
             sheet.put(3, y, "─" * (sheet.width - 6), "line")
             sheet.ink(
                 3,
@@ -116,14 +116,6 @@ class HelpDialog(ScrolledDialog):
                     (" cannot", "muted"),
                 ],
             )
-            sheet.ink(
-                3,
-                y + 2,
-                [
-                    ("Capitals", "text b"),
-                    ("  end something or act on more than one. What cannot be taken back asks first.", "muted"),
-                ],
-            )
 
     def _columns(self) -> list[list[Ink]]:
         first = [line for group in ("job", "node", "session") for line in self._group(group)]
@@ -133,7 +125,7 @@ class HelpDialog(ScrolledDialog):
         last = self._group("everywhere")
         signs: list[Ink] = [[(f"{sign:<10}", spec), (text, "muted")] for sign, spec, text in SIGNS]
         shortest = min((first, middle, last), key=len)
-        shortest += self._block("Signs", signs)
+        shortest += self._block("Symbols", signs)
         return [first, middle, last]
 
     def _group(self, group: str) -> list[Ink]:

@@ -62,7 +62,10 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str, 
 
     dialog = MigrateDialog(job, om.view, to, verb, lambda choice: om.ask(planned(choice), "plan"))
     if child is not None:
-        dialog.alone = f"{child.name} {child.key.pid}", lambda: om.ask(_ask_adopt(om, child, dialog.view, job), "plan")
+        dialog.alone = (
+            fmt.with_pid(child.name, child.key.pid),
+            lambda: om.ask(_ask_adopt(om, child, dialog.view, job), "plan"),
+        )
     # At once, so that what is typed next is meant for it; it moves nothing before it knows the answer.
     om.push_screen(dialog, answered)
     await planned(NO_CHOICE)
@@ -141,21 +144,21 @@ def ask_make_job(om: AppContext, proc: ProcView) -> None:
 
 
 async def _make_job(om: AppContext, proc: ProcView) -> None:
-    name = f"{proc.name} {proc.key.pid}"
+    name = fmt.with_pid(proc.name, proc.key.pid)
     result = await om.feed.client.adopt(proc.key.pid, "home")
     text = f"{name} is a job now. {key_for('job.migrate')} moves it."
     if not result.ok:
-        text = f"{name} stays as it is: {fmt.with_hint(result.error, result.hint)}"
+        text = f"{name} was not adopted: {fmt.with_hint(result.error, result.hint)}"
     om.sentence(f"adopt {proc.key.pid}", text, spec="accent" if result.ok else "busy")
 
 
 def _is_ours(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
     """True if this node could adopt the process; else says why not."""
     if proc.command.startswith("["):
-        om.sentence("no-job", f"{proc.name} is part of the kernel of this node and stays.", spec="busy")
+        om.sentence("no-job", f"{proc.name} is a kernel thread and cannot move.", spec="busy")
     elif proc.key.node != view.number:
         where = node_name(view, proc.key.node)
-        text = f"{proc.name} {proc.key.pid} is no job, and is adopted on its own node only: there, on {where}."
+        text = f"{fmt.with_pid(proc.name, proc.key.pid)} is not a job. To adopt it, run omview on {where}."
         om.sentence("no-job", text, spec="busy")
     else:
         return True
@@ -222,15 +225,23 @@ def lock(om: AppContext, job: JobView) -> None:
 async def _lock(om: AppContext, job: JobView, locked: bool) -> None:
     await om.feed.client.lock(job.id, locked)
     text = "is locked and stays where it is." if locked else "is unlocked and may move."
-    om.sentence(f"lock {job.id}", f"{job_label(job)} {text} {key_for('job.lock')} takes it back.")
+    om.sentence(f"lock {job.id}", f"{job_label(job)} {text} Press {key_for('job.lock')} to undo.")
 
 
 def stop_or_continue(om: AppContext, job: JobView) -> None:
-    """Send SIGSTOP, or SIGCONT if the job is stopped."""
-    stopped = job.state is JobState.STOPPED
-    number = signal.SIGCONT if stopped else signal.SIGSTOP
-    text = "goes on." if stopped else f"is stopped. {key_for('job.stop')} lets it go on."
-    om.ask(_signal_job(om, job, int(number), f"{job_label(job)} {text}"), "signal")
+    """Send SIGCONT to a stopped job.  Ask before SIGSTOP: in other programs this key only changes the view."""
+    from omview.dialogs.base import ConfirmAction
+
+    name, undo = job_label(job), f"Press {key_for('job.stop')} to continue it."
+
+    def answered(yes: bool | None) -> None:
+        if yes:
+            om.ask(_signal_job(om, job, int(signal.SIGSTOP), f"Stopped {name}. {undo}"), "signal")
+
+    if job.state is JobState.STOPPED:
+        om.ask(_signal_job(om, job, int(signal.SIGCONT), f"{name} is running again."), "signal")
+    else:
+        om.push_screen(ConfirmAction("Stop", name, f"This sends SIGSTOP. The job keeps its memory. {undo}"), answered)
 
 
 def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warning: str = "") -> None:
@@ -247,7 +258,9 @@ def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warni
         if job is not None:
             om.ask(_signal_job(om, job, number, f"Sent {name} to {job_label(job)}."), "signal")
         elif proc is not None:
-            om.ask(_signal_process(om, proc, number, f"Sent {name} to {proc.name} {proc.key.pid}."), "signal")
+            om.ask(
+                _signal_process(om, proc, number, f"Sent {name} to {fmt.with_pid(proc.name, proc.key.pid)}."), "signal"
+            )
 
     om.push_screen(SignalDialog(job, proc, om.view, warning), chosen)
 
@@ -256,17 +269,17 @@ def ask_renice(om: AppContext, proc: ProcView) -> None:
     """Ask for the new niceness of a process."""
     from omview.dialogs.prompt import Prompt
 
-    name = f"{proc.name} {proc.key.pid}"
+    name = fmt.with_pid(proc.name, proc.key.pid)
 
     async def renice(nice: int) -> None:
         await om.feed.current_client().renice(proc.key, nice)
-        om.sentence(f"renice {proc.key}", f"{name} has the niceness {nice} now; it was {proc.nice}.")
+        om.sentence(f"renice {proc.key}", f"Reniced {name} from {proc.nice} to {nice}.")
 
     def answered(nice: int | None) -> None:
         if nice is not None:
             om.ask(renice(nice), "renice")
 
-    about = "From -20, before all others, to 19, after all others. Only root can lower it again."
+    about = "From -20 (highest priority) to 19 (lowest). Only root can lower the value."
     question = f"Renice {name} on {_name(om, proc.key.node)}, now {proc.nice}"
     om.push_screen(Prompt(question, about, "set it", typed.niceness), answered)
 

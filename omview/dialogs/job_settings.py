@@ -20,13 +20,13 @@ from omview.widgets.sheet import Hit, Sheet
 
 MOVES = (-1, 0, 1, 2, 4, 6, 12, 30, 60)
 HINTS = {
-    "": "by what is measured",
-    "cpu": "it will always compute",
+    "": "detected automatically",
+    "cpu": "always CPU-bound",
     "io": "it stays near its files",
 }
 FIRST = ("priority", "max-moves", "hint")
 MAY, ONLY, NOT = "may", "only", "not"
-MEANINGS = {MAY: "it may run here", ONLY: "on this and the other only ones", NOT: "never here"}
+MEANINGS = {MAY: "it may run here", ONLY: "only on nodes marked only", NOT: "never here"}
 MOST_NODES = 10  # seen at once; the others by moving down
 
 
@@ -40,6 +40,7 @@ class JobSettings(msgspec.Struct, frozen=True):
 class JobSettingsDialog(Question[tuple[str, ...]]):
     """Answers with the words that `omview job` would need for the changes, or None."""
 
+    on_no: bool | None = None
     BAR = "accent"
     WIDTH = 76
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -92,8 +93,8 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
         if len(self.names) > room:
             sheet.right(sheet.width - 3, below, [(f"{first + 1}-{first + room} of {len(self.names)} nodes", "faint")])
         count = len(words(self.before, self.chosen, self.names)) // 2
-        yes = f"Yes, change {fmt.count(count, 'setting')}" if count else "Yes, as it is"
-        buttons(sheet, sheet.height - 3, "No, leave it", yes, on_no=self.on_no)
+        yes = f"Yes, change {fmt.count(count, 'setting')}" if count else "Save"
+        buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
 
     def _line(self, sheet: Sheet, y: int, index: int, line: tuple[str, str, str], old: tuple[str, str, str]) -> None:
         name, value, meaning = line
@@ -136,10 +137,10 @@ def lines(state: JobSettings, names: Sequence[str]) -> list[tuple[str, str, str]
     limited = ONLY in state.nodes
     return [
         ("priority", str(wishes.priority), "higher ones start and move first"),
-        ("max-moves", most, "so often an hour it moves by itself"),
+        ("max-moves", most, "limit of automatic moves per hour"),
         ("hint", wishes.hint or "none", HINTS[wishes.hint]),
         *(
-            (name, may, "not while others are only" if limited and may == MAY else MEANINGS[may])
+            (name, may, "excluded: others are marked only" if limited and may == MAY else MEANINGS[may])
             for name, may in zip(names, state.nodes, strict=True)
         ),
     ]

@@ -23,8 +23,8 @@ TITLES: dict[Verb, str] = {
     "home": "Bring {} home?",
     "lock": "Lock {}? They stay where they are.",
     "unlock": "Unlock {}? They may move again.",
-    "stop": "Stop {}? They stand still until {} lets them go on.",
-    "go on": "Let {} go on?",
+    "stop": "Stop {}? Press {} again to continue them.",
+    "continue": "Continue {}?",
     "kill": "Send {} to {}?",
 }
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGKILL)
@@ -80,7 +80,7 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
         frozen = sum(item.freeze_s or 0.0 for item in able)
         foot: Ink = []
         if frozen:
-            foot.append((f"   frozen about {fmt.about(frozen)} in all, each for itself", "muted"))
+            foot.append((f"   frozen about {fmt.about(frozen)} in total", "muted"))
         if self.verb == "kill":
             foot.append(("   ↑ ↓ another signal", "faint"))
         words = f"bring {len(able)} home" if self.verb == "home" else f"{self.verb} {len(able)}"
@@ -90,7 +90,8 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
         view = self.om.view
         where = node_name(view, item.node) if view else ""
         x = sheet.ink(3, y, [("✓ " if item.able else "· ", "accent" if item.able else "faint")])
-        sheet.ink(x, y, [(fmt.cut_middle(item.name, 20), "text b"), (f" {item.pid or ''}", "muted")])
+        pid = fmt.pid_suffix(item.pid)
+        sheet.ink(x, y, [(fmt.cut_middle(item.name, 28 - len(pid)), "text b"), (pid, "muted")])
         x = sheet.put(34, y, fmt.cut_middle(where, 14), "text")
         if item.dest is not None and view:
             x = sheet.ink(x, y, [(" → ", "muted"), (fmt.cut_middle(node_name(view, item.dest), 14), "text b")])
@@ -137,7 +138,7 @@ def _answered(om: AppContext, verb: Verb, answer: tuple[list[Item], int] | None)
 async def _do(om: AppContext, verb: Verb, able: list[Item], number: int) -> None:
     """Act on one after the other.  After the first error the others go on."""
     client, done, wrong = om.feed.client, 0, ""
-    number = {"stop": int(signal.SIGSTOP), "go on": int(signal.SIGCONT)}.get(verb, number)
+    number = {"stop": int(signal.SIGSTOP), "continue": int(signal.SIGCONT)}.get(verb, number)
     for item in able:
         try:
             if item.job is None:
@@ -150,7 +151,7 @@ async def _do(om: AppContext, verb: Verb, able: list[Item], number: int) -> None
             done += 1
         except OmError as error:
             wrong = wrong or f" {item.name}: {error.text}"
-    word = {"lock": "Locked", "unlock": "Unlocked", "stop": "Stopped", "go on": "Let go on:"}.get(
+    word = {"lock": "Locked", "unlock": "Unlocked", "stop": "Stopped", "continue": "Continued"}.get(
         verb, f"Sent {signal.Signals(number).name} to"
     )
     om.sentence(f"{verb} many", f"{word} {done} of {len(able)}.{wrong}", spec="busy" if wrong else "accent")

@@ -19,12 +19,12 @@ from omview.widgets.sheet import Ink, Sheet
 Setting = Literal["stay", "block", "drain"]
 
 TITLES: dict[tuple[Setting, bool], str] = {
-    ("stay", True): "Stay: nothing leaves {} by itself?",
-    ("stay", False): "May jobs leave {} by themselves again?",
-    ("block", True): "Block: no guests come to {}?",
-    ("block", False): "May guests come to {} again?",
-    ("drain", True): "Drain: all jobs leave {}, and none come?",
-    ("drain", False): "Undrain: may jobs come to {} again?",
+    ("stay", True): "Stay: stop automatic moves from {}?",
+    ("stay", False): "Allow automatic moves from {} again?",
+    ("block", True): "Block: refuse guests on {}?",
+    ("block", False): "Accept guests on {} again?",
+    ("drain", True): "Drain: move all jobs off {} and accept no new ones?",
+    ("drain", False): "Undrain: accept jobs on {} again?",
 }
 YES: dict[tuple[Setting, bool], str] = {
     ("stay", True): "stay on {}",
@@ -35,8 +35,8 @@ YES: dict[tuple[Setting, bool], str] = {
     ("drain", False): "undrain {}",
 }
 DONE: dict[tuple[Setting, bool], str] = {
-    ("stay", True): "Nothing leaves {} by itself now.",
-    ("stay", False): "Jobs may leave {} by themselves again.",
+    ("stay", True): "Nothing leaves {} automatically now.",
+    ("stay", False): "Jobs may leave {} automatically again.",
     ("block", True): "No guests come to {} now.",
     ("block", False): "Guests may come to {} again.",
 }
@@ -64,9 +64,9 @@ class NodesDialog(ListQuestion[list[NodeView], Subject]):
     def _subject(self, node: NodeView) -> Subject:
         name, on = self.what
         if node.state is NodeState.LOST:
-            return Subject(node, False, "it is not heard")
+            return Subject(node, False, "it is not responding")
         if getattr(node.info.settings, name) is on:
-            return Subject(node, False, "it is so already")
+            return Subject(node, False, "already set")
         return Subject(node, self.what != ("drain", True), ASKING if self.what == ("drain", True) else "")
 
     def on_mount(self) -> None:
@@ -96,7 +96,7 @@ class NodesDialog(ListQuestion[list[NodeView], Subject]):
     def draw(self, sheet: Sheet) -> None:
         foot: Ink = []
         if self.what == ("drain", True):
-            foot = [("   jobs go to other nodes than these, as far as there is room", "muted")]
+            foot = [("   jobs move to the remaining nodes if they have room", "muted")]
             if self.om.view is not None and not self._others(self.om.view):
                 foot = [("   there is no other node to which jobs could go", "busy")]
         title, yes = TITLES[self.what].format(fmt.count(len(self.items), "node")), YES[self.what]

@@ -26,7 +26,6 @@ from omview.model.cluster import job_label, node_name
 from omview.widgets.bars import gain_bar, level, nice_top
 from omview.widgets.sheet import Hit, Ink, Sheet
 
-_VERBS = {"move": "Move", "adopt": "Adopt and move", "home": "Bring home", "back": "Bring back"}
 _FILE_CODES = frozenset({"file_missing", "file_mode", "file_size", "file_build", "cwd_missing", "files_along"})
 _TCP_CODES = frozenset({"tcp_established", "tcp_inside", "tcp_closes"})
 BIG_BYTES = 256 << 20
@@ -40,6 +39,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     another plan arrive.  None if there are no options.
     """
 
+    on_no: bool | None = None
     BAR = "move"
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("f", "other('files')", show=False),
@@ -120,6 +120,13 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         assert self.target is not None
         return self.target.node, self.choice
 
+    def action_press(self) -> None:
+        """Close the dialog if it has no node to offer."""
+        if self.plan is not None and not self.able:
+            self.action_no()
+        else:
+            super().action_press()
+
     def action_other(self, what: str) -> None:
         """Change an option of the move to its next value."""
         plan = self.plan
@@ -184,7 +191,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         self._sentence(sheet, y)
         if self.plan is None:
             sheet.put(3, y + 3, f"Asking where {fmt.cut_middle(job_label(self.job), 24)} could go …", "muted")
-            _close(sheet, sheet.height - 3, "No, leave it")
+            _close(sheet, sheet.height - 3, "Cancel")
             return
         y = self._targets(sheet, y + 3, self.plan)
         y = self._how(sheet, y, self.plan) + 1
@@ -205,48 +212,42 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
                 sheet.put(5, y, line, "text")
                 y += 1
         if self.target is not None and not self.asking:
-            buttons(sheet, bottom, "No, leave it", "Yes, move it", on_no=self.on_no)
+            buttons(sheet, bottom, "Cancel", "Yes, move it", on_no=self.on_no)
         else:
-            _close(sheet, bottom, "No, leave it" if self.able else "Close")
+            _close(sheet, bottom, "Cancel" if self.able else "Close")
         if self.able and sheet.width >= 76:
-            keys: Ink = [("↑↓", "accent b"), (" or ", "muted"), ("digit", "accent b"), (" choose the node", "muted")]
+            keys: Ink = [("↑↓", "accent b"), (" or ", "muted"), ("digit", "accent b"), (" node   ", "muted")]
+            if self.on_no is None:
+                keys += [("enter", "accent b"), (" select", "muted")]
             sheet.ink(3, bottom, keys)
+
+    def _title(self, width: int) -> Ink:
+        """Return "Move nap from node3 to node1 (home)?"."""
+        job, room = self.job, min(24, (width - 42) // 3 + 2)
+        way = f" from {fmt.cut_middle(node_name(self.view, job.node), room)}"
+        if self.target is not None:
+            home = " (home)" * (self.target.node == job.home)
+            way += f" to {fmt.cut_middle(node_name(self.view, self.target.node), room)}{home}?"
+        verb = "Adopt and move " if self.verb == "adopt" else "Move "
+        if self.plan is not None and not self.able:
+            verb = "Cannot move "
+        return [(verb, "text b"), (fmt.cut_middle(job_label(job), room), "move b"), (way, "text b")]
 
     def _sentence(self, sheet: Sheet, y: int) -> None:
         job = self.job
-        here = node_name(self.view, job.node)
-        tail = "Where to?" if self.able else "It cannot move now." if self.plan is not None else ""
-        if self.no_target and self.verb not in ("move", "adopt"):
-            tail = "Not now."
-        elif self.verb not in ("move", "adopt") and self.target is not None and self.target.node == self.preferred:
-            tail = f"to {node_name(self.view, self.target.node)}?"
-        name = fmt.cut_middle(job_label(job), 24)
-        ink: Ink = [
-            (f"{_VERBS[self.verb]} ", "text b"),
-            (name, "move b"),
-            (f" {job.pid or ''}", "faint"),
-            ("  of ", "muted"),
-            (fmt.cut_middle(job.user, 12), "muted"),
-        ]
-        if sheet.width >= 76:
-            ink += [
-                (", now on ", "muted"),
-                (fmt.cut_middle(here, 16), "text b"),
-                (" " if tail.startswith("to ") else ". ", "muted"),
-                (tail, "text b"),
-            ]
-        else:
-            ink += [(f", on {fmt.cut_middle(here, 10)}", "muted")]
-        sheet.ink(3, y, ink)
+        end = sheet.ink(3, y, self._title(sheet.width))
+        whose = f"PID {job.pid}, " * bool(job.pid) + f"user {job.user}"
+        if end + fmt.cells(whose) + 6 <= sheet.width:
+            sheet.right(sheet.width - 3, y, [(whose, "muted")])
         rss_bytes = self.plan.rss_bytes if self.plan is not None else job.rss_bytes
         facts = [f"{fmt.size(rss_bytes)} of memory"]
         if job.tasks:
             facts.append(fmt.count(job.tasks, "task"))
         text = ", ".join(facts) + "."
         if self.verb == "adopt":
-            text += " It is no job yet: what it is in its shell becomes a deputy."
+            text += " Not a job yet: a deputy replaces it in its shell."
         elif job.part_of:
-            text += " It goes alone; a deputy stands for it in its job."
+            text += " It moves alone; a deputy replaces it in its job."
         elif job.stdio == "pty" and self.alone is None:
             text += f" Its terminal stays on {node_name(self.view, job.home)}."
         x = sheet.ink(3, y + 1, [(fmt.cut(text, sheet.width - 6), "muted")]) + 3
@@ -261,7 +262,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         load_x = bar_x + bar_width + (1 if bar_width else -1)
         freeze = load_x + (44 if wide else 20)
         sheet.put(5, y, "node", "faint")
-        sheet.put(bar_x if bar_width else load_x, y, "load now → with it" if bar_width else "now → with", "faint")
+        sheet.put(bar_x if bar_width else load_x, y, "load now → after" if bar_width else "now → after", "faint")
         sheet.right(freeze, y, [("freeze", "faint")])
         if wide:
             sheet.right(load_x + 20, y, [("cores", "faint")])
@@ -356,7 +357,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             sheet.put(x, y + 2, word, "text" if spec == "move" else "muted")
             x += size + 1
         sheet.put(x, y + 1, "━" * (sheet.width - 3 - x), "guest b" if target.node != self.job.home else "own b")
-        sheet.put(x, y + 2, f"goes on on {name}", "muted")
+        sheet.put(x, y + 2, "resume", "muted")
         sheet.put(3, y + 3, fmt.cut(f"runs on {node_name(self.view, self.job.node)}", edges["freeze"] - 5), "muted")
         sheet.put(edges["freeze"], y + 3, f"frozen about {fmt.about(target.freeze_s)}", "move b")
         sheet.put(x, y + 3, f"runs on {name}", "muted")
@@ -372,7 +373,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         fine = [check for check in plan.checks if check.ok]
         checks.sort(key=lambda check: (not check.fatal, check.code != "cpu_one_way"))
         if len(checks) + len(fine) > max(1, min(room, 5)) and len(fine) > 1:
-            fine = [Check(True, False, "fine", f"{len(fine)} of {len(fine) + len(checks)} checks are fine.")]
+            fine = [Check(True, False, "fine", f"{len(fine)} of {len(fine) + len(checks)} checks passed.")]
         if self.target is not None:
             fine = [*(check for check in self.target.checks if check.ok), *fine]
         fits = sum(len(fmt.wrap(_words(check), width, 3)) for check in (*fine, *checks)) <= room
@@ -388,5 +389,5 @@ def _close(sheet: Sheet, y: int, text: str) -> None:
     start = sheet.width - 4 - len(text) - 4
     sheet.fill(start, y, len(text) + 4, 1, "accent")
     sheet.put(start, y, f"  {text}  ", "bg b")
-    sheet.put(start + 2, y + 1, "enter, esc", "faint")
+    sheet.put(start + 2, y + 1, "esc", "faint")
     sheet.hit(start, y, len(text) + 4, 1, "key", "escape")

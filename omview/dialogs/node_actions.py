@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from omview.dialogs.many_nodes import Setting
 
 MEANINGS = {
-    ("stay", True): "Nothing leaves {name} by itself now.",
-    ("stay", False): "Jobs may leave {name} by themselves again.",
+    ("stay", True): "Nothing leaves {name} automatically now.",
+    ("stay", False): "Jobs may leave {name} automatically again.",
     ("block", True): "No guests come to {name} now.",
     ("block", False): "{name} takes guests again.",
 }
@@ -78,7 +78,7 @@ def _ask_nodes(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> Non
 async def _set(om: AppContext, node: NodeView, words: tuple[str, ...], text: str) -> None:
     said = await om.feed.client.set_node(str(node.number), words)  # names may be alike, numbers are not
     verb = f"node.{words[0]}" if words[0] in {"stay", "block"} else "node.settings"
-    om.sentence(f"set {node.number}", f"{text or said + '.'} {key_for(verb, om.current_mode)} takes it back.")
+    om.sentence(f"set {node.number}", f"{text or said + '.'} Press {key_for(verb, om.current_mode)} to undo.")
 
 
 def ask_balance(om: AppContext) -> None:
@@ -107,8 +107,8 @@ async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, 
         node, error = failed[0]
         if not isinstance(error, OmError):
             raise error
-        text += f" {len(failed)} did not do it: {node.name}: {error.text}"
-    om.sentence(verb, f"{text} {key_for(verb, om.current_mode)} takes it back.", spec="busy" if failed else "accent")
+        text += f" {len(failed)} failed: {node.name}: {error.text}"
+    om.sentence(verb, f"{text} Press {key_for(verb, om.current_mode)} to undo.", spec="busy" if failed else "accent")
 
 
 def ask_drain(om: AppContext, tagged: Sequence[NodeView]) -> None:
@@ -182,4 +182,4 @@ def ending(last: DrainView, what: str) -> str:
     if what == "undrain":
         return f"{name} is no longer drained. {fmt.count(gone, 'job')} came back."
     left = f" {fmt.count(gone, 'job')} left it." if gone else ""
-    return f"{name} is empty and safe to reboot.{left} {key_for('node.drain')} takes it back."
+    return f"{name} is empty and safe to reboot.{left} Press {key_for('node.drain')} to undrain."

@@ -15,10 +15,10 @@ from omview.model.node_words import settings_sentence
 from omview.widgets.sheet import Hit, Sheet
 
 FLAGS = {
-    "balance": ("jobs leave only by hand", "jobs leave by themselves when it is loaded"),
-    "stay": ("balancing may take jobs away", "nothing leaves it by itself"),
-    "lstay": ("its own jobs may leave like guests", "its own jobs do not leave by themselves"),
-    "block": ("guests may come", "no guests come, not by hand either"),
+    "balance": ("jobs leave only manually", "jobs leave automatically when it is loaded"),
+    "stay": ("balancing may take jobs away", "nothing leaves it automatically"),
+    "lstay": ("its own jobs may leave like guests", "its own jobs do not leave automatically"),
+    "block": ("guests may come", "refuses guests, even manual moves"),
     "quiet": ("it takes part in balancing", "no part in balancing"),
     "together": ("single processes of its jobs may leave", "its jobs leave whole, not process by process"),
 }
@@ -42,6 +42,7 @@ class Line(msgspec.Struct, frozen=True):
 class SettingsDialog(Question[tuple[str, ...]]):
     """Answers with the words that `omview node` would need for the changes, or None."""
 
+    on_no: bool | None = None
     BAR = "busy"
     WIDTH, HEIGHT = 76, 20
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -90,7 +91,7 @@ class SettingsDialog(Question[tuple[str, ...]]):
 
     def draw(self, sheet: Sheet) -> None:
         names = fmt.some([node.name for node in self.nodes])
-        title = f"What {names} {'does' if len(self.nodes) == 1 else 'do'}."
+        title = f"Settings of {names}."
         sheet.put(3, 1, fmt.cut(title, sheet.width - 7), "text b")
         settings = self.node.info.settings
         if not self.mixed - self.evened:
@@ -107,12 +108,11 @@ class SettingsDialog(Question[tuple[str, ...]]):
             sheet.put(4, y, line.name, "text b" if index == self.at else "muted")
             sheet.put(16, y, value, "move b" if new else "text b" if value != "off" else "text")
             sheet.put(28, y, fmt.cut(line.meaning, sheet.width - 30), "faint")
-        keys = "space, ← → change; up and down choose" + ("; - differs, and stays so" if self.mixed else "")
+        keys = "space, ← → change; up and down choose" + ("; - mixed, left unchanged" if self.mixed else "")
         sheet.put(3, 4 + len(NAMES) + 1, keys, "faint")
         count = len(self.answer()) // 2
-        yes = f"Yes, set {fmt.count(count, 'setting')}" if count else "Yes, as it is"
-        no = "No, leave it" if len(self.nodes) == 1 else "No, leave them"
-        buttons(sheet, sheet.height - 3, no, yes, on_no=self.on_no)
+        yes = f"Yes, set {fmt.count(count, 'setting')}" if count else "Save"
+        buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
 
 
 def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
@@ -121,11 +121,11 @@ def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
         Line(name, "on", on) if getattr(settings, name) else Line(name, "off", off) for name, (off, on) in FLAGS.items()
     ]
     most = "auto" if settings.guests_most < 0 else str(settings.guests_most)
-    found.append(Line("max-guests", most, "guests at the same time; auto: as its config says"))
+    found.append(Line("max-guests", most, "guest limit; auto: from config.toml"))
     speed = f"{settings.speed:g}" if settings.speed else "auto"
     believed = [node.sample.speed for node in nodes]
     more = f" to {max(believed):.3g}" if len(nodes) > 1 else ""
-    found.append(Line("speed", speed, f"of a core; believed now: {min(believed):.3g}{more}"))
+    found.append(Line("speed", speed, f"of a core; currently: {min(believed):.3g}{more}"))
     lent = LENDS.get(settings.lend, "it takes guests during these hours")
     found.append(Line("lend", settings.lend or "always", lent + "; not now" * settings.reclaimed))
     return sorted(found, key=lambda line: NAMES.index(line.name))

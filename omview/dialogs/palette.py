@@ -73,5 +73,5 @@ class Palette(ChosenDialog[Offer]):
                 sheet.put(x + 2, y, fmt.cut(offer.note, sheet.width - x - 12), "faint")
             sheet.right(sheet.width - 3, y, [(key_name(offer.command.keys[0]), "accent b" if offer.able else "faint")])
         if not hits:
-            sheet.put(3, 4, "No command has these words.", "muted")
-        draw_keys(sheet, (("enter", "do it"), ("↑↓", "choose"), ("esc", "close")))
+            sheet.put(3, 4, "No command matches.", "muted")
+        draw_keys(sheet, (("enter", "run"), ("↑↓", "choose"), ("esc", "close")))

@@ -48,12 +48,12 @@ class InsideDialog(ScrolledDialog):
     def draw(self, sheet: Sheet) -> None:
         width, proc = sheet.width - 6, self.proc
         where = node_name(self.om.view, proc.key.node) if self.om.view else ""
-        x = sheet.ink(3, 1, [(fmt.cut_middle(proc.name, 30), "text b"), (f" {proc.key.pid}", "muted")])
+        x = sheet.ink(3, 1, [(fmt.cut_middle(proc.name, 30), "text b"), (fmt.pid_suffix(proc.key.pid), "muted")])
         sheet.put(x + 2, 1, f"{proc.user} on {where}", "muted")
         if self.text:
             sheet.right(sheet.width - 3, 1, [("search: ", "muted"), (fmt.cut(self.text, 30), "text b")])
         self.draw_lines(sheet, 3, self._lines(width))
-        draw_keys(sheet, (("type", "to search"), ("↑↓", "more"), ("enter", "look again"), ("esc", "close")))
+        draw_keys(sheet, (("type", "to search"), ("↑↓", "more"), ("enter", "refresh"), ("esc", "close")))
 
     def _lines(self, width: int) -> list[Ink]:
         if self.said:
@@ -67,4 +67,4 @@ class InsideDialog(ScrolledDialog):
             found.append([(section.title, "text b"), (f"  {section.count}", "faint"), (more, "busy")])
             found += [[(fmt.cut_middle(line, width), "text")] for line in kept]
             found.append([])
-        return found or [[("Nothing has these letters.", "muted")]]
+        return found or [[("Nothing matches.", "muted")]]

@@ -11,7 +11,7 @@ from omview import format as fmt
 from omview.dialogs.base import Confirm, buttons
 from omview.widgets.sheet import Sheet
 
-MOVE_STOPS = "The engine runs in this window: the move is taken back, and the job goes on where it was."
+MOVE_STOPS = "The engine runs in this window: the move is rolled back, and the job resumes where it was."
 QUEUE_STOPS = (
     "The engine runs in this window. Waiting jobs are kept, but none starts until an engine runs again. "
     "To start one in the background: omview serve --daemon"
@@ -31,7 +31,7 @@ class QuitDialog(Confirm):
         super().__init__()
         self.reasons: list[tuple[str, str]] = []
         if moving:
-            text = "The engine finishes that without this window."
+            text = "The engine finishes the move in the background."
             if embedded:
                 text = note or MOVE_STOPS
             self.reasons.append((f"{fmt.count(moving, 'job is', 'jobs are')} moving.", text))
@@ -46,4 +46,4 @@ class QuitDialog(Confirm):
             sheet.put(3, 1 + 6 * index, fmt.cut(title, sheet.width - 7), "text b")
             for y, line in enumerate(fmt.wrap(text, sheet.width - 7, 3), 3 + 6 * index):
                 sheet.put(3, y, line, "text")
-        buttons(sheet, sheet.height - 3, "Stay", "Quit", on_no=self.on_no, keys=("n, esc", "y"))
+        buttons(sheet, sheet.height - 3, "Cancel", "Quit", on_no=self.on_no)

@@ -16,6 +16,7 @@ from omview.widgets.sheet import Hit, Ink, Sheet
 class DecideDialog(Question[str]):
     """Answers with the word of the choice, or None: leave it as it is."""
 
+    on_no: bool | None = None
     BAR = "bad"
     WIDTH, HEIGHT = 84, 17
 
@@ -56,7 +57,7 @@ class DecideDialog(Question[str]):
         doubt, width = self.doubt, sheet.width - 7
         what = " waits for a node that does not answer" if doubt.waits else " is in doubt"
         if doubt.runs:
-            what = " runs, but its home is not heard of"
+            what = " runs, but its home is not responding"
         elif doubt.unheard_s is not None:
             what = " may be lost"
         head: Ink = [(fmt.cut_middle(job_label(self.job), 24), "move b"), (what, "text b"), (".", "text b")]
@@ -69,7 +70,7 @@ class DecideDialog(Question[str]):
         facts = [f"runs on {where}" if doubt.runs else f"stopped copy on {where}"]
         if doubt.cut_age_s is not None:
             then = time.strftime("%H:%M:%S", time.localtime(self.om.clock() - doubt.cut_age_s))
-            facts.insert(0, f"cut at {then}, {fmt.age(doubt.cut_age_s)} ago")
+            facts.insert(0, f"frozen at {then}, {fmt.age(doubt.cut_age_s)} ago")
         if doubt.unheard_s is None:
             sheet.put(3, y, fmt.cut("   ".join(facts), width), "muted")
             y += 1
@@ -85,4 +86,4 @@ class DecideDialog(Question[str]):
                 sheet.put(18, y + number, line, "bad" if choice.word == "drop" else "text")
             y += len(lines)
         chosen = "choose one first" if self.at is None else f"Yes, {doubt.choices[self.at].word}"
-        buttons(sheet, sheet.height - 3, "No, leave it", chosen, on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", chosen, on_no=self.on_no)

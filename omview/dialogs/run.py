@@ -25,7 +25,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 AT_ONCE_S = 2.0  # a job that ends so soon is told of, with its last line
 NETS = {
-    "": "as the settings say",
+    "": "as configured",
     "home": "home: its connections move with it",
     "host": "host: that of the node where it runs",
     "none": "none: only its own loopback",
@@ -45,7 +45,7 @@ class HomeNetDialog(Confirm):
         for y, line in enumerate(fmt.wrap(net_consent.RISK, sheet.width - 7, 3), 1):
             sheet.put(3, y, line, "text")
         sheet.put(3, 4, net_consent.QUESTION, "text b")
-        buttons(sheet, sheet.height - 3, "No", "Yes, start it", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", "Yes, start it", on_no=self.on_no)
 
 
 class RunDialog(ChosenDialog[None]):
@@ -110,8 +110,8 @@ class RunDialog(ChosenDialog[None]):
                 self.net, self.ports = "home" if ports else self.net, ports
                 self.redraw()
 
-        question, about = f"Ports of {self.home} that lead to the job", "For example: 8080 9000:80 127.0.0.1:5000"
-        self.om.push_screen(Prompt(question, about, "take them", lambda text: parse_ports(text.split())), answered)
+        question, about = f"Ports of {self.home} to forward to the job", "For example: 8080 9000:80 127.0.0.1:5000"
+        self.om.push_screen(Prompt(question, about, "accept", lambda text: parse_ports(text.split())), answered)
 
     def _agreed(self, yes: bool | None) -> None:
         if yes and self.om.view is not None:
@@ -157,7 +157,7 @@ class RunDialog(ChosenDialog[None]):
 
     def draw(self, sheet: Sheet) -> None:
         width = sheet.width - 6
-        sheet.put(3, 1, "Run something new", "text b")
+        sheet.put(3, 1, "Run a new job", "text b")
         sheet.right(sheet.width - 3, 1, [(f"a job with its home on {fmt.cut_middle(self.home, 20)}", "faint")])
         shown = self.text if fmt.cells(self.text) < width - 10 else "…" + self.text[-(width - 12) :]
         x = sheet.ink(3, 3, [("command  ", "muted"), (shown, "text b")])
@@ -194,7 +194,7 @@ class RunDialog(ChosenDialog[None]):
             return "Starting it …", "muted"
         if typed.needs_shell(self.text):
             return f"{_shell()} reads this line. All that it starts is one job.", "muted"
-        return "It goes on without this window and may move. Its output is kept.", "muted"
+        return "It outlives this terminal and can move. Its output is saved.", "muted"
 
 
 def _shell() -> str:
@@ -225,7 +225,7 @@ def _figures(node: NodeView) -> str:
 def _why_not(node: NodeView) -> str:
     """Why nothing of another node starts there; "" it does."""
     if node.state is NodeState.LOST:
-        return "it is not heard"
+        return "it is not responding"
     return "" if node.can_guest else node.why_not or "it takes no guests"
 
 

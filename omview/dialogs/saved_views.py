@@ -47,7 +47,7 @@ class ViewsDialog(ChosenDialog[str]):
             self.om.memory.views[name] = self.now
             self.om.memory.save()
             self.dismiss(None)
-            self.om.sentence("views", f"Saved this view as {name}. It is here again after a restart, too.")
+            self.om.sentence("views", f"Saved this view as {name}.")
 
     def action_forget(self) -> None:
         """Remove the chosen one."""
@@ -66,7 +66,7 @@ class ViewsDialog(ChosenDialog[str]):
         x = sheet.ink(3, 3, [("name  ", "muted"), (self.text, "text b")])
         sheet.fill(x, 3, 1, 1, "accent")
         if not self.text:
-            sheet.put(x + 2, 3, "type a new one to save this screen as it is now", "faint")
+            sheet.put(x + 2, 3, "type a new name to save the current view", "faint")
         for row, index in enumerate(self.seen(sheet.height - 8)):
             y, name = 5 + row, names[index]
             view = self.om.memory.views[name]
@@ -79,4 +79,4 @@ class ViewsDialog(ChosenDialog[str]):
         if not names:
             text = f"enter saves this screen as {self.text.strip()}" if self.text.strip() else "None yet."
             sheet.put(3, 5, fmt.cut(text, sheet.width - 6), "muted")
-        draw_keys(sheet, (("enter", "show" if names else "save"), ("del", "forget"), ("esc", "close")))
+        draw_keys(sheet, (("enter", "show" if names else "save"), ("del", "delete"), ("esc", "close")))

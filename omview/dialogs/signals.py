@@ -19,11 +19,11 @@ from omview.widgets.sheet import Hit, Ink, Sheet
 SIGNALS = (
     (signal.SIGTERM, "asks it to end, and lets it clean up"),
     (signal.SIGINT, "like ctrl+c in its terminal"),
-    (signal.SIGHUP, "its terminal has gone; some read their settings anew"),
-    (signal.SIGSTOP, "it stands still until it may go on"),
-    (signal.SIGCONT, "it goes on after a stop"),
-    (signal.SIGUSR1, "whatever the program made of it"),
-    (signal.SIGUSR2, "whatever the program made of it"),
+    (signal.SIGHUP, "hangup; some programs reload their settings"),
+    (signal.SIGSTOP, "stops it until it gets CONT"),
+    (signal.SIGCONT, "continues a stopped process"),
+    (signal.SIGUSR1, "defined by the program"),
+    (signal.SIGUSR2, "defined by the program"),
     (signal.SIGQUIT, "it ends and leaves a core file"),
     (signal.SIGKILL, "it ends at once and loses what is not saved"),
 )
@@ -33,6 +33,7 @@ CANCELLING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL)
 class SignalDialog(Question[int]):
     """Answers with a signal number, or None."""
 
+    on_no: bool | None = None
     BAR = "bad"
     WIDTH, HEIGHT = 76, 19
     BINDINGS: ClassVar[list[BindingType]] = [Binding("slash", "other", show=False)]
@@ -82,20 +83,21 @@ class SignalDialog(Question[int]):
     def draw(self, sheet: Sheet) -> None:
         if self.job is not None:
             name, user, node = job_label(self.job), self.job.user, self.job.node
-            pid, tail = self.job.pid, " and all its processes"
+            pid, tail = self.job.pid, ", whole job"
         else:
             assert self.proc is not None
             name, user, node = self.proc.name, self.proc.user, self.proc.key.node
             pid, tail = self.proc.key.pid, ""
         tail += f" on {node_name(self.view, node)}"
         if self.queue is not None:
-            tail = f"and its {fmt.count(self.queue.running, 'running task')}" if self.queue.running else "in the queue"
+            tail = (
+                f" and its {fmt.count(self.queue.running, 'running task')}" if self.queue.running else " in the queue"
+            )
         ink: Ink = [
             ("Send a signal to ", "text b"),
             (fmt.cut_middle(name, 20), "move b"),
-            (f" {pid or ''}", "faint"),
-            (tail, "muted"),
-            (f" ({user})", "muted"),
+            (fmt.pid_suffix(pid), "faint"),
+            (f"{tail}, user {user}", "muted"),
         ]
         sheet.ink(3, 1, ink)
         sheet.put(3, 2, fmt.cut(self.warning, sheet.width - 5), "bad b")
@@ -118,6 +120,4 @@ class SignalDialog(Question[int]):
                 fmt.cut(text, sheet.width - 21),
                 "bad" if number == signal.SIGKILL else "text" if ends else "muted",
             )
-        buttons(
-            sheet, sheet.height - 3, "No, send nothing", f"Yes, send {signal_name(self.answer())}", on_no=self.on_no
-        )
+        buttons(sheet, sheet.height - 3, "Cancel", f"Yes, send {signal_name(self.answer())}", on_no=self.on_no)

@@ -56,10 +56,10 @@ class TellDialog(Dialog[str | None]):
         x = sheet.put(3, 1, "Write to ", "text b")
         x = sheet.put(x, 1, fmt.cut_middle(one.user, 20), "accent b")
         sheet.put(x, 1, f" on {node_name(self.view, one.key.node)}, {one.tty}", "text b")
-        sheet.put(3, 2, "It appears in the middle of what is there, with your name and the time.", "muted")
+        sheet.put(3, 2, "The message appears on that terminal, with your name and the time.", "muted")
         sheet.put(3, 5, "─" * (sheet.width - 6), "line")
         entry = self.query_one("#entry", Input)
         left, top = (self.size.width - sheet.width) // 2, (self.size.height - sheet.height) // 2
         entry.styles.offset = (left + 4, top + 4)
         entry.styles.width = sheet.width - 8
-        sheet.ink(3, 6, [("enter", "accent b"), (" send   ", "muted"), ("esc", "accent b"), (" say nothing", "muted")])
+        sheet.ink(3, 6, [("enter", "accent b"), (" send   ", "muted"), ("esc", "accent b"), (" cancel", "muted")])

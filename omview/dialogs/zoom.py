@@ -8,7 +8,7 @@ from typing import ClassVar
 from textual.binding import Binding, BindingType
 from textual.geometry import Region
 
-from omcore.types import HardwareView
+from omcore.types import HardwareView, replace
 from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.model.cluster import WINDOW_S, Metric
@@ -21,10 +21,10 @@ SCALES: dict[Metric, Scale] = {
     "load": Scale("Load per core", "", 1.0, 1.5, 1.0),
     "cpu": Scale("CPU", "%", 1.0, 100.0),
     "mem": Scale("Memory", "GiB", 1 / 2**30, 1.0),
-    "in": Scale("Network in", "MB/s", 1e-6, 1.0),
-    "out": Scale("Network out", "MB/s", 1e-6, 1.0),
-    "read": Scale("Disk read", "MB/s", 1e-6, 1.0),
-    "written": Scale("Disk written", "MB/s", 1e-6, 1.0),
+    "in": Scale("Network in", "B/s", 1.0, 1.0),
+    "out": Scale("Network out", "B/s", 1.0, 1.0),
+    "read": Scale("Disk read", "B/s", 1.0, 1.0),
+    "written": Scale("Disk written", "B/s", 1.0, 1.0),
     "wait": Scale("Waited for a core", "% of time", 1.0, 10.0),
     "swap": Scale("Swap", "GiB", 1 / 2**30, 1.0),
     "temp": Scale("Temperature", "°C", 1.0, 100.0),
@@ -91,6 +91,8 @@ class ZoomDialog(Dialog[None]):
             return
         scale, width, cores = SCALES[self.metric], sheet.width - 6, self.metric == "cores"
         lines, chosen, span_s = self._of_cores(look) if cores else self._of_nodes(look, min(300, width))
+        if scale.unit == "B/s":
+            scale, lines = _in_best_unit(scale, lines)
         minutes = fmt.count(round((WINDOW_S if cores else self.window_s) / 60), "minute")
         name = lines[chosen].name if lines else ""
         title = scale.title
@@ -143,3 +145,10 @@ class ZoomDialog(Dialog[None]):
             for core in self._cores
         ]
         return lines, self._cores.index(top) if self._cores else 0, known.past_step_s
+
+
+def _in_best_unit(scale: Scale, lines: list[Line]) -> tuple[Scale, list[Line]]:
+    """Convert bytes per second to the unit that suits the highest value."""
+    unit, name = fmt.rate_unit(max((value or 0.0 for line in lines for value in line.values), default=0.0))
+    scaled = [replace(line, values=tuple(value and value / unit for value in line.values)) for line in lines]
+    return replace(scale, unit=name), scaled

@@ -75,7 +75,7 @@ class Adoptable:
 def _plainly_not(proc: ProcView, view: ClusterView) -> str:
     if view.nodes and view.nodes[0].view_only:
         add = key_for("node.add", "cluster")
-        return f"Its machine has no engine and is only looked at. {add} on Cluster adds it, then it can."
+        return f"Its machine has no engine and is read-only. Press {add} on Cluster to add it."
     if is_kernel(proc):
         return "It is part of the kernel."
     if proc.key.pid == 1:

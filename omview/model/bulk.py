@@ -12,7 +12,7 @@ from omcore.types import Forecast, JobState, JobView, MovePlan, ProcKey, replace
 from omview.model.cluster import job_label
 from omview.model.machinery import holds
 
-Verb = Literal["move", "home", "lock", "unlock", "stop", "go on", "kill"]
+Verb = Literal["move", "home", "lock", "unlock", "stop", "continue", "kill"]
 ASKING = "asking …"
 
 
@@ -91,7 +91,7 @@ def spread(some: Iterable[Item]) -> list[Item]:
 
 def _why_not(verb: Verb, job: JobView | None, pid: int) -> str:
     if job is None:
-        return "" if verb == "kill" and pid > 1 else "it is no job"
+        return "" if verb == "kill" and pid > 1 else "it is not a job"
     if verb == "kill":
         return ""
     if job.state in {JobState.MOVING, JobState.DOUBT, JobState.ENDED}:
@@ -102,6 +102,6 @@ def _why_not(verb: Verb, job: JobView | None, pid: int) -> str:
         return "it is at home"
     if verb in {"lock", "unlock"} and job.locked is (verb == "lock"):
         return f"it is {verb}ed already"
-    if verb in {"stop", "go on"} and (job.state is JobState.STOPPED) is (verb == "stop"):
+    if verb in {"stop", "continue"} and (job.state is JobState.STOPPED) is (verb == "stop"):
         return "it is stopped already" if verb == "stop" else "it runs already"
     return ""

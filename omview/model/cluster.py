@@ -389,7 +389,7 @@ def refusal(view: ClusterView, job: JobView, number: int) -> str:
     if job.node == number:
         return "it runs there"
     if node.state is NodeState.LOST or node.age_s is None:
-        return "it is not heard"
+        return "it is not responding"
     return (
         ""
         if node.can_guest or (job.home == number and node.info.criu)

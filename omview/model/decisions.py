@@ -14,6 +14,7 @@ from omcore.types import (
     EventView,
     JobView,
     MoveView,
+    PastEvent,
     Rule,
     Step,
     Thought,
@@ -163,6 +164,19 @@ def _of_event(event: EventView, at: float) -> Entry:
     return Entry(f"e{event.serial}", at, sign, spec, event.kind, event.subject, "", event.text, loud, None, event, who)
 
 
+def without_kind(kind: str, text: str) -> str:
+    """Return the text of an event for a line that shows its kind already."""
+    return "successfully" if text == "ended well" else text.removeprefix(f"{kind} ")
+
+
+def event_text(event: EventView | PastEvent, view: ClusterView | None) -> str:
+    """Return the text of an event, with the node that reported it unless the line names that anyway."""
+    text = without_kind(event.kind, event.text)
+    source = node_name(view, event.node) if event.node and view else ""
+    named = {word.strip(",:;.") for word in f"{event.subject} {text}".split()}
+    return f"{text}  [{source}]" if source and source not in named else text
+
+
 def move_of(entry: Entry, moves: Iterable[tuple[MoveView, float]]) -> MoveView | None:
     """Return the move that followed a decision, or that an event is about; `moves` come with their times."""
     if entry.decision is not None:
@@ -260,8 +274,7 @@ def question(entry: Entry, view: ClusterView) -> str:
         return f"Why did nothing leave {node_name(view, one.node)}?"
     if one.dest is None:
         return f"Why did {one.name} stay on {node_name(view, one.node)}?"
-    verb = "Why did" if not failed(one) else "Why should"
-    return f"{verb} {one.name} go to {node_name(view, one.dest)}?"
+    return f"Why did {one.name} {'fail to move' if failed(one) else 'go'} to {node_name(view, one.dest)}?"
 
 
 def answer(entry: Entry, view: ClusterView) -> str:
@@ -269,11 +282,11 @@ def answer(entry: Entry, view: ClusterView) -> str:
     one = entry.decision
     if one is None:
         teller = entry.event.node if entry.event else 0
-        return f"{node_name(view, teller)} says: {entry.why}" if teller else entry.why
+        return f"Reported by {node_name(view, teller)}: {entry.why}" if teller else entry.why
     source = node_name(view, one.node)
     words = {
         Rule.USHER: "was short of memory",
-        Rule.BALANCE: f"had a load of {per_core(view, one.node, one.load):.2f} a core",
+        Rule.BALANCE: f"had a load of {per_core(view, one.node, one.load):.2f} per core",
     }
     begin = f"{source} {words.get(one.rule, 'was to start it')}."
     if one.dest is None:
@@ -281,9 +294,9 @@ def answer(entry: Entry, view: ClusterView) -> str:
     there = next((seen for seen in one.considered if seen.node == one.dest), None)
     text = f"{begin} {_sentence(one.why)}"
     if one.rule is Rule.BALANCE and there is not None:
-        text = f"{begin[:-1]}, {node_name(view, there.node)} one of {per_core(view, there.node, there.load):.2f}."
+        text = f"{begin[:-1]}, {node_name(view, there.node)} had {per_core(view, there.node, there.load):.2f}."
     if one.gain_s is not None:
-        text += f" Its move counted in, it was expected to gain {fmt.gain(one.gain_s)}."
+        text += f" After the cost of the move, it was expected to gain {fmt.gain(one.gain_s)}."
     if failed(one):
         text += f" But {one.outcome.rstrip('.')}."
     return text

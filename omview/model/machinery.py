@@ -46,9 +46,9 @@ def holds(proc: ProcView, every: Iterable[ProcView] = (), view: ClusterView | No
         name = next(
             (f"the job {job_label(job)}" for job in (live_jobs(view) if view else ()) if job.id in below), "a job"
         )
-        return f"This holds {name}: it ends with it."
+        return f"Killing this also ends {name}."
     if proc.name == DEPUTY or re.search(r"omview (?:run|attach) ", proc.command):
-        return "This stands for a job, and passes signals on to it."
+        return "This is a job's deputy. It forwards signals to the job."
     if proc.name == "omview" or re.search(r"(?:omview|main\(\)) serve\b", proc.command):
-        return "This is omview. Without its engine a node is lost; its jobs go on."
-    return "This works for omview: a move or a job may fail without it."
+        return "This is omview. Without its engine a node is lost; its jobs keep running."
+    return "This is part of omview: a move or a job may fail without it."

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from omcore.types import BY_PROCESSOR, BY_SHARING, ClusterView, MoveView
@@ -44,7 +45,7 @@ def explaining(move: MoveView, began: float, entries: Sequence[Entry], view: Clu
         if entry.decision is not None and move_of(entry, [(move, began)]) is not None:
             return entry
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
-    why = f"The move {way} was asked for {asked_by(move)}. {fmt.with_hint(move.error, move.hint)}".strip()
+    why = f"The move {way} was requested {asked_by(move)}. {fmt.with_hint(move.error, move.hint)}".strip()
     return Entry(move.id, began + (move.total_s or 0.0), "", "", RESULTS[move.step], move.name, "", why, True)
 
 
@@ -56,3 +57,16 @@ def asked_by(move: MoveView) -> str:
 def asker(move: MoveView) -> str:
     """Return who wanted a move, for a column.  A bare "owner" would read as the job's."""
     return "node's owner" if move.by == "owner" else move.by
+
+
+def outcomes(ended: Sequence[MoveView]) -> str:
+    """Count ended moves by result: "5 moved, 1 refused"."""
+    counts = Counter(move.step for move in ended)
+    return ", ".join(f"{counts[step]} {word}" for step, word in RESULTS.items() if counts[step]) or "0 moved"
+
+
+def is_about_job(entry: Entry, view: ClusterView) -> bool:
+    """False for an entry about a node, which may have left the cluster since."""
+    if entry.decision is not None:
+        return bool(entry.decision.job)
+    return entry.what not in ("joined", "left") and all(node.name != entry.subject for node in view.nodes)

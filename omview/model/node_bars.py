@@ -52,7 +52,7 @@ DISPLAYS = {
         Display("s", "Speed of a core", lambda sample: sample.speed, _two, 1.5, "own"),
         Display("M", "Memory in use, %", _memory, fmt.percent, 100.0, "mem"),
         Display("r", "Memory in use, GiB", lambda sample: sample.mem_used_bytes / 1024**3, _gib, 1.0, "mem"),
-        Display("u", "Time its cores worked, %", lambda sample: sample.cpu_percent, fmt.percent, 100.0, "calm"),
+        Display("u", "CPU utilization, %", lambda sample: sample.cpu_percent, fmt.percent, 100.0, "calm"),
         Display(
             "i", "Time tasks waited for a core, %", lambda sample: sample.wait_percent, fmt.percent, 100.0, "busybar"
         ),

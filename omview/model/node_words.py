@@ -9,13 +9,13 @@ from omview import format as fmt
 def settings_sentence(settings: NodeSettings) -> str:
     """Return what all switches together come to: who may come, and who leaves."""
     if settings.drain:
-        return "It is drained: nothing comes or starts."
+        return "It is drained: no job arrives or starts."
     if settings.isolated:
         return "It is isolated: on its own."
     come = f"At most {fmt.count(settings.guests_most, 'guest')}" if settings.guests_most > 0 else "Guests"
-    come = "No guests come" if settings.guests_why_not else f"{come} may come{' by hand' * settings.quiet}"
+    come = "No guests come" if settings.guests_why_not else f"{come} may come{' by manual moves' * settings.quiet}"
     if not settings.balance or settings.stay or settings.quiet:
-        return f"{come}; jobs leave only by hand."
+        return f"{come}; jobs leave only manually."
     return (
         f"{come}; {'only guests' if settings.lstay else 'jobs'} leave{' whole' * settings.together} when it is loaded."
     )

@@ -11,7 +11,7 @@ from omview.model.cluster import job_label
 from omview.model.processes import EVERY_ORDER
 
 OTHER_WORDS = {
-    "order": "sort rank top",
+    "sort": "order rank top",
     "output": "logs stdout stderr tail print",
     "attach": "terminal console foreground",
     "drain": "reboot shutdown maintenance evacuate empty",
@@ -54,7 +54,7 @@ class Offer(msgspec.Struct, frozen=True):
 def offers(now: Situation) -> list[Offer]:
     """Return all commands with the names of job and node filled in; impossible ones with their reason."""
     found = []
-    job = f"{job_label(now.job)} {now.job.pid or ''}".strip() if now.job else ""
+    job = job_label(now.job) if now.job else ""
     for command in of_screen(now.screen):
         reason = why_not(command, now)
         many = f"the {now.tagged} tagged" if on_tagged(command, now) else ""
@@ -84,7 +84,7 @@ def further(now: Situation) -> list[Offer]:
             found.append(Offer(command, title, note, not reason, screen, needs_row))
     for order in EVERY_ORDER[3:]:
         command = replace(by_id("show.order"), action=f"order_by({order!r})", keys=("",), yields=True)
-        found.append(Offer(command, f"Order processes by {order}", "on Processes", True, "processes"))
+        found.append(Offer(command, f"Sort processes by {order}", "on Processes", True, "processes"))
     return found
 
 

@@ -341,10 +341,8 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
 
 
 def traffic(bytes_per_second: int | None) -> str:
-    """Return a rate of a process in MB/s."""
-    if bytes_per_second is not None and bytes_per_second < 100_000:
-        return "<0.1" if bytes_per_second else fmt.ZERO
-    return fmt.rate(bytes_per_second)
+    """Return a rate of a process, for its column."""
+    return fmt.ZERO if bytes_per_second == 0 else fmt.short_rate(bytes_per_second)
 
 
 def _label(seen: Seen, program: str) -> str:

@@ -73,8 +73,8 @@ def command(line: str, shell: str) -> tuple[tuple[str, ...], str]:
         words = tuple(shlex.split(line))
     except ValueError as error:
         if "escape" in str(error):
-            raise UsageError("There is nothing behind the last \\.", "write \\\\ for one \\") from None
-        raise UsageError("A quote is not closed.", "write \\\" or \\' for one that is none") from None
+            raise UsageError("Nothing follows the last \\.", "write \\\\ for one \\") from None
+        raise UsageError("A quote is not closed.", "write \\\" or \\' for a literal quote") from None
     if not needs_shell(line):
         return words, ""
     program = next((word for word in words if "=" not in word), "").rpartition("/")[2]

@@ -345,7 +345,7 @@ class OmScreen(PointingScreen):
         if self.may("suspend_job") and (job := self.job_at_cursor()):
             from omview.screens.checkpoint_keys import suspend_or_resume
 
-            self.om.ask(suspend_or_resume(self.om, job), "resume" if job.suspended else "suspend")
+            suspend_or_resume(self.om, job)
 
     def action_kill(self) -> None:
         """Choose a signal for the job."""

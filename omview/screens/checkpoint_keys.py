@@ -4,14 +4,70 @@ from __future__ import annotations
 
 from omcore.protocol.requests import Restore, Resume, Suspend
 from omcore.text import clean
-from omcore.types import JobView, RestorePlan
+from omcore.types import CheckpointView, JobView, RestorePlan
 from omview import format as fmt
+from omview.commands import key_for
 from omview.context import AppContext
-from omview.dialogs.base import Confirm, buttons
-from omview.model.cluster import job_label
-from omview.widgets.sheet import Ink, Sheet
+from omview.dialogs.base import Confirm, ConfirmAction, Question, buttons
+from omview.dialogs.text_input import draw_keys
+from omview.model.cluster import job_label, restorable_jobs
+from omview.widgets.sheet import Hit, Sheet
 
-SHOWN = 5
+
+class CheckpointsDialog(Question[int]):
+    """Answers with the number of the checkpoint to restore."""
+
+    on_no: bool | None = False  # Enter takes the row at once, because `RestoreDialog` asks next
+
+    def __init__(self, job: JobView, kept: list[CheckpointView], *, lost: bool) -> None:
+        super().__init__()
+        self.job, self.kept, self.lost = job, kept, lost
+        self.at = 0
+
+    def wanted(self) -> tuple[int, int]:
+        return 80, 10 + len(self.kept)
+
+    @property
+    def ready(self) -> bool:
+        return self.lost
+
+    def answer(self) -> int:
+        return self.kept[self.at].number
+
+    def action_switch(self) -> None:
+        """Do nothing; there are no buttons."""
+
+    def action_choose(self, step: int) -> None:
+        self.at = max(0, min(len(self.kept) - 1, self.at + step))
+        self.redraw()
+
+    def clicked(self, hit: Hit) -> None:
+        if isinstance(hit[1], int):
+            self.action_choose(hit[1] - self.at)
+
+    def draw(self, sheet: Sheet) -> None:
+        width, room = sheet.width - 6, max(1, sheet.height - 10)
+        sheet.ink(3, 1, [("Checkpoints of ", "text b"), (fmt.cut_middle(job_label(self.job), 30), "move b")])
+        row = "{:>6}  {:>9}  {:>9}  {}".format
+        sheet.put(3, 3, row("number", "age", "size", "stored on"), "faint")
+        first = max(0, self.at - room + 1)
+        for index, one in enumerate(self.kept[first : first + room], first):
+            y = 4 + index - first
+            if index == self.at:
+                sheet.fill(2, y, width + 2, 1, "sel")
+            sheet.hit(2, y, width + 2, 1, "checkpoint", index)
+            text = row(one.number, fmt.age(one.age_s), fmt.size(one.size_bytes), " ".join(one.kept_on))
+            sheet.put(3, y, fmt.cut(text, width), "text")
+        for y, line in enumerate(fmt.wrap(clean(self._note(), 400), width, 2), sheet.height - 5):
+            sheet.put(3, y, line, "muted")
+        draw_keys(sheet, [("↑↓", "select"), *[("enter", "restore …")] * self.lost, ("esc", "close")])
+
+    def _note(self) -> str:
+        one = self.kept[self.at]
+        if not one.goes_on:
+            return one.why_not or "Only a lost job can be restored." * (not self.lost)
+        when = "" if self.lost else " if the job is lost"
+        return f"Can be restored on {fmt.some(one.goes_on)}{when}."
 
 
 class RestoreDialog(Confirm):
@@ -26,13 +82,13 @@ class RestoreDialog(Confirm):
 
     def draw(self, sheet: Sheet) -> None:
         name, y = fmt.cut_middle(job_label(self.job), 30), 3
-        sheet.ink(3, 1, [("Let ", "text b"), (name, "move b"), (" go on from its checkpoint?", "text b")])
+        sheet.ink(3, 1, [("Restore ", "text b"), (name, "move b"), (" from a checkpoint?", "text b")])
         for text, ink in ((self.plan.text, "text"), (self.plan.risk, "bad")):
             for line in fmt.wrap(clean(text, 600), sheet.width - 7, 4) if text else ():
                 sheet.put(3, y, line, ink)
                 y += 1
             y += 1
-        buttons(sheet, sheet.height - 3, "No, leave it", "Yes, go on", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, "Cancel", "Yes, restore", on_no=self.on_no)
 
 
 async def take(om: AppContext, job: JobView) -> None:
@@ -41,30 +97,49 @@ async def take(om: AppContext, job: JobView) -> None:
     om.sentence(f"checkpoint {job.id}", await om.feed.client.checkpoint(job.id))
 
 
-async def suspend_or_resume(om: AppContext, job: JobView) -> None:
-    """Suspend a running job, or resume a suspended one."""
+def suspend_or_resume(om: AppContext, job: JobView) -> None:
+    """Resume a suspended job.  Ask before suspending one: in htop this key only pauses the display."""
+
+    def answered(yes: bool | None) -> None:
+        if yes:
+            om.ask(_suspend_or_resume(om, job), "suspend")
+
+    if job.suspended:
+        om.ask(_suspend_or_resume(om, job), "resume")
+    else:
+        effect = f"This writes the job to disk and frees its memory. Press {key_for('job.suspend')} to resume it."
+        om.push_screen(ConfirmAction("Suspend", job_label(job), effect), answered)
+
+
+async def _suspend_or_resume(om: AppContext, job: JobView) -> None:
     client, key = om.feed.client, f"suspend {job.id}"
     om.sentence(key, f"{'Resuming' if job.suspended else 'Suspending'} {job_label(job)} …")
     om.sentence(key, await (client.resume(Resume(job.id)) if job.suspended else client.suspend(Suspend(job.id))))
 
 
 async def show(om: AppContext, job: JobView) -> None:
-    """List the job's newest checkpoints in a note."""
+    """List the job's checkpoints; if it is lost, offer to restore the chosen one."""
     kept = [one for one in await om.feed.client.checkpoints() if one.job == job.id]
-    lines: list[Ink] = [[(f"{fmt.cut_middle(job_label(job), 24)} has {fmt.count(len(kept), 'checkpoint')}", "text b")]]
-    for one in kept[:SHOWN]:
-        facts = f"  {fmt.age(one.age_s)} ago  {fmt.size(one.size_bytes)}  "
-        lines.append([(str(one.number), "accent b"), (facts, "text"), (fmt.cut(" ".join(one.kept_on), 26), "muted")])
-    om.toast(f"checkpoint {job.id}", lines, spec="accent")
+    if not kept:
+        om.sentence(f"checkpoint {job.id}", f"No checkpoint of {job_label(job)} was found.")
+        return
+
+    def chosen(number: int | None) -> None:
+        if number is not None:
+            om.ask(ask_restore(om, job, number), "plan")
+
+    lost = om.view is not None and any(one.id == job.id for one in restorable_jobs(om.view))
+    om.push_screen(CheckpointsDialog(job, kept, lost=lost), chosen)
 
 
-async def ask_restore(om: AppContext, job: JobView) -> None:
-    """Ask whether a lost job shall go on."""
-    plan = await om.feed.client.restore(Restore(job.id, dry=True))
+async def ask_restore(om: AppContext, job: JobView, number: int = 0) -> None:
+    """Ask whether to restore a lost job from the checkpoint with this number; 0 is the newest."""
+    plan = await om.feed.client.restore(Restore(job.id, number, dry=True))
 
     async def restore() -> None:
         om.sentence(f"checkpoint {job.id}", f"Restoring {job_label(job)} …")
-        om.sentence(f"checkpoint {job.id}", (await om.feed.client.restore(Restore(job.id, sure=bool(plan.risk)))).text)
+        done = await om.feed.client.restore(Restore(job.id, number, sure=bool(plan.risk)))
+        om.sentence(f"checkpoint {job.id}", done.text)
 
     def answered(yes: bool | None) -> None:
         if yes:

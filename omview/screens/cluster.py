@@ -176,7 +176,7 @@ class ClusterScreen(FilteredScreen):
         text = "Speed 1.00 is the standard core. A load of 1.00 is one task that runs or waits for each core."
         if speeds:
             least, most = f"{min(speeds):.2f}", f"{max(speeds):.2f}"
-            text += f" Here cores have {least}." if least == most else f" Here cores have {least} to {most}."
+            text += f" Core speed here: {least}." if least == most else f" Core speed here: {least} to {most}."
         self.om.sentence("yardstick", text)
 
     def clicked(self, hit: Hit, count: int) -> None:

@@ -156,6 +156,7 @@ class ClusterPicture:
         most = max(4, *(len(jobs_on(look.view, node.number)) for node in nodes))
         for index, node in enumerate(nodes):
             row, column = divmod(index, columns)
+            width = (sheet.width - 2) // len(self.grid[row]) - 2  # a last row of fewer cards is filled, too
             card(sheet, 2 + column * (width + 2), top + row * (height + 1), width, height, node, look, scale, most)
         return True
 

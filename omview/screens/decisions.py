@@ -22,7 +22,7 @@ from omview.widgets.explanation import draw_answer
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
-LIST_WIDTH = 70
+LIST_WIDTH, ANSWER_WIDTH = 70, 96  # the list has at least this much, and all that the explanation leaves
 EXAMPLES = ("ffmpeg", "kind=refused", "node=atlas", "to=gpu[1-4]", "user=ana", "!decided")
 
 
@@ -106,7 +106,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         y += 2 if sheet.height >= 30 else 1
         silent = ", ".join(self.told.silent) if self.told is not None else ""
         if self.error or silent:
-            text = self.error or f"{silent} did not answer: what was decided there is not known."
+            text = self.error or f"{silent} did not answer: decisions made there are missing."
             sheet.put(2, y, fmt.cut(text, sheet.width - 4), "busy")
             y += 1
         self._line = None
@@ -115,21 +115,19 @@ class DecisionScreen(FilteredScreen, LogScreen):
             sheet.put(2, y, self.no_match(), "muted")
             return
         if not self._entries:
-            text = (
-                "Nothing was decided yet, and nothing has happened." if self.shown == "all" else "Nothing of that yet."
-            )
+            text = "No decisions or events yet." if self.shown == "all" else "No entries of this kind yet."
             sheet.put(2, y, text, "muted")
-            sheet.put(2, y + 1, f"{key_for('node.balance')} has all nodes balance the load by themselves.", "faint")
+            sheet.put(2, y + 1, f"Press {key_for('node.balance')} to turn on automatic balancing.", "faint")
             return
         beside = sheet.width >= 130
         bottom = sheet.height - 1
         low = 0 if beside or sheet.height < 20 else min(16, sheet.height // 3)
-        width = LIST_WIDTH if beside else sheet.width - 1
-        sheet.title(2, y, width - 4, "What was decided and what happened", [("newest first", "muted")])
+        width = max(LIST_WIDTH, sheet.width - ANSWER_WIDTH) if beside else sheet.width - 1
+        sheet.title(2, y, width - 4, "Events", [("newest first", "muted")])
         self._list(sheet, y + 1, bottom - low, width)
         entry, look = self._entries[self._at], self.with_kept_moves(look)
         if beside:
-            x = LIST_WIDTH + 3
+            x = width + 3
             draw_answer(sheet, x, y, sheet.width - x - 2, bottom - y, entry, look)
         elif low:
             draw_answer(sheet, 2, bottom - low + 1, sheet.width - 4, low - 1, entry, look)
@@ -165,7 +163,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         if not self._entries:
             return "", ""
         entry = self._entries[self._index()]
-        return f"what is said of {entry.subject}", self.uncut(("entry", entry.key))
+        return f"the entry for {entry.subject}", self.uncut(("entry", entry.key))
 
     def uncut(self, hit: Hit) -> str:
         entry = next((entry for entry in self._entries if hit == ("entry", entry.key)), None)

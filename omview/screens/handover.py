@@ -29,7 +29,7 @@ FROM_THE_KEYBOARD = signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP
 
 def shell(screen: PictureScreen, node: NodeView) -> None:
     """Open the user's shell on a node."""
-    banner = f"A shell on {node.name}. exit leads back to omview."
+    banner = f"A shell on {node.name}. Type exit to return to omview."
     _on_node(screen, node, f"Open a shell on {node.name}", banner, (os.environ.get("SHELL") or "/bin/sh",), ())
 
 
@@ -37,7 +37,7 @@ def attach(screen: PictureScreen, job: JobView) -> None:
     """Connect the terminal to a job, at its home."""
     nodes = screen.om.view.nodes if screen.om.view else ()
     if (home := next((node for node in nodes if node.number == job.home), None)) is not None:
-        banner = f"Attached to {job_label(job)}. A line with ~. leads back to omview."
+        banner = f"Attached to {job_label(job)}. Type ~. on a new line to return to omview."
         words = "omview", "attach", "--", job.id
         question = f"The terminal of {job_label(job)} is on {home.name}"
         _on_node(screen, home, question, banner, (sys.executable, "-P", "-m", *words), (ssh.remote_command(*words),))
@@ -49,7 +49,7 @@ def suspend(screen: PictureScreen) -> None:
     if view is not None and view.engine == "embedded" and (len(view.nodes) > 1 or live_jobs(view) or queued_here(view)):
         screen.om.say_not_now(None, f"the engine runs in this window. {key_for('node.shell')} opens a shell")
     elif os.getpgrp() == os.getsid(0):  # the kernel drops SIGTSTP there, and Textual would stop for good
-        screen.om.say_not_now(None, "no shell is there to go back to")
+        screen.om.say_not_now(None, "there is no shell to return to")
     else:
         screen.app.action_suspend_process()
 
@@ -80,7 +80,7 @@ async def _lend(screen: PictureScreen, banner: str, words: Sequence[str]) -> Non
     """Run a program on the terminal.  The loop goes on meanwhile, because the engine may be in it."""
     om, app = screen.om, screen.app
     if Elsewhere.looking:
-        raise Refused("This omview may only look.", "It was started with --look.")
+        raise Refused("This omview is read-only.", "It was started with --look.")
     if om.lent:
         return
     # Not SIG_IGN, which the program would inherit.
@@ -108,7 +108,7 @@ def _run(banner: str, words: Sequence[str]) -> None:
         print(f"{words[0]} cannot be started: {error.strerror}.")
         status = SSH_FAILED
     if status == SSH_FAILED or (status and time.monotonic() - began < SOON_S):
-        print("Enter leads back to omview.", flush=True)
+        print("Press Enter to return to omview.", flush=True)
         sys.stdin.readline()
 
 

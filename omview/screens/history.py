@@ -19,6 +19,7 @@ from omcore.types import NodeState, NodeView, PastEvent, PastSeries, PastView
 from omview import format as fmt
 from omview.model import history as logic
 from omview.model.cluster import live_jobs, node_name, sums
+from omview.model.decisions import event_text
 from omview.model.history import SPANS
 from omview.model.processes import Filter
 from omview.screens.base import bindings
@@ -265,7 +266,7 @@ class HistoryScreen(FilteredScreen):
             self._values(sheet, line, one.loads, cursor, now, fmt.load)
             y += height
         if len(shown) < len(known):
-            sheet.put(2, y, f"… and {len(known) - len(shown)} nodes that had less to do", "faint")
+            sheet.put(2, y, f"… and {len(known) - len(shown)} less busy nodes", "faint")
             y += 1
         return y
 
@@ -328,15 +329,15 @@ class HistoryScreen(FilteredScreen):
     def _around(self, sheet: Sheet, left: int, y: int, bottom: int, past: PastView, at: float) -> None:
         events = logic.around((*past.events, *self._near), at, bottom - y - 1)
         far = bool(events) and all(abs(event.at - at) > past.step_s for event in events)
-        sheet.title(left, y, sheet.width - left - 2, "Around this moment", [("nothing; the nearest:", "muted")] * far)
+        note = "none then; showing the nearest" if far else "around this time"
+        sheet.title(left, y, sheet.width - left - 2, "Events", [(note, "muted")])
         if not events:
             sheet.put(left, y + 1, "Nothing happened in this time.", "faint")
         name = 24 if sheet.width - left >= 100 else 14
         for row, event in enumerate(events, y + 1):
             x = sheet.put(left, row, f"{fmt.day(event.at)} {fmt.clock(event.at)}", "faint") + 2
             sheet.put(x, row, fmt.cut(event.kind, 10), "move" if event.kind == "moved" else "muted")
-            teller = f"  (says {node_name(self.om.view, event.node)})" if event.node and self.om.view else ""
-            text = event.text + teller
+            text = event_text(event, self.om.view)
             sheet.put(x + 12, row, fmt.cut_middle(event.subject, name), "text")
             sheet.put(x + name + 14, row, fmt.cut(text, sheet.width - x - name - 16), "muted")
             sheet.hit(left, row, sheet.width - left - 2, 1, "moment", event.at)

@@ -43,7 +43,7 @@ class RetryDialog(Confirm):
         sheet.put(3, 1, f"Run {fmt.count(queue.failed + queue.cancelled, 'task')} of {name} again?", "text b")
         sheet.put(3, 3, f"{queue.failed} failed, {queue.cancelled} cancelled.", "text")
         sheet.put(3, 4, "Tasks that succeeded do not run again.", "muted")
-        buttons(sheet, sheet.height - 3, "Cancel", "Retry", on_no=self.on_no, keys=("n, esc", "y"))
+        buttons(sheet, sheet.height - 3, "Cancel", "Retry", on_no=self.on_no)
 
 
 class JobScreen(FilteredScreen):
@@ -146,9 +146,12 @@ class JobScreen(FilteredScreen):
         if sheet.width >= SIDE_FROM:
             pane, x = Sheet(SIDE_WIDTH, bottom - y), sheet.width - SIDE_WIDTH - 2
             self._table(sheet, y, bottom, x - 2, look.view)
+            self.notes_corner = x - 1, bottom
         else:
             pane, x = Sheet(sheet.width - 4, min(10, sheet.height // 3 - 1)), 2
             self._table(sheet, y, bottom - pane.height, sheet.width - 1, look.view)
+            if sheet.height >= 24:
+                self.notes_corner = sheet.width, bottom - pane.height
         drawing.draw_details(pane, job, look.view, self._failed_tasks(job, look))
         sheet.paste(pane, x, bottom - pane.height)
 

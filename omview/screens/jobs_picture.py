@@ -106,6 +106,6 @@ def _task_line(task: TaskView, digits: int, width: int) -> Ink:
     ink = [
         (f"task {task.number:<{digits}}  ", "text"),
         (f"{status_words(task.status):<11}", "bad"),
-        (f"{fmt.cut_middle(task.node, 8):<8} {fmt.age(task.took_s):>8}  ", "muted"),
+        (f"{fmt.pad(fmt.cut_middle(task.node, 8), 8)} {fmt.age(task.took_s):>8}  ", "muted"),
     ]
     return [*ink, (fmt.cut_middle(task.note or task.command, width - sum(fmt.cells(text) for text, _ in ink)), "muted")]

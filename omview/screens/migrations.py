@@ -207,7 +207,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
             why_not = refusal(self.om.view, job, self.target)
             if why_not:
                 name = node_name(self.om.view, self.target)
-                self.om.sentence("aim", f"{name} is no target for {job.name}: {why_not}.", spec="busy")
+                self.om.sentence("aim", f"Cannot move {job.name} to {name}: {why_not}.", spec="busy")
             else:
                 ask_migrate(self.om, job, to=self.target)
         self.redraw()
@@ -249,8 +249,8 @@ class MigrationScreen(FilteredScreen, LogScreen):
         y += 1
         self._line = None
         if not running:
-            words = "What was on its way then is not kept." if look.past else "Nothing moves now."
-            words = "Nothing that moves now matches." if self._filter.hides and running_moves(look.view) else words
+            words = "Moves in progress are not recorded." if look.past else "No move is in progress."
+            words = "No move in progress matches." if self._filter.hides and running_moves(look.view) else words
             sheet.put(2, y, words, "faint")
             y += 1
         room = max(1, (sheet.height - y - 8) // 2)
@@ -292,7 +292,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
                 ("arrows", "accent b"),
                 (" choose the node, ", "muted"),
                 (key_for("node.there"), "accent b"),
-                (" asks", "muted"),
+                (" selects", "muted"),
             ]
         elif hidden:
             words = [(f"{hidden} nodes without moves are not drawn   ", "muted"), *words]
@@ -308,21 +308,13 @@ class MigrationScreen(FilteredScreen, LogScreen):
 
     def _history(self, sheet: Sheet, y: int, ended: list[MoveView], index: int, look: Look) -> None:
         freezes = sorted(move.freeze_s for move in ended if move.freeze_s is not None)
-        figures: Ink = [(str(len(ended)), "muted")]
+        figures: Ink = [(move_log.outcomes(ended), "text b")]
         if freezes and sheet.width >= 76:
-            wide = sheet.width >= 100
-            back = sum(move.step is Step.BACK for move in ended)
-            figures = [
-                (fmt.count(len(ended), "move"), "text b"),
-                (f", {back} taken back" if back else "", "muted"),
-                (", frozen " if wide else ", frozen about ", "muted"),
-                (fmt.freeze((freezes[(len(freezes) - 1) // 2] + freezes[len(freezes) // 2]) / 2), "text b"),
-                (" in the middle, " if wide else ", ", "muted"),
-                (fmt.freeze(freezes[-1]), "text b"),
-                (" at worst", "muted"),
-            ]
-            figures = [part for part in figures if part[0]]
-        sheet.title(2, y, sheet.width - 4, "History", figures)
+            median = (freezes[(len(freezes) - 1) // 2] + freezes[len(freezes) // 2]) / 2
+            figures += [("   median freeze ", "muted"), (fmt.freeze(median), "text b")]
+            if sheet.width >= 100:
+                figures += [(", longest ", "muted"), (fmt.freeze(freezes[-1]), "text b")]
+        sheet.title(2, y, sheet.width - 4, "Events", figures)
         if not ended and ended_moves(look.view):
             sheet.put(2, y + 1, self.no_match(), "faint")
             return
@@ -330,7 +322,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         if ended:
             history_head(sheet, y + 1, worst)
         else:
-            sheet.put(2, y + 1, f"Nothing was moved yet. On a job, {key_for('job.migrate')} asks where to.", "faint")
+            sheet.put(2, y + 1, f"No moves yet. Select a job and press {key_for('job.migrate')}.", "faint")
         self._log(sheet, y + 2, ended, ended[index] if 0 <= index < len(ended) else None, worst, look)
 
     def _log(self, sheet: Sheet, y: int, ended: list[MoveView], at: MoveView | None, worst: float, look: Look) -> None:

@@ -128,6 +128,8 @@ class NodeScreen(AskingScreen):
             return
         y = 2 if sheet.height >= 30 else 1
         self._nodes_line(sheet, y, look, node)
+        known = self._hardware(look) or HardwareView()
+        sheet.ink(2 if sheet.width >= 120 else 1, y + 1, hard.summary(known))
         y += 2
         bottom = sheet.height - 2
         self._settings_line(sheet, bottom, node, look)
@@ -142,10 +144,11 @@ class NodeScreen(AskingScreen):
             height = max(5, (bottom - y) * 2 // 5 - lines)
             load_chart(sheet, 1, y, left, height, node, look)
             y += height
-            known = self._hardware(look) or HardwareView()
-            if known.cores:
-                hard.draw_line(sheet, 1, y, left, HardwareView(known.cores) if lines else known)
-                y += 1
+            if known.cores and lines:
+                hard.draw_meters(sheet, 1, y, left, known.cores)
+            elif known.cores:
+                hard.draw_line(sheet, 1, y, left, known)
+            y += bool(known.cores)
             y += hard.trends(sheet, 1, y, left, lines, hard.every(node, known), node, look) if lines else 0
             self._lists(sheet, 1, y + (sheet.height >= 30), sheet.width - 2, bottom, node, look)
         self._panes = [area.hit[1] for area in sheet.areas if area.hit[0] == "chart"]  # type: ignore[misc]  # metrics
@@ -205,7 +208,7 @@ class NodeScreen(AskingScreen):
         """Draw what holds for the node in one sentence, and the key that changes it."""
         settings, x = node.info.settings, 2 if sheet.width >= 120 else 1
         if look.past:
-            sheet.put(x, y, "Its settings then are not kept.", "faint")
+            sheet.put(x, y, "Past settings are not recorded.", "faint")
         elif not node.can_guest and not settings.guests_why_not:
             text = node.why_not if node.view_only else f"It takes no guests: {node.why_not}"
             sheet.put(x, y, fmt.cut(text, sheet.width - 3), "busy")

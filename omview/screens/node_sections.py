@@ -11,6 +11,7 @@ import msgspec
 from omcore.types import EventView, Gauges, JobView, NodeView
 from omview import format as fmt
 from omview.model.cluster import jobs_away
+from omview.model.decisions import without_kind
 from omview.model.sessions import paths
 from omview.widgets.draw_context import Look
 from omview.widgets.gauges import disk_line, gpu_line, is_tight
@@ -50,7 +51,7 @@ def draw_sections(
     """Draw all lists of a node; `job` is the one under the cursor, `figures` are those without a chart."""
     pairs = [partial(_figures_line, figures=figures[at : at + 2]) for at in range(0, len(figures), 2)]
     others = _others(node, look, seen)
-    others.insert(-1, Section("Also now", pairs))
+    others.insert(-1, Section("Other metrics", pairs))
     sections = [_programs(node, look, job), *(one for one in others if one.lines)]
     gap = int(bottom - y >= 20)
     wanted = [max(len(sections[0].lines), PROGRAM_ROWS * gap), *(len(one.lines) for one in sections[1:])]
@@ -103,7 +104,7 @@ def _others(node: NodeView, look: Look, seen: SessionsSeen | None) -> list[Secti
         Section("Disks", [partial(disk_line, disk=disk) for disk in disks]),
         Section("GPUs", [partial(gpu_line, gpu=gpu) for gpu in gauges.gpus]),
         Section("Sessions", [partial(draw_short, every=[path]) for path in logins]),
-        Section("Lately", [partial(_event_line, event=event, look=look) for event in events]),
+        Section("Events", [partial(_event_line, event=event, look=look) for event in events]),
     ]
 
 
@@ -118,4 +119,5 @@ def _figures_line(sheet: Sheet, x: int, y: int, width: int, figures: Sequence[Fi
 
 def _event_line(sheet: Sheet, x: int, y: int, width: int, event: EventView, look: Look) -> None:
     at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
-    sheet.put(at, y, fmt.cut(f"{event.kind} {event.subject}  {event.text}", x + width - at), "muted")
+    text = f"{event.kind} {event.subject}  {without_kind(event.kind, event.text)}"
+    sheet.put(at, y, fmt.cut(text, x + width - at), "muted")

@@ -155,7 +155,7 @@ class OutputDialog(Dialog[JobView | None]):
         if not lines and not self._error:
             sheet.put(3, 2, "It has printed nothing." if self._printed.heard else "Asking its home …", "muted")
         for y, line in enumerate(fmt.wrap(self._error, width, 3), 1):
-            sheet.put(3, y, line.ljust(width), "busy")
+            sheet.put(3, y, fmt.pad(line, width), "busy")
         self._draw_frame(sheet, f"{first + 1} to {first + self._seen} of {len(lines)}" if lines else "")
 
     def _rows(self, line: str, width: int) -> list[str]:

@@ -141,6 +141,7 @@ class PictureScreen(Screen[None]):
             return  # most times the first news come before anybody could read that we wait for them
         width, height = self.size
         sheet = Sheet(width, height)
+        self.notes_corner = width, height - 1  # `draw` moves it, so that notes do not cover a details pane
         if width < frame.TINY[0] or height < frame.TINY[1]:
             frame.draw_tiny(sheet, look, now, self.situation().moving)
         else:
@@ -155,7 +156,7 @@ class PictureScreen(Screen[None]):
                 frame.draw_carrying(sheet, self.carrying)
             else:
                 frame.draw_footer(sheet, self.situation())
-            frame.draw_toasts(sheet, self.om.toasts, self.cursor_line())
+            frame.draw_toasts(sheet, self.om.toasts, self.cursor_line(), self.notes_corner)
             if self.hint is not None:
                 frame.draw_hint(sheet, self.hint)
         body.show(sheet, self.om.paint, alone=self.is_active and self.focused is None)
@@ -216,10 +217,10 @@ class PictureScreen(Screen[None]):
 def draw_unkept(sheet: Sheet, look: Look, what: str) -> None:
     """Draw the events until a past moment, for screens whose own data no history holds."""
     y = 3 if sheet.height >= 30 else 2
-    sheet.put(2, y, f"No history holds {what}. What happened until {fmt.clock(look.now)}:", "muted")
+    sheet.put(2, y, f"History does not record {what}. Events until {fmt.clock(look.now)}:", "muted")
     events = look.view.events[: sheet.height - y - 4]
     if not events:
-        sheet.put(2, y + 2, "Nothing is noted.", "faint")
+        sheet.put(2, y + 2, "No events.", "faint")
     for row, event in enumerate(events, y + 2):
         event_line(sheet, 2, row, sheet.width - 4, look, event)
 

@@ -51,24 +51,27 @@ class ProcessScreen(FilteredScreen):
         self._forecasts = Forecasts(self)
         self._questions = RowQuestions(self, self.list)
         self._table_y, self._stepped_at = 2, 0.0
+        self._before: tuple[int | None, bool] | None = None  # node and "jobs only", until screen 1 narrowed the list
 
     def state(self) -> State:
+        only, jobs_only = self._before or (self.list.only, self.list.jobs_only)
         return {
             **super().state(),
             "order": self.list.order,
             "reversed": self.list.reversed,
             "tree": self.list.as_tree,
-            "jobs": self.list.jobs_only,
+            "jobs": jobs_only,
             "programs": self.list.by_program,
             "users": self.list.by_user,
             "machinery": self.list.machinery,
             "hidden": sorted(self.hidden),
-            "node": self.list.only or 0,
+            "node": only or 0,
             "details": self.beside,
         }
 
     def restore(self, state: State) -> None:
         super().restore(state)
+        self._before = None
         order, node, shown = state.get("order"), state.get("node"), self.list
         shown.order = str(order) if order in procs.EVERY_ORDER else "cpu"
         shown.reversed, shown.as_tree = state.get("reversed") is True, state.get("tree") is True
@@ -90,6 +93,7 @@ class ProcessScreen(FilteredScreen):
         self.lay_out()
         node, self.om.show_jobs_of = self.om.show_jobs_of, 0
         if node:
+            self._before = self._before or (self.list.only, self.list.jobs_only)
             self.list.jobs_only = True
         if (to_show := self.om.processes_to_show) is not None:
             self.om.processes_to_show, node = None, to_show.node
@@ -109,6 +113,9 @@ class ProcessScreen(FilteredScreen):
             self._questions.tail(None, 0.0)
             self._stream.cancel()
             self._stream = None
+            if self._before is not None:
+                (only, self.list.jobs_only), self._before = self._before, None
+                self.list.show_node(only)
 
     def engine_back(self) -> None:
         if self.is_current and (self._stream is None or self._stream.is_finished):
@@ -150,7 +157,7 @@ class ProcessScreen(FilteredScreen):
         at, node = self.list.current(), self.list.whereabouts(look.view)
         if node is None:
             self.list.followed = None
-            text = f"{followed.proc.name} {followed.proc.key.pid} has ended."
+            text = f"{fmt.with_pid(followed.proc.name, followed.proc.key.pid)} has ended."
             self.call_next(self.om.sentence, "follow", text, spec="move")  # not within the picture that is drawn now
         elif self.list.only not in {None, node} and followed.job is not None:
             self.om.chosen_job = followed.job.id
@@ -208,6 +215,7 @@ class ProcessScreen(FilteredScreen):
         hidden = self.hidden | drawing.pointless(self.list, look)
         if not full:
             drawing.table(sheet, top, width, bottom - (5 if low else 0), self.list, look, hidden)
+            self.notes_corner = width, bottom - (4 if low else 0)
         self._questions.check_rows(look, column=not full and "move" not in hidden)
         seen, members = self.list.current(), self.list.members(self.list.key)
         tail = self._questions.tail(seen.job if seen and (pane or full) else None, look.now)
@@ -312,13 +320,15 @@ class ProcessScreen(FilteredScreen):
         tagged, proc = self.list.tagged.values(), self.proc_at_cursor()
         if tagged:
             return fmt.count(len(tagged), "command"), "\n".join(seen.proc.command for seen in tagged)
-        return (f"the command of {proc.name} {proc.key.pid}".strip(), proc.command) if proc is not None else ("", "")
+        return (
+            (f"the command of {fmt.with_pid(proc.name, proc.key.pid)}", proc.command) if proc is not None else ("", "")
+        )
 
     def action_follow(self) -> None:
         """Stay on this process wherever it moves, until it ends."""
         self.list.follow()
         if (seen := self.list.followed) is not None:
-            text = f"Following {seen.proc.name} {seen.proc.key.pid}: no filter hides it, and its end is said."
+            text = f"Following {fmt.with_pid(seen.proc.name, seen.proc.key.pid)} until it ends. Filters do not hide it."
             self.om.sentence("follow", text)
         self.redraw()
 
@@ -474,7 +484,7 @@ class ProcessScreen(FilteredScreen):
         """Stop all jobs; let them go on if all are stopped."""
         jobs = self._jobs()
         stopped = bool(jobs) and all(job.state is JobState.STOPPED for job in jobs)
-        if not self._ask_many("go on" if stopped else "stop"):
+        if not self._ask_many("continue" if stopped else "stop"):
             super().action_stop()
 
     def action_kill(self) -> None:

@@ -120,7 +120,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
         y += 2 if sheet.height >= 30 else 1
         if self.seen.silent or self.error:
             names = ", ".join(node_name(look.view, number) for number in self.seen.silent)
-            text = self.error or f"{names} did not answer: who is logged in there is not known."
+            text = self.error or f"{names} did not answer: sessions there are missing."
             sheet.put(2, y, fmt.cut(text, sheet.width - 4), "busy")
             y += 1
         if not every:

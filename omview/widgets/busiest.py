@@ -26,7 +26,7 @@ def draw_busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, then: Th
     rows = [(one, node.node) for node in then.nodes for one in node.programs or ()]
     if not rows:
         kept = any(node.programs is not None for node in then.nodes)
-        sheet.put(x, y + 1, "Nothing was busy." if kept else "Nothing is kept of this time.", "faint")
+        sheet.put(x, y + 1, "Nothing was busy." if kept else "No data for this time.", "faint")
     jobs = {job.id: job for job in live_jobs(look.view)}
     rows.sort(key=lambda row: -row[0].cpu_percent)
     for line, (one, node) in enumerate(rows[: bottom - y - 1], y + 1):

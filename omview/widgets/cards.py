@@ -105,13 +105,13 @@ def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]
     """Return name, (value, spec) and unit of each figure of a node; for a lost one only that it is lost."""
     sample = node.sample
     if node.age_s is None:
-        return [("load", ("?", "muted b"), "not heard then" if look.past else "not heard yet")]
+        return [("load", ("?", "muted b"), "no data then" if look.past else "no data yet")]
     fade = {NodeState.UP: "", NodeState.STALE: " i", NodeState.LOST: " i"}[node.state]
     mark = "" if node.state is NodeState.UP else "~"
     arrow = look.book.direction(node.number, sample.load, look.now) if not mark else ""
     rows = []
     if node.state is NodeState.LOST:
-        rows.append(("lost", (fmt.age(look.age(node)), "bad b"), "not heard"))
+        rows.append(("lost", (fmt.age(look.age(node)), "bad b"), "ago"))
     rows += [
         ("load", (mark + fmt.load(sample.load), f"{level(sample.load)} b{fade}"), arrow),
         ("cpu", (mark + fmt.percent(sample.cpu_percent), "text" + fade), "%"),
@@ -119,14 +119,15 @@ def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]
     if node.gpu:
         rows.append(("gpu", (mark + fmt.percent(node.gpu.busy_percent), "text" + fade), "%"))
     if look.past:
-        return [*rows, *((name, ("?", "muted"), "not kept") for name in ("wait", "net ↓", "net ↑"))]
+        return [*rows, *((name, ("?", "muted"), "no data") for name in ("wait", "net ↓", "net ↑"))]
     if sample.wait_percent is not None:
         spec = "busy b" if sample.wait_percent >= 20 else "text"
         rows.append(("wait", (mark + fmt.percent(sample.wait_percent), spec + fade), "% of time"))
     if node.gauges and (disk := node.gauges.fullest):
         rows.append(("disk", (fmt.mem(disk.free_bytes), "busy b" if is_tight(disk) else "text"), "free"))
-    rows.append(("net ↓", (mark + fmt.rate(sample.net_in_bps), "text" + fade), "MB/s"))
-    rows.append(("net ↑", (mark + fmt.rate(sample.net_out_bps), "text" + fade), "MB/s"))
+    for name, value in (("net ↓", sample.net_in_bps), ("net ↑", sample.net_out_bps)):
+        number, unit = fmt.rate(value)
+        rows.append((name, (mark + number, "text" + fade), unit))
     return rows
 
 

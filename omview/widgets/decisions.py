@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from omview import format as fmt
-from omview.model.decisions import Counts, Entry
+from omview.model.decisions import Counts, Entry, without_kind
 from omview.widgets.sheet import Ink, Sheet
 
 
 def counts_line(sheet: Sheet, y: int, total: Counts, shown: str) -> None:
     """Draw the counts of decisions, and which of them are listed."""
     ink: Ink = [(fmt.count(total.decisions, "decision"), "text b")]
-    for number, word in ((total.moved, "moved"), (total.left, "left alone")):
+    for number, word in ((total.moved, "moved automatically"), (total.left, "left alone")):
         ink += [("   ", "text"), (str(number), "text b"), (f" {word}", "muted")]
     if total.failed:
         ink += [("   ", "text"), (str(total.failed), "busy b"), (" not moved", "muted")]
@@ -38,4 +38,4 @@ def entry_line(sheet: Sheet, y: int, width: int, entry: Entry, now: float, *, ch
         room = 17 if width < 90 else 24
         sheet.put(x, y, fmt.cut_middle(entry.where, room), loud)
         x += room + 1
-    sheet.put(x, y, fmt.cut(entry.why, width - x - 1), "muted" if entry.loud else "faint")
+    sheet.put(x, y, fmt.cut(without_kind(entry.what, entry.why), width - x - 1), "muted" if entry.loud else "faint")

@@ -13,11 +13,11 @@ from omview.commands import by_id, key_for
 from omview.model.adoptable import Verdict
 from omview.model.cluster import job_label, job_sign, movable, move_share, node_name, running_moves
 from omview.model.parts import Families
-from omview.model.processes import traffic
 from omview.model.recent_usage import SPAN_S, Trails
 from omview.widgets.bars import area, gain_bar, level, nice_top, share_bar
 from omview.widgets.draw_context import Look
 from omview.widgets.moves import _RESULT, moves_of, route_short, running_words
+from omview.widgets.node_facts import rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
 OBSTACLES_FROM = 70
@@ -27,7 +27,7 @@ STATES = {
     "D": "waiting for a device",
     "T": "stopped",
     "t": "traced",
-    "Z": "ended, not collected",
+    "Z": "zombie",
     "I": "idle",
 }
 
@@ -64,10 +64,9 @@ def side(sheet: Sheet, x: int, y: int, width: int, height: int, about: About, lo
     sheet.fill(x, y, width, 1, "panel")
     sign, spec = job_sign(seen.job)
     name = job_label(seen.job) if seen.job else seen.proc.name
-    sheet.ink(
-        x + 2, y, [(f"{sign} ", spec), (fmt.cut_middle(name, 24), "text b"), (f" {seen.proc.key.pid or ''}", "muted")]
-    )
-    more: Ink = [(key_for("job.inside"), "accent b"), (" more   ", "muted")] if fmt.cells(name) <= 16 else []
+    pid = fmt.pid_suffix(seen.proc.key.pid)
+    end = sheet.ink(x + 2, y, [(f"{sign} ", spec), (fmt.cut_middle(name, 24), "text b"), (pid, "muted")])
+    more: Ink = [(key_for("job.inside"), "accent b"), (" more   ", "muted")] if end + 20 <= x + width else []
     sheet.right(x + width - 2, y, [*more, (key_for("show.side"), "accent b"), (" close", "muted")])
     inner, left = width - 4, x + 2
     line = y + 2
@@ -136,8 +135,8 @@ def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
         ("user", [(proc.user, "text"), ("   terminal ", "faint"), (proc.tty or "none", "text")]),
     ]
     if proc.disk_bps or proc.net_bps:
-        disk, net = (traffic(proc.disk_bps), "text"), (traffic(proc.net_bps), "text")
-        facts.append(("disk", [disk, (" MB/s   network ", "faint"), net, (" MB/s", "faint")]))
+        disk, net = rate_ink(proc.disk_bps), rate_ink(proc.net_bps)
+        facts.append(("disk", [*disk, ("   network ", "faint"), *net]))
     if proc.gpu_percent or proc.gpu_bytes:
         facts.append(
             ("gpu", [(str(proc.gpu_percent), "text b"), (" %   ", "faint"), (fmt.size(proc.gpu_bytes), "text")])
@@ -314,7 +313,7 @@ def below(sheet: Sheet, y: int, about: About, look: Look) -> None:
         2,
         y,
         width - 3,
-        f"{fmt.cut_middle(name, 24)} {proc.key.pid or ''}".rstrip(),
+        fmt.with_pid(fmt.cut_middle(name, 24), proc.key.pid),
         [(answer, token)],
     )
     parts: list[Ink] = []

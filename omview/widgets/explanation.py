@@ -80,10 +80,10 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[P
 
 def _saw(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
     """Draw the nodes as they were known then, with and without the job."""
-    sheet.title(x, y, width, "What it saw", [("figures as they were then", "muted")])
+    sheet.title(x, y, width, "Nodes considered", [("values at that time", "muted")])
     load = x + 14 + BAR + 1
     sheet.put(x + 2, y + 1, "node", "faint")
-    sheet.put(x + 14, y + 1, "load then → with it", "faint")
+    sheet.put(x + 14, y + 1, "load then → after", "faint")
     sheet.right(load + 21, y + 1, [("age", "faint")])
     sheet.put(load + 23, y + 1, "verdict", "faint")
     shown = _fitting(sheet, x, y + rows - 1, len(one.considered), rows - 2)
@@ -154,8 +154,8 @@ def _came(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
     elif any(OFF * was < said for said, was in pairs):
         word = [("faster than forecast", "accent")]
     if move.step is not Step.DONE:
-        word = [("it goes on where it was", "busy")]
-    sheet.title(x, y, width, "What came of it", word if move.forecast_total_s is not None else None)
+        word = [("it resumed where it was", "busy")]
+    sheet.title(x, y, width, "Outcome", word if move.forecast_total_s is not None else None)
     sheet.right(x + 26, y + 1, [("forecast", "faint")])
     sheet.right(x + 37, y + 1, [("measured", "faint")])
     for row, (name, said, was) in enumerate(rows, y + 2):
@@ -193,7 +193,7 @@ def _draw_around(sheet: Sheet, x: int, y: int, width: int, around: list[tuple[in
 
 def _no(sheet: Sheet, x: int, y: int, width: int, one: DecisionView) -> None:
     """Draw how to forbid such a move."""
-    sheet.title(x, y, width, "Say no next time")
+    sheet.title(x, y, width, "To override")
     ink: Ink = [(key_for("job.lock"), "accent b"), (" lock it where it is   ", "muted")]
     if one.dest is not None:
         ink = [(key_for("job.undo"), "accent b"), (" bring it back   ", "muted"), *ink]

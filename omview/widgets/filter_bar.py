@@ -82,7 +82,7 @@ def draw_bar(
         room -= len(f"   {key_for('app.escape')} clear")
     if chosen.error:
         error = chosen.error if chosen.error.endswith("?") else f"{chosen.error}."
-        whole = f"{error} Shown is the last filter that worked."
+        whole = f"{error} Showing the last valid filter."
         sheet.put(3, y, whole if fmt.cells(whole) <= room else fmt.cut(error, room), "busy")
     elif chosen.text:
         sheet.ink(3, y, highlight(fmt.cut(chosen.text, room)))

@@ -6,7 +6,12 @@ from omview.commands import by_id, key_for
 from omview.widgets.sheet import Ink, Sheet
 
 _STEPS = (
-    ("app.run", "Start something that can move", "omview run COMMAND", "It runs as always, and outlives this window."),
+    (
+        "app.run",
+        "Start something that can move",
+        "omview run -d COMMAND",
+        "Started here or with -d, it outlives this terminal.",
+    ),
     (
         "app.add",
         "Add a machine you reach by SSH",

@@ -17,8 +17,8 @@ TABS = (
     ("node", "Node", "Node"),
     ("processes", "Processes", "Procs"),
     ("migrations", "Moves", "Moves"),
-    ("sessions", "Sessions", "SSH"),
-    ("decisions", "Decisions", "Why"),
+    ("sessions", "Sessions", "Sess"),
+    ("decisions", "Decisions", "Decis"),
     ("history", "History", "Hist"),
     ("jobs", "Jobs", "Jobs"),
 )
@@ -104,14 +104,14 @@ def draw_carrying(sheet: Sheet, held: Carrying) -> None:
     sheet.fill(0, y, sheet.width, 1, "surface")
     ink: Ink = [("» ", "move b"), (fmt.cut_middle(job_label(held.job), 24), "move b"), ("  ", "text")]
     if held.node is None:
-        ink.append(("let it go over a node; nothing moves before you say yes", "muted"))
+        ink.append(("drop it on a node; you confirm before it moves", "muted"))
     elif held.why_not:
-        ink += [(fmt.cut_middle(held.name, 20), "text b"), (f" is no target: {held.why_not}", "busy")]
+        ink += [(fmt.cut_middle(held.name, 20), "text b"), (f" is not available: {held.why_not}", "busy")]
     else:
         ink += [
             ("to ", "muted"),
             (fmt.cut_middle(held.name, 20), "text b"),
-            ("? let go to see what it would do", "muted"),
+            ("? drop it to see the forecast", "muted"),
         ]
     sheet.ink(1, y, ink)
 
@@ -122,10 +122,10 @@ def _key(command: Command) -> str:
     return key_name(command.keys[0])
 
 
-def draw_toasts(sheet: Sheet, toasts: Sequence[Toast], avoid: int | None) -> None:
-    """Draw the newest three notes at the bottom right, but never over row `avoid` (the cursor's)."""
+def draw_toasts(sheet: Sheet, toasts: Sequence[Toast], avoid: int | None, corner: tuple[int, int]) -> None:
+    """Draw the newest three notes above and left of `corner`, but never over row `avoid` (the cursor's)."""
     width = min(TOAST_WIDTH, sheet.width - 2)
-    bottom = sheet.height - 1
+    right, bottom = corner
     for toast in list(reversed(toasts))[:3]:
         height = len(toast.lines)
         top = bottom - height
@@ -133,7 +133,7 @@ def draw_toasts(sheet: Sheet, toasts: Sequence[Toast], avoid: int | None) -> Non
             top, bottom = avoid - height, avoid
         if top < 2:
             return
-        x = sheet.width - width - 1
+        x = right - width - 1
         for row in range(height):
             sheet.put(x - 1, top + row, " ")
         sheet.clear(x, top, width, height, "panel")

@@ -9,8 +9,9 @@ import msgspec
 from omcore.types import HardwareView, NodeView
 from omview import format as fmt
 from omview.model.cluster import Metric
-from omview.widgets.bars import trend
+from omview.widgets.bars import share_bar, trend
 from omview.widgets.draw_context import Look
+from omview.widgets.node_facts import rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
 WARM_C = 80.0
@@ -21,6 +22,7 @@ WAITING = 20.0
 TREND_CELLS = 33  # for a figure with its name and its past
 _COLOURS = {"mem": "mem", "in": "mem", "read": "mem", "out": "guest", "written": "guest"}
 _AXIS = 7
+METER_CELLS = 7  # at least, for a core with its number and its meter
 LINE_CELLS = 20  # at least for a core with its number, its trend and its figure; with less room it is an upright bar
 
 
@@ -65,10 +67,44 @@ def _as_lines(count: int, width: int, most: int) -> bool:
 
 
 def _line(sheet: Sheet, x: int, y: int, width: int, core: int, share: float, past: Sequence[float]) -> None:
-    room = width - 8
+    meter = width // 3 if width >= LINE_CELLS else 0
+    room = width - 8 - meter
+    if meter:
+        _meter(sheet, x + 4 + room, y, meter - 1, share)
     sheet.right(x + 2, y, [(str(core), "faint")])
-    sheet.put(x + 3 + max(0, room - len(past)), y, trend(past[-room:], 100.0), "calm")
+    if len(past) > room:  # squeezed, not cut: the title names the whole span
+        past = [max(past[at * len(past) // room : (at + 1) * len(past) // room]) for at in range(room)]
+    sheet.put(x + 3 + room - len(past), y, trend(past, 100.0), "calm")
     sheet.right(x + width, y, [(fmt.percent(share), "text b" if share >= FULL else "text"), ("%", "faint")])
+
+
+def _meter(sheet: Sheet, x: int, y: int, width: int, share: float) -> None:
+    share_bar(sheet, x, y, width, share / 100, "busy" if share >= FULL else "calm")
+
+
+def draw_meters(sheet: Sheet, x: int, y: int, width: int, cores: Sequence[float]) -> None:
+    """Draw a meter for each core in one row; upright bars if there are too many."""
+    at = sheet.put(x, y, "cores  ", "muted")
+    room = x + width - at
+    size = (room + 1) // len(cores)
+    if size < METER_CELLS:
+        _strip(sheet, at, y, room, cores)
+        return
+    for core, share in enumerate(cores):
+        start = sheet.put(at + core * size, y, f"{core} ", "faint")
+        _meter(sheet, start, y, at + (core + 1) * size - 1 - start, share)
+
+
+def summary(view: HardwareView) -> Ink:
+    """Return load averages and swap, as far as the node reports them."""
+    ink: Ink = []
+    if view.load_averages:
+        figures = " ".join(map(fmt.load, view.load_averages))
+        ink += [("load average ", "muted"), (figures, "text"), (" (1, 5, 15 min)   ", "faint")]
+    if (total := view.swap_total_bytes) is not None:
+        used = fmt.size(view.swap_used_bytes)
+        ink += [("swap ", "muted"), (f"{used} of {fmt.size(total)}" if total else "none", "text")]
+    return ink
 
 
 def _strip(sheet: Sheet, x: int, y: int, width: int, shares: Sequence[float], widest: int = 4) -> int:
@@ -95,8 +131,7 @@ def more(node: NodeView, view: HardwareView) -> list[Figure]:
         value: Ink = [(fmt.percent(wait), "busy b" if wait >= WAITING else "text"), (" %", "faint")]
         found.append(Figure("wait", "wait", value, 100.0))
     if view.swap_total_bytes and view.swap_used_bytes is not None:
-        total = fmt.gib(view.swap_total_bytes).removesuffix(".0")
-        value = [(fmt.gib(view.swap_used_bytes), "text"), (f"/{total} GiB", "faint")]
+        value = _size(view.swap_used_bytes)
         found.append(Figure("swap", "swap", value, float(view.swap_total_bytes)))
     if view.temperature_c is not None:
         found.append(Figure("temp", "temp", [_warmth(view.temperature_c), (" °C", "faint")], 100.0))
@@ -106,7 +141,6 @@ def more(node: NodeView, view: HardwareView) -> list[Figure]:
 def every(node: NodeView, view: HardwareView) -> list[Figure]:
     """Return all figures with a history but the load, for small windows; the last ones are dropped first."""
     sample = node.sample
-    used: Ink = [(fmt.gib(sample.mem_used_bytes), "text"), (" GiB", "faint")]
     rates: list[tuple[str, Metric, float | None]] = [
         ("net ↓", "in", sample.net_in_bps),
         ("net ↑", "out", sample.net_out_bps),
@@ -115,13 +149,9 @@ def every(node: NodeView, view: HardwareView) -> list[Figure]:
     ]
     return [
         Figure("cpu", "cpu", [(fmt.percent(sample.cpu_percent), "text"), (" %", "faint")], 100.0),
-        Figure("mem", "mem", used, float(sample.mem_total_bytes)),
+        Figure("mem", "mem", _size(sample.mem_used_bytes), float(sample.mem_total_bytes)),
         *more(node, view),
-        *(
-            Figure(name, metric, [(fmt.rate(value), "text"), (" MB/s", "faint")], 0.0)
-            for name, metric, value in rates
-            if value is not None
-        ),
+        *(Figure(name, metric, rate_ink(value), 0.0) for name, metric, value in rates if value is not None),
     ]
 
 
@@ -154,16 +184,19 @@ def draw_line(sheet: Sheet, x: int, y: int, width: int, view: HardwareView) -> N
         x = _strip(sheet, sheet.put(x, y, "cores ", "muted"), y, width // 3, view.cores, 1) + 2
     parts: list[Ink] = []
     if view.disk_read_bps is not None:
-        read, written = fmt.rate(view.disk_read_bps), fmt.rate(view.disk_written_bps)
-        parts.append([("disk r ", "muted"), (read, "text"), (" w ", "muted"), (written, "text"), (" MB/s", "faint")])
+        read, written = rate_ink(view.disk_read_bps), rate_ink(view.disk_written_bps)
+        parts.append([("disk r ", "muted"), *read, (" w ", "muted"), *written])
     if view.temperature_c is not None:
         parts.append([("temp ", "muted"), _warmth(view.temperature_c), (" °C", "faint")])
-    if view.swap_total_bytes:
-        parts.append([("swap ", "muted"), (fmt.gib(view.swap_used_bytes), "text"), (" GiB", "faint")])
     for part in parts:
         if x + sum(fmt.cells(text) for text, _ in part) > end:
             return
         x = sheet.ink(x, y, part) + 2
+
+
+def _size(size_bytes: int) -> Ink:
+    number, unit = fmt.size(size_bytes).split()
+    return [(number, "text"), (f" {unit}", "faint")]
 
 
 def _warmth(temperature_c: float) -> tuple[str, str]:

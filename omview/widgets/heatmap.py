@@ -29,7 +29,7 @@ def lines(nodes: Sequence[NodeView], width: int, size: int) -> list[tuple[str, S
     for group in some:
         for at in range(0, len(group.nodes), per):
             name = group.prefix if at == 0 else ""
-            found.append((f"{fmt.cut(name, 6):<6} {group.nodes[at].number:>4}", group.nodes[at : at + per]))
+            found.append((f"{fmt.pad(fmt.cut(name, 6), 6)} {group.nodes[at].number:>4}", group.nodes[at : at + per]))
     return found
 
 
@@ -177,7 +177,7 @@ def _spread(sheet: Sheet, x: int, y: int, width: int, known: Sequence[NodeView])
 
 
 def _ages(sheet: Sheet, x: int, y: int, width: int, known: Sequence[NodeView], look: Look) -> int:
-    sheet.title(x, y, width, "Age of the news")
+    sheet.title(x, y, width, "Age of the data")
     ages = [look.age(node) or 0.0 for node in known]
     low = 0.0
     for row, high in enumerate((2.0, 5.0, 10.0, float("inf")), y + 1):

@@ -243,7 +243,7 @@ def _texts(trail: Trail, look: Look) -> tuple[Ink, Ink]:
     name = fmt.cut_middle(link.name, 16)
     if link.kind == "aim":
         words: Ink = [(f"{name} to {fmt.cut_middle(node_name(look.view, link.dest), 14)}?", "accent b")]
-        return words, [(key_for("node.there"), "accent b"), (" asks what it would do", "muted")]
+        return words, [(key_for("node.there"), "accent b"), (" shows the forecast", "muted")]
     if link.kind == "best" and look.view.best_move is not None:
         best = look.view.best_move
         before, after = (fmt.load(per_core(look.view, best.source, load)) for load in best.source_loads)

@@ -6,19 +6,13 @@ from omcore.types import COPY_AHEAD, EventView, JobView, MoveView, Step
 from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
-from omview.model.decisions import Entry
-from omview.model.move_log import asker
+from omview.model.decisions import Entry, event_text, without_kind
+from omview.model.move_log import asker, is_about_job, outcomes
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import Look
 from omview.widgets.sheet import Ink, Sheet
 
 _RESULT = {Step.DONE: ("moved", "accent"), Step.BACK: ("taken back", "busy b"), Step.REFUSED: ("refused", "muted")}
-
-
-def pid_of(look: Look, move: MoveView) -> str:
-    """Return the PID of the moving job, if it is known."""
-    job = next((job for job in look.view.jobs if job.id == move.job), None)
-    return str(job.pid) if job is not None and job.pid else ""
 
 
 def route(look: Look, move: MoveView) -> Ink:
@@ -39,11 +33,7 @@ def running_words(move: MoveView) -> Ink:
 def one_line(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveView) -> None:
     """Draw a running move in one line: job, nodes, step, bar, bytes, running or frozen."""
     end = x + width
-    at = sheet.ink(
-        x,
-        y,
-        [("» ", "move b"), (fmt.cut_middle(move.name, 16), "text b"), (" ", "text"), (pid_of(look, move), "faint")],
-    )
+    at = sheet.ink(x, y, [("» ", "move b"), (fmt.cut_middle(move.name, 16), "text b")])
     at = sheet.ink(at + 2, y, route(look, move)) + 2
     at = sheet.put(at, y, move.stage, "text") + 1
     share = move_share(move)
@@ -63,11 +53,7 @@ def one_line(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVie
 def two_lines(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveView) -> None:
     """Draw a running move with all its steps, and below them bytes, state and who asked for it."""
     end = x + width
-    at = sheet.ink(
-        x,
-        y,
-        [("» ", "move b"), (fmt.cut_middle(move.name, 20), "text b"), (" ", "text"), (pid_of(look, move), "faint")],
-    )
+    at = sheet.ink(x, y, [("» ", "move b"), (fmt.cut_middle(move.name, 20), "text b")])
     at = sheet.ink(at + 2, y, [(move.user, "muted"), ("  ", "text"), *route(look, move)]) + 3
     narrow = end - at < 60
     if not narrow:
@@ -89,7 +75,7 @@ def two_lines(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVi
 def in_words(look: Look, move: MoveView) -> str:
     """Return a move as a line of text: time, job, nodes, result."""
     began = look.moments.of_move(move, look.now)
-    text = f"{fmt.day(began)} {fmt.clock(began)}  {move.name} of {move.user}  "
+    text = f"{fmt.day(began)} {fmt.clock(began)}  {move.name} ({move.user})  "
     text += f"{node_name(look.view, move.source)} → {node_name(look.view, move.dest)}  "
     text += _RESULT[move.step][0] if move.step in _RESULT else move.stage
     if move.freeze_s is not None:
@@ -111,7 +97,7 @@ def doubts_section(sheet: Sheet, x: int, y: int, width: int, look: Look) -> int:
         head: Ink = [
             ("! ", "busy b"),
             (fmt.cut_middle(job.name, 16), "text b"),
-            (f"  cut {fmt.age(cut + look.behind_s)} ago" if cut is not None else "", "muted"),
+            (f"  frozen {fmt.age(cut + look.behind_s)} ago" if cut is not None else "", "muted"),
             ("  ", "text"),
         ]
         at = sheet.ink(x, y + 1, [part for part in head if part[0]])
@@ -154,14 +140,11 @@ def event_line(sheet: Sheet, x: int, y: int, width: int, look: Look, event: Even
     subject = 16 if narrow else 28
     sheet.put(at, y, fmt.cut_middle(event.subject, subject), "text")
     at += subject + 2
-    end = x + width
-    if event.node:
-        end = sheet.right(end, y, [(f"says {fmt.cut_middle(node_name(look.view, event.node), 12)}", "faint")]) - 2
-    sheet.put(at, y, fmt.cut(event.text, end - at), "muted")
+    sheet.put(at, y, fmt.cut(event_text(event, look.view), x + width - at), "muted")
 
 
 def now_section(sheet: Sheet, y: int, height: int, look: Look) -> None:
-    """Draw the section "Now": running moves, then the newest events, in `height` rows with the title."""
+    """Draw the section "Events": running moves, then the newest events, in `height` rows with the title."""
     moving = running_moves(look.view)
     margin = 2 if sheet.width >= 100 else 1
     width = sheet.width - 2 * margin
@@ -170,10 +153,8 @@ def now_section(sheet: Sheet, y: int, height: int, look: Look) -> None:
         figures = [(f"{len(moving)} moving", "move")]
     ended = ended_moves(look.view)
     if ended and sheet.width >= 100:
-        back = sum(move.step is Step.BACK for move in ended)
-        text = fmt.count(len(ended), "move") + " ended" + (f", {back} taken back" if back else "")
-        figures += [("  " if figures else "", "text"), (text, "muted")]
-    sheet.title(margin, y, width, look.when.capitalize(), figures)
+        figures += [("  " if figures else "", "text"), (outcomes(ended), "muted")]
+    sheet.title(margin, y, width, "Events", figures)
     line = y + 1
     for move in moving[: height - 1]:
         one_line(sheet, margin, line, width, look, move)
@@ -232,10 +213,7 @@ def history_line(
         sheet.put(0, y, "▌", "accent" if focused else "faint")
     sheet.put(plan["time"], y, fmt.stamp(look.moments.of_move(move, look.now), look.now), "faint")
     following = plan.get("user", plan["from → to"])
-    at = sheet.put(plan["job"], y, fmt.cut_middle(move.name, following - plan["job"] - 1), "text b")
-    pid = pid_of(look, move)
-    if at + len(pid) + 2 <= following:
-        sheet.put(at + 1, y, pid, "faint")
+    sheet.put(plan["job"], y, fmt.cut_middle(move.name, following - plan["job"] - 1), "text b")
     if "user" in plan:
         sheet.put(plan["user"], y, fmt.cut_middle(move.user, 8), "muted")
     sheet.ink(plan["from → to"], y, route_short(look, move, 8))
@@ -264,8 +242,12 @@ def between_line(sheet: Sheet, y: int, entry: Entry | int, look: Look) -> None:
         return
     x, what = plan["from → to"], f"{entry.word} {entry.where}" if entry.decision and entry.decision.job else entry.word
     sheet.put(plan["time"], y, fmt.stamp(entry.at, look.now), "faint")
-    sheet.put(plan["job"], y, fmt.cut_middle(entry.subject, x - plan["job"] - 1), "muted")
-    sheet.put(x, y, fmt.cut(f"{what}: {entry.why}", sheet.width - x - 2), entry.spec if entry.loud else "faint")
+    if is_about_job(entry, look.view):
+        sheet.put(plan["job"], y, fmt.cut_middle(entry.subject, x - plan["job"] - 1), "muted")
+    else:
+        what = entry.subject if entry.what == "set" else f"{entry.subject} {what}"
+    text = f"{what}: {without_kind(entry.what, entry.why)}"
+    sheet.put(x, y, fmt.cut(text, sheet.width - x - 2), entry.spec if entry.loud else "faint")
 
 
 def route_short(look: Look, move: MoveView, width: int) -> Ink:

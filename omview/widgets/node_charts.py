@@ -9,21 +9,22 @@ from omview.widgets import hardware as hard
 from omview.widgets.bars import LOAD_TOP, area, fit_top, level, nice_top
 from omview.widgets.cards import labels
 from omview.widgets.draw_context import Look
-from omview.widgets.node_facts import memory
+from omview.widgets.node_facts import memory, rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
 Rates = tuple[tuple[str, Metric, float | None], ...]
 """Charts of bytes per second: title, what is drawn, how much it is now."""
 _CORE_ROWS = 4
+_LEAST_BPS = 1e4  # on a smaller scale an idle network would look busy
 _LEAST = 5  # rows of a small chart with its title
 
 
 def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: Look) -> None:
     """Draw title, area chart and time axis in `height` rows."""
     if node.state is NodeState.LOST and look.past:
-        head: Ink = [("not heard then", "muted")]
+        head: Ink = [("no data then", "muted")]
     elif node.state is NodeState.LOST:
-        head = [("lost, not heard for " + fmt.age(look.age(node)), "bad")]
+        head = [("lost, silent for " + fmt.age(look.age(node)), "bad")]
     else:
         head = [
             (fmt.load(node.sample.load), f"{level(node.sample.load)} b"),
@@ -113,8 +114,8 @@ def _rates(
     """Draw two charts of bytes per second on one scale."""
     for index, (name, metric, value) in enumerate(pair):
         both = [v for _, m, _ in pair for v in look.columns(node, m, half - 5).values]
-        most = nice_top([v / 1e6 if v is not None else None for v in both], 1.0) * 1e6
-        head = [("?" if look.past else fmt.rate(value), "text b"), (" MB/s", "faint")]
+        most = nice_top(both, _LEAST_BPS)
+        head = rate_ink(None if look.past else value, "text b")
         at = x + index * (half + 3)
         _small(
             sheet,
@@ -122,7 +123,7 @@ def _rates(
             y,
             half,
             height,
-            (name, head, metric, most, fmt.rate(most), "mem" if index == 0 else "guest"),
+            (name, head, metric, most, fmt.short_rate(most), "mem" if index == 0 else "guest"),
             node,
             look,
         )
@@ -143,6 +144,6 @@ def _small(
     columns = look.columns(node, metric, width - 5)
     area(sheet, x + 5, y + 1, height - 1, columns.values, top, colour)
     if all(value is None for value in columns.values):
-        sheet.put(x + 5, y + height - 1, "not kept" if look.past else "nothing recorded yet", "faint")
+        sheet.put(x + 5, y + height - 1, "no data" if look.past else "nothing recorded yet", "faint")
     sheet.right(x + 4, y + 1, [(label, "faint")])
     sheet.right(x + 4, y + height - 1, [("0", "faint")])

@@ -17,8 +17,8 @@ def age_spec(node: NodeView) -> str:
 def news(node: NodeView, look: Look) -> tuple[str, str]:
     """Return the age of a node's figures, and its spec."""
     if look.past:
-        return ("", "faint") if node.age_s is not None else ("not heard then", "muted")
-    return (fmt.age(look.age(node)) + " ago" if node.age_s is not None else "never heard"), age_spec(node)
+        return ("", "faint") if node.age_s is not None else ("no data then", "muted")
+    return (fmt.age(look.age(node)) + " ago" if node.age_s is not None else "never seen"), age_spec(node)
 
 
 def machine(node: NodeView, look: Look) -> list[Ink]:
@@ -37,7 +37,15 @@ def memory(used_bytes: int, total_bytes: int, look: Look) -> Ink:
     """Return `41.2 of 64.0 GiB`; for the past only the share is known."""
     if look.past:
         return [(fmt.percent(100 * used_bytes / total_bytes if total_bytes else None), "text b"), ("%", "faint")]
+    if 0 < total_bytes < 1 << 30:
+        return [(str(used_bytes >> 20), "text b"), (f" of {total_bytes >> 20} MiB", "faint")]
     return [(fmt.gib(used_bytes), "text b"), (f" of {fmt.gib(total_bytes)} GiB", "faint")]
+
+
+def rate_ink(bytes_per_second: float | None, spec: str = "text") -> Ink:
+    """Return `400 kB/s`."""
+    number, unit = fmt.rate(bytes_per_second)
+    return [(number, spec), (f" {unit}", "faint")]
 
 
 def job_counts(node: NodeView, look: Look) -> tuple[int, int, int, int]:

@@ -56,8 +56,8 @@ _EXTRAS: tuple[tuple[str, int, Callable[[NodeView], str]], ...] = (
     ("cores", 5, lambda node: fmt.cores(node.sample.cores)),
     ("up", 9, lambda node: fmt.age(node.sample.uptime_s)),
     ("speed", 5, lambda node: f"{node.sample.speed:.2f}"),
-    ("in MB/s", 7, lambda node: fmt.rate(node.sample.net_in_bps)),
-    ("out MB/s", 8, lambda node: fmt.rate(node.sample.net_out_bps)),
+    ("net in", 8, lambda node: " ".join(fmt.rate(node.sample.net_in_bps))),
+    ("net out", 8, lambda node: " ".join(fmt.rate(node.sample.net_out_bps))),
 )
 
 
@@ -141,7 +141,7 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: f
     age = "" if look.past or fresh else fmt.age(look.age(node))
     sheet.right(sheet.width - 1, y, [(age, age_spec(node))])
     if node.age_s is None or node.state is NodeState.LOST:
-        word = news(node, look)[0] if node.age_s is None else f"lost, not heard for {fmt.age(look.age(node))}"
+        word = news(node, look)[0] if node.age_s is None else f"lost, silent for {fmt.age(look.age(node))}"
         sheet.put(plan.bar, y, word, "bad" if node.age_s is not None else "muted")
         _counts(sheet, plan.jobs, y, node, look)
         return
@@ -227,7 +227,7 @@ def _busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) 
     sheet.title(x, y, width, "Busiest programs" if here else "Busiest on all nodes", more)
     found = programs_on(look.view, [node for node in look.view.nodes if node.state is not NodeState.LOST])
     if not found:
-        sheet.put(x, y + 1, "Which jobs ran is not kept." if look.past else "No jobs yet.", "faint")
+        sheet.put(x, y + 1, "Past jobs are not recorded." if look.past else "No jobs yet.", "faint")
     for row, one in enumerate(found[: bottom - y - 1], y + 1):
         program_line(sheet, x, row, width, one, look.view, here)
 
@@ -236,9 +236,9 @@ def lost_words(node: NodeView, look: Look) -> str:
     """Return what is known of a lost node."""
     age = look.age(node)
     if age is None:
-        return f"{node.name} was never heard."
+        return f"{node.name} has never responded."
     jobs = len(jobs_on(look.view, node.number))
-    text = f"{node.name} has not been heard for {fmt.age(age)}. Its figures are from {fmt.clock(look.now - age)}."
+    text = f"{node.name} has not responded for {fmt.age(age)}. Its data is from {fmt.clock(look.now - age)}."
     if jobs:
         runs = "job runs" if jobs == 1 else "jobs run"
         text += f" {jobs} {runs} there; nothing is started again until it is known to be gone."

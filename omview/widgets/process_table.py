@@ -22,8 +22,8 @@ _COLUMNS = (
     ("mem", "mem", 5, True, "mem"),
     ("time", "cpu time", 8, True, "time"),
     ("gpu", "gpu", 9, True, "gpu"),
-    ("disk", "disk MB/s", 9, True, "disk"),
-    ("net", "net", 4, True, "net"),
+    ("disk", "disk/s", 6, True, "disk"),
+    ("net", "net/s", 5, True, "net"),
     ("threads", "thr", 4, True, "threads"),
     ("nice", "ni", 3, True, ""),
     ("tty", "tty", 8, False, ""),
@@ -32,27 +32,28 @@ _COLUMNS = (
 )
 _DROPPED_FIRST = ("net", "disk", "time", "gpu", "state", "tty", "nice", "threads", "moves", "home")
 CHOICES = (
-    ("user", "user", "whose it is"),
+    ("user", "user", "its owner"),
     ("node", "node", "where it runs"),
     ("home", "home", "where its job began"),
     ("cpu", "cpu %", "of one core"),
-    ("mem", "mem", "in memory now"),
-    ("time", "cpu time", "computed so far"),
+    ("mem", "mem", "resident memory"),
+    ("time", "cpu time", "CPU time used"),
     ("state", "s", "R runs, S sleeps, D waits"),
     ("threads", "thr", "threads"),
-    ("nice", "ni", "how it yields to others"),
+    ("nice", "ni", "nice value"),
     ("tty", "tty", "its terminal"),
     ("moves", "moves", "how often its job moved"),
     ("move", "move?", "whether it can move"),
-    ("disk", "disk MB/s", "read and written"),
-    ("net", "net", "MB/s over TCP, both ways"),
+    ("disk", "disk/s", "bytes read and written"),
+    ("net", "net/s", "bytes over TCP, both ways"),
     ("gpu", "gpu", "use of a GPU, memory there"),
 )
 """Columns that can be chosen: name, head, meaning."""
 HIDDEN = frozenset(("home", "moves", "threads", "nice", "tty"))
 """Not shown until somebody wants them."""
 CHOSEN = "selrow"  # the ground of the row under the cursor
-COMMAND_LEAST = 24
+COMMAND_LEAST = 34  # cells; columns are dropped until the command has them
+_YIELDS_BELOW = {"state": 24, "disk": 48, "net": 48}  # the state costs little, and most rates are zero
 REASON_LEAST = 20  # cells behind a command that are worth the beginning of why it cannot move
 
 
@@ -83,7 +84,7 @@ def places(
         return 4 + sum(wide(name, size) + 2 for name, _, size, _, _ in _COLUMNS if name in chosen)
 
     for name in _DROPPED_FIRST:
-        if name in chosen and name != order and width - needed() < COMMAND_LEAST + (0 if name == "state" else 10):
+        if name in chosen and name != order and width - needed() < _YIELDS_BELOW.get(name, COMMAND_LEAST):
             chosen.remove(name)
     made, x = [], 4
     for name, head, given, right, orders in _COLUMNS:

@@ -40,7 +40,7 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
         )
     if shown.jobs_only:
         x = sheet.put(x, y, "jobs only", "text b") + 3
-    x = sheet.ink(x, y, [("order ", "muted"), (shown.order + (", reversed" if shown.reversed else ""), "text b")])
+    x = sheet.ink(x, y, [("sort ", "muted"), (shown.order + (", reversed" if shown.reversed else ""), "text b")])
     jobs = live_jobs(look.view)
     can = sum(movable(job)[0] in ("yes", "loss") for job in jobs)
     away, moving = sum(job.node != job.home for job in jobs), len(running_moves(look.view))
@@ -66,7 +66,7 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
 def orders(sheet: Sheet, y: int, chosen: str) -> None:
     """Draw the orders in the turn that `o` takes through them; each can be clicked."""
     sheet.clear(0, y, sheet.width, 1, "panel")
-    x = sheet.ink(1, y, [(key_for("show.order"), "accent b"), (" order by ", "muted")])
+    x = sheet.ink(1, y, [(key_for("show.order"), "accent b"), (" sort by ", "muted")])
     for order in procs.ORDERS:
         sheet.fill(x, y, len(order) + 2, 1, "accent" if order == chosen else "panel")
         sheet.hit(x, y, len(order) + 2, 1, "order", order)

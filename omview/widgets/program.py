@@ -28,8 +28,8 @@ class Answer(msgspec.Struct, frozen=True):
 
 _MARKS = {"yes": ("✓", "accent"), "loss": ("✓", "accent"), "moving": ("»", "move b"), "locked": ("■", "busy"),
           "fix": ("!", "busy b"), "doubt": ("!", "busy b"), "disk": ("■", "busy")}  # fmt: skip
-_WORDS = {"yes": "can move now", "loss": "can move", "moving": "on the way", "locked": "locked", "fix": "a fix needed",
-          "doubt": "in doubt", "disk": "suspended", "no": "cannot move", "?": "not looked at yet"}  # fmt: skip
+_WORDS = {"yes": "can move now", "loss": "can move", "moving": "on the way", "locked": "locked", "fix": "to be fixed",
+          "doubt": "in doubt", "disk": "suspended", "no": "cannot move", "?": "not checked yet"}  # fmt: skip
 
 
 def can_move(members: Sequence[Seen]) -> tuple[int, int]:

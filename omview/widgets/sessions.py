@@ -262,9 +262,9 @@ def draw_lately(
     sheet: Sheet, x: int, y: int, width: int, height: int, events: Sequence[SessionEvent], look: Look
 ) -> None:
     """Draw the latest logins and logouts, in two columns if there is room."""
-    sheet.title(x, y, width, "Lately", [("opened and closed", "muted")])
+    sheet.title(x, y, width, "Events", [("logins and logouts", "muted")])
     if not events:
-        sheet.put(x, y + 1, "Nobody has come or gone since the engines started.", "faint")
+        sheet.put(x, y + 1, "No logins or logouts since the engines started.", "faint")
     columns = 2 if width >= 120 else 1
     each = width // columns
     nodes = addresses(look.view)

@@ -83,9 +83,9 @@ def _names(sheet: Sheet, y: int, nodes: Sequence[NodeView]) -> None:
     for group in groups(nodes):
         width = len(group.nodes) * EACH - 1
         label = f" {group.label} "
-        if len(label) + 2 <= width:
+        if fmt.cells(label) + 2 <= width:
             sheet.put(x, y, "└" + "─" * (width - 2) + "┘", "line")
-            sheet.put(x + (width - len(label)) // 2, y, label, "muted")
+            sheet.put(x + (width - fmt.cells(label)) // 2, y, label, "muted")
         elif len(group.nodes) == 1 and width >= 2:
             sheet.put(x, y, fmt.crop(group.prefix, width), "faint")
         x += width + 1

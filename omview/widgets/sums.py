@@ -79,7 +79,7 @@ def best_strip(sheet: Sheet, y: int, look: Look, move: ProposedMove | None) -> N
     """Draw the one move that helps most, with the key that shows it, or that there is none."""
     x = 2 if sheet.width >= 100 else 1
     if move is None:
-        sheet.put(x, y, "" if look.past else "Nothing would gain by a move.", "faint")
+        sheet.put(x, y, "" if look.past else "No move would improve the balance.", "faint")
         return
     sheet.fill(x, y, sheet.width - 2 * x, 1, "panel")
     source, dest = (fmt.cut_middle(node_name(look.view, number), 12) for number in (move.source, move.dest))

@@ -100,10 +100,10 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
             ):
                 await pilot.pause()
         wanted = {
-            "m": "Where to?",
+            "m": "Yes, move it",
             "K": "Send a signal",
             "2": "swap",
-            "4": "History",
+            "4": "median freeze",
             "5": "ffmpeg",
             "8": "task 21",
             "X": "lose",

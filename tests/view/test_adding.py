@@ -110,16 +110,16 @@ async def test_a_machine_that_does_not_come_is_not_logged_in_to_any_more(adding:
 async def test_one_who_may_only_look_adds_nothing(adding: Adding, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Elsewhere, "looking", True)
     async with running(demo.DemoClient(), "N", *"ash", "enter", "y") as (app, pilot):
-        await shows(app, pilot, "This omview may only look.")
+        await shows(app, pilot, "This omview is read-only.")
         assert adding.added == []
 
 
 async def test_what_needs_an_engine_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running(demo.DemoClient(looked_at()), "D") as (app, pilot):
-        await shows(app, pilot, "there is no engine, it is only looked at")
+        await shows(app, pilot, "This machine has no engine and is read-only")
 
 
 async def test_a_process_there_is_not_said_to_be_adoptable() -> None:
     async with running(demo.DemoClient(looked_at()), "3") as (app, pilot):
-        await shows(app, pilot, "no engine and is only looked at")
+        await shows(app, pilot, "no engine and is read-only")
         assert "m adopts it" not in text(app)

@@ -92,22 +92,22 @@ async def shows(app: OmView, pilot: Pilot[int], words: str) -> None:
 
 async def test_the_cluster_screen_shows_every_node() -> None:
     async with running(demo.DemoClient()) as (app, _):
-        for word in ("atlas", "birch", "cedar", "delta", "2.31", "ffmpeg", "Now", "1 moving"):
+        for word in ("atlas", "birch", "cedar", "delta", "2.31", "ffmpeg", "Events", "1 moving"):
             assert word in text(app)
 
 
-@pytest.mark.parametrize(("key", "word"), [("2", "Load per core"), ("3", "move?"), ("4", "History")])
+@pytest.mark.parametrize(("key", "word"), [("2", "Load per core"), ("3", "move?"), ("4", "median freeze")])
 async def test_digits_change_the_screen(key: str, word: str) -> None:
     async with running(demo.DemoClient(), key) as (app, pilot):
         await shows(app, pilot, word)
         await pilot.press("1")
-        await shows(app, pilot, "Now")
+        await shows(app, pilot, "Events")
 
 
 async def test_m_then_y_moves_the_job_under_the_cursor_to_the_best_node() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         assert "best: gains 18% speed" in text(app)
         await pilot.press("y")
         assert await asked(client, pilot, "migrate") == ("migrate", FFMPEG.id, "4")
@@ -115,11 +115,11 @@ async def test_m_then_y_moves_the_job_under_the_cursor_to_the_best_node() -> Non
         assert "U bring it back" in text(app)
 
 
-@pytest.mark.parametrize("key", ["enter", "n", "escape"])
-async def test_the_default_is_no(key: str) -> None:
+@pytest.mark.parametrize("key", ["n", "escape"])
+async def test_a_move_is_cancelled(key: str) -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press(key)
         await shows(app, pilot, "move?")
         assert not [call for call in client.calls if call[0] == "migrate"]
@@ -131,7 +131,7 @@ async def test_the_default_is_no(key: str) -> None:
 async def test_digits_and_arrows_choose_the_target(keys: tuple[str, ...], node: str) -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press(*keys, "tab", "enter")
         assert (await asked(client, pilot, "migrate"))[2] == node
 
@@ -139,7 +139,7 @@ async def test_digits_and_arrows_choose_the_target(keys: tuple[str, ...], node: 
 async def test_u_brings_the_last_move_back() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         await shows(app, pilot, "frozen 0.61 s")
         moved = replace(FFMPEG, node=4)
@@ -147,7 +147,7 @@ async def test_u_brings_the_last_move_back() -> None:
         await until(pilot, lambda: app.view is not None and app.view.jobs[0].node == 4)
         client.calls.clear()
         await pilot.press("U")
-        await shows(app, pilot, "Bring back ffmpeg")
+        await shows(app, pilot, "Move ffmpeg from")
         await shows(app, pilot, "frozen about")
         await pilot.press("y")
         assert await asked(client, pilot, "migrate") == ("migrate", FFMPEG.id, "1")
@@ -156,7 +156,7 @@ async def test_u_brings_the_last_move_back() -> None:
 async def test_h_asks_with_home_chosen() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "down", "h") as (app, pilot):
-        await shows(app, pilot, "Bring home povray")
+        await shows(app, pilot, "Move povray from birch to atlas (home)?")
         await shows(app, pilot, "frozen about")
         await pilot.press("y")
         assert await asked(client, pilot, "migrate") == ("migrate", POVRAY.id, "1")
@@ -166,7 +166,7 @@ async def test_a_refused_move_says_why_and_that_the_job_stays() -> None:
     client = demo.DemoClient(STILL)
     client.result = MoveResult(FFMPEG.id, "atlas", "delta", False, error="delta ran out of memory.", hint="Free some.")
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         await shows(app, pilot, "stays on atlas")
         assert "delta ran out of memory. Free some." in text(app)
@@ -186,7 +186,7 @@ async def test_a_running_move_shows_steps_and_bytes() -> None:
     client = demo.DemoClient(STILL)
     client.move_gate = asyncio.Event()
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         await asked(client, pilot, "migrate")
         move = replace(demo.MOVES[0], job=FFMPEG.id, source=1, dest=4)
@@ -200,13 +200,13 @@ async def test_a_running_move_shows_steps_and_bytes() -> None:
 async def test_a_process_that_is_no_job_is_adopted_if_it_may_be() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "slash", *"sshd: ana", "enter", "m") as (app, pilot):
-        await shows(app, pilot, "It cannot move now.")
+        await shows(app, pilot, "Cannot move")
         await shows(app, pilot, "It is traced by gdb 9.")
         await pilot.press("escape")
         client.process_checks = ()
         await pilot.press("m")
         await shows(app, pilot, "Adopt and move sshd")
-        await shows(app, pilot, "becomes a deputy")
+        await shows(app, pilot, "a deputy replaces it")
         await pilot.press("y")
         await shows(app, pilot, "Moved sshd")
         assert [call for call in client.calls if call[0] == "adopt"] == [("adopt", 31190, "4")]
@@ -215,30 +215,30 @@ async def test_a_process_that_is_no_job_is_adopted_if_it_may_be() -> None:
 async def test_a_asks_and_makes_a_process_a_job_where_it_is() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "slash", *"sshd: ana", "enter", "a") as (app, pilot):
-        await shows(app, pilot, "Make sshd 31190 a job?")
+        await shows(app, pilot, "Make sshd (PID 31190) a job?")
         await pilot.press("enter")  # no
         await pilot.press("a", "y")
-        await shows(app, pilot, "sshd 31190 is a job now. m moves it.")
+        await shows(app, pilot, "sshd (PID 31190) is a job now. m moves it.")
         assert [call for call in client.calls if call[0] == "adopt"] == [("adopt", 31190, "home")]
 
 
 async def test_n_has_the_settings_of_the_node_on_which_the_process_runs() -> None:
     async with running(demo.DemoClient(STILL), "3", "slash", *"povray", "enter", "n") as (app, pilot):
-        await shows(app, pilot, "What birch does.")
+        await shows(app, pilot, "Settings of birch.")
 
 
 async def test_a_right_click_shows_what_can_be_done_with_what_is_there() -> None:
     async with running(demo.DemoClient(STILL), "3", size=(120, 40)) as (app, pilot):
         line = next(i for i, line in enumerate(text(app).splitlines()) if "povray" in line)
         await pilot.click(Canvas, offset=(8, line), button=3)
-        await shows(app, pilot, "Move povray 31177 to …")
+        await shows(app, pilot, "Move povray to …")
 
 
 async def test_a_process_of_another_node_is_adopted_there() -> None:
     others = tuple(proc for proc in demo.processes() if proc.key.node == 2 and proc.name == "cron")
     client = demo.DemoClient(STILL, others)
     async with running(client, "3", "end", "m") as (app, pilot):
-        await shows(app, pilot, "is adopted on its own node")
+        await shows(app, pilot, "is not a job")
         assert not [call for call in client.calls if call[0] in ("adopt", "plan_process")]
 
 
@@ -270,7 +270,7 @@ async def test_k_on_a_plain_process_names_it_by_its_key_and_enter_sends_nothing(
     client = demo.DemoClient(STILL)
     async with running(client, "3", "slash", *"udevd", "enter", "K") as (app, pilot):
         await shows(app, pilot, "Send a signal to")
-        await pilot.press("enter")
+        await pilot.press("enter", "escape")
         await shows(app, pilot, "move?")
         await pilot.press("K")
         await shows(app, pilot, "Send a signal to")
@@ -283,8 +283,11 @@ async def test_k_on_a_plain_process_names_it_by_its_key_and_enter_sends_nothing(
 async def test_z_stops_a_job() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "z") as (app, pilot):
+        await shows(app, pilot, "Stop ffmpeg?")
+        assert not any(call[0] == "signal" for call in client.calls)
+        await pilot.press("y")
         assert await asked(client, pilot, "signal") == ("signal", FFMPEG.id, 19)
-        await shows(app, pilot, "z lets it go on")
+        await shows(app, pilot, "Press z to continue")
 
 
 async def test_the_filter_works_while_it_is_typed_and_esc_clears_it() -> None:
@@ -353,17 +356,17 @@ async def test_a_process_that_is_no_job_is_asked_about_on_its_page() -> None:
 async def test_a_screenshot_can_be_taken_of_a_dialog(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
     async with running(demo.DemoClient(STILL), "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press("ctrl+e")
         await until(pilot, lambda: bool(list(tmp_path.glob("*.svg"))))
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
 
 
 async def test_quick_typing_goes_where_it_belongs() -> None:
     async with running(demo.DemoClient(STILL), "3") as (app, pilot):
         for key in ("slash", *"make", "enter", "m"):  # all at once, as over a slow link
             app.post_message(events.Key(key, {"slash": "/", "enter": "\r"}.get(key, key)))
-        await shows(app, pilot, "Move make 9188")
+        await shows(app, pilot, "Move make")
         await pilot.press("escape")
         await shows(app, pilot, "of 402 shown   esc clear")
         screen = app.screen
@@ -456,7 +459,7 @@ async def test_waiting_for_a_plan_is_said_in_words() -> None:
         await shows(app, pilot, "Asking where ffmpeg could go …")
         await pilot.press("y", "2")
         gate.set()
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         assert not [call for call in client.calls if call[0] == "migrate"]
         await pilot.press("y")
         assert (await asked(client, pilot, "migrate"))[2] == "2"
@@ -521,7 +524,7 @@ async def test_m_on_a_node_lists_its_jobs() -> None:
 async def test_hidden_screens_ask_for_nothing() -> None:
     client = demo.DemoClient()
     async with running(client, "3", "1") as (app, pilot):
-        await shows(app, pilot, "Now")
+        await shows(app, pilot, "Events")
         assert not [worker for worker in app.workers if worker.group == "list" and worker.is_running]
 
 
@@ -566,7 +569,7 @@ async def test_a_cut_line_to_another_machine_is_called_so_with_the_reason() -> N
     async with running(client, connect=fails, host="ana@ash") as (app, pilot):
         client.gone = "The line to ana@ash was cut."
         client.push()
-        await shows(app, pilot, "no line to ana@ash, next try in")
+        await shows(app, pilot, "no connection to ana@ash, next try in")
         await shows(app, pilot, "The line to ana@ash was cut.")
         await pilot.press("ctrl+l")
         await shows(app, pilot, "ash asks for a password")
@@ -593,7 +596,7 @@ async def test_q_asks_while_something_moves_and_says_what_it_means() -> None:
         await shows(app, pilot, "1 job is moving.")
         assert "The engine runs in this window" in text(app)
         await pilot.press("enter")
-        await shows(app, pilot, "Now")
+        await shows(app, pilot, "Events")
         await pilot.press("q")
         await shows(app, pilot, "1 job is moving.")
         await pilot.press("y")
@@ -655,10 +658,10 @@ def _lost(number: int) -> ClusterView:
 
 async def test_a_lost_node_says_what_follows() -> None:
     async with running(demo.DemoClient(_lost(3)), "down", "down", size=(100, 30)) as (app, pilot):
-        await shows(app, pilot, "lost, not heard for 20 s")
+        await shows(app, pilot, "lost, silent for 20 s")
         assert "1 node lost" in text(app)
         await pilot.press("enter")
-        await shows(app, pilot, "cedar has not been heard for 20 s")
+        await shows(app, pilot, "cedar has not responded for 20 s")
 
 
 async def test_themes_and_pause_and_copy() -> None:
@@ -678,9 +681,9 @@ async def test_themes_and_pause_and_copy() -> None:
         (("2",), " ".join(FFMPEG.command)),
         (("3", "space", "space"), f"{' '.join(FFMPEG.command)}\n{' '.join(POVRAY.command)}"),
         (("4",), " ".join(FFMPEG.command)),
-        (("4", "tab"), "22 Nov 09:40:52  povray of ana  atlas → birch  moved, frozen 0.42 s, 922 MiB in 8.1 s"),
+        (("4", "tab"), "22 Nov 09:40:52  povray (ana)  atlas → birch  moved, frozen 0.42 s, 922 MiB in 8.1 s"),
         (("5",), "ana  laptop → atlas  pts/2  ffmpeg -i /srv/video/talk-2026.mkv out.mp4"),
-        (("6",), "22 Nov 09:40:52  moved  povray  atlas → birch: atlas had a load of 2.90 a core, birch one"),
+        (("6",), "22 Nov 09:40:52  moved  povray  atlas → birch: atlas had a load of 2.90 per core, birch had"),
         (("7",), "22 Nov 09:36\natlas  2."),
     ],
 )
@@ -823,7 +826,7 @@ async def test_a_doubt_is_shown_with_its_choices_and_nothing_is_chosen_before_so
     client = demo.DemoClient(with_doubt())
     async with running(client, "4") as (app, pilot):
         await shows(app, pilot, "In doubt")
-        assert "cut 2:05 ago" in text(app) or "cut 2 min" in text(app), text(app)
+        assert "frozen 2 min" in text(app), text(app)
         assert "rerun or drop" in text(app)
         await pilot.press("d")
         await shows(app, pilot, "it goes on on atlas from the cut")
@@ -854,7 +857,7 @@ async def test_details_of_a_doubt_promise_no_move(size: tuple[int, int], words: 
 async def test_the_title_of_the_history_is_whole_in_a_small_terminal() -> None:
     async with running(demo.DemoClient(), "4") as (app, pilot):
         await pilot.resize_terminal(80, 24)
-        await shows(app, pilot, "─ 5 moves, 1 taken back, frozen about 0.50 s, 1.91 s at worst")
+        await shows(app, pilot, "─ 3 moved, 1 taken back, 1 refused   median freeze 0.50 s")
 
 
 async def test_an_oath_names_the_node_by_its_number() -> None:
@@ -867,7 +870,7 @@ async def test_a_job_whose_home_is_gone_runs_and_can_be_taken_over() -> None:
     orphan = with_doubt(waits=True, runs=True, cut_age_s=None, choices=(Choice("takeover", "it becomes its home"),))
     client = demo.DemoClient(orphan)
     async with running(client, "4", "d", "1") as (app, pilot):
-        await shows(app, pilot, "runs, but its home is not heard of")
+        await shows(app, pilot, "runs, but its home is not responding")
         await shows(app, pilot, "Yes, takeover")
         await pilot.press("y")
         assert await asked(client, pilot, "resolve") == ("resolve", POVRAY.id, "takeover", "")
@@ -949,7 +952,7 @@ async def test_what_goes_along_and_what_is_lost_there_is_said_before_the_move() 
 
     client.plan = carrying  # type: ignore[method-assign]
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await shows(app, pilot, "7.0 MiB of files go along first, while it runs")
         await shows(app, pilot, "No new files can be made in /opt/tool there")
 
@@ -988,7 +991,12 @@ async def test_a_session_ends_only_after_a_yes() -> None:
 async def test_decisions_say_why_and_what_was_seen() -> None:
     async with running(demo.DemoClient(STILL), "6", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "Why did povray go to birch?")
-        for words in ("2 moved   2 left alone   1 not moved", "stay is on there", "gain 9.0 s", "omview why povray"):
+        for words in (
+            "2 moved automatically   2 left alone   1 not moved",
+            "stay is on there",
+            "gain 9.0 s",
+            "omview why povray",
+        ):
             assert words in text(app)
         await pilot.press("v", "down")
         await shows(app, pilot, "But holds card0.")
@@ -999,14 +1007,14 @@ async def test_decisions_say_why_and_what_was_seen() -> None:
         await shows(app, pilot, "shown: events")
         assert "Why did" not in text(app)
         await pilot.press("v", "up", "up", "up", "m")
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
 
 
 async def test_the_node_that_is_looked_at_tells_its_cores_disks_and_sessions() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "2", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "busy, last 10 min")
-        for words in ("Disk written", "0.2/8 GiB", "temp", "198.51.100.7  pts/5"):
+        for words in ("Disk written", "205 MiB", "temp", "198.51.100.7  pts/5"):
             assert words in text(app)
         assert "Rscript" not in text(app)
         await pilot.press("right_square_bracket", "right_square_bracket")
@@ -1031,7 +1039,7 @@ async def test_a_small_terminal_has_each_figure_of_a_node_in_a_line_with_its_pas
         await shows(app, pilot, "81 °C")
         lines = [line for line in text(app).splitlines() if line.startswith((" cores", " cpu", " wait", " temp"))]
         assert len(lines) == 4
-        for words in ("▇ ", "mem", "41.2 GiB", "swap", "0.2/8 GiB", "net ↓"):
+        for words in ("▇ ", "mem", "41.2 GiB", "swap", "205 MiB", "net ↓"):
             assert words in "".join(lines)
 
 
@@ -1088,14 +1096,14 @@ async def test_nothing_decided_says_so_and_who_was_silent() -> None:
     client = demo.DemoClient(replace(STILL, events=()))
     client.decided = Decisions((), ("cedar",))
     async with running(client, "6", size=(80, 24)) as (app, pilot):
-        await shows(app, pilot, "Nothing was decided yet")
+        await shows(app, pilot, "No decisions or events yet")
         assert "cedar did not answer" in text(app)
 
 
 async def test_history_has_a_cursor_spans_and_what_happened_around_it() -> None:
     async with running(demo.DemoClient(), "7", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "one column is 6 min")
-        for words in ("Load per core", "memory", "guests", "Around this moment", "after 28 min"):
+        for words in ("Load per core", "memory", "guests", "Events", "after 28 min"):
             assert words in text(app)
         before = text(app)
         await pilot.press("left", "comma")
@@ -1124,7 +1132,7 @@ async def test_history_tells_the_busiest_programs_of_the_time_under_the_cursor()
         await asked(client, pilot, "then")
     async with running(demo.DemoClient(), "7", size=(80, 40)) as (app, pilot):
         await shows(app, pilot, "cc1plus")
-        assert "Around this moment" in text(app)
+        assert "Events" in text(app)
 
 
 async def test_history_of_nothing_says_so() -> None:
@@ -1155,7 +1163,7 @@ async def test_a_node_that_does_not_say_who_is_there_is_named() -> None:
     client = demo.DemoClient()
     client.people = replace_people(client.people, silent=(3,))
     async with running(client, "5", size=(120, 40)) as (app, pilot):
-        await shows(app, pilot, "cedar did not answer: who is logged in there is not known.")
+        await shows(app, pilot, "cedar did not answer: sessions there are missing.")
 
 
 async def test_nobody_is_logged_in() -> None:
@@ -1193,8 +1201,8 @@ async def test_a_rule_is_tried_before_it_is_kept() -> None:
         client.ruled = (RuleView(rule, "nodes", ("lock",), False, holds, (PastAlert(1, demo.NOW, 60.0),), 86400.0),)
         await pilot.press(*rule, "enter")
         await shows(app, pilot, "atlas  true now")
-        await shows(app, pilot, "would have spoken of atlas and held 1 min more")
-        assert "locks and moves are only said" in text(app)
+        await shows(app, pilot, "would have fired for atlas and held 1 min more")
+        assert "locks and moves are only reported" in text(app)
         await pilot.press("ctrl+y", "escape", "escape")
         assert app.clipboard == 'alerts = ["load>2 -> lock"]'
         await shows(app, pilot, "Copied the line for config.toml")
@@ -1206,7 +1214,7 @@ async def test_keys_of_ones_own_are_pressed_and_shown() -> None:
         await shows(app, pilot, "z lock")
         await pilot.press("z")
         assert await asked(client, pilot, "lock") == ("lock", FFMPEG.id, True)
-        await pilot.press("l")
+        await pilot.press("l", "y")
         assert await asked(client, pilot, "signal") == ("signal", FFMPEG.id, 19)
         await pilot.press("f12")
         await shows(app, pilot, "job.lock")

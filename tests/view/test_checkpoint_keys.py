@@ -49,9 +49,26 @@ async def test_a_lost_job_goes_on_after_one_question_with_its_cost() -> None:
 
 async def test_one_key_suspends_a_job_and_resumes_it():
     async with running(Client(), "3", "Z") as (app, pilot):
+        await shows(app, pilot, "Suspend ffmpeg?")
+        await pilot.press("y")
         await shows(app, pilot, f"{SAVED.id[:8]} is on the disk")
     suspended = replace(SAVED, id=JobId("f" * 32), name="nap", state=JobState.STOPPED, suspended="by the user")
     async with running(Client(demo.view(jobs=(*demo.JOBS, suspended))), "3", "/", *"nap", "enter") as (app, pilot):
         await shows(app, pilot, "is suspended")
         await pilot.press("Z")
         await shows(app, pilot, "ffffffff has resumed")
+
+
+async def test_an_older_checkpoint_is_picked_from_the_list():
+    class Two(Client):
+        async def checkpoints(self, here=False):
+            (newest,) = await super().checkpoints()
+            return newest, replace(newest, number=6)
+
+    client = Two(demo.view(jobs=(replace(SAVED, state=JobState.LOST),)))
+    async with running(client, "8", "V") as (app, pilot):
+        await shows(app, pilot, "Checkpoints of ffmpeg")
+        await pilot.press("down", "enter")
+        await shows(app, pilot, "oak is off")
+        await pilot.press("y")
+        assert await asked(client, pilot, "restore") == ("restore", Restore(SAVED.id, 6, sure=True))

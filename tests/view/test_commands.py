@@ -111,7 +111,7 @@ def test_labels_say_what_the_key_would_do_now() -> None:
     table = {command.id: command for command in COMMANDS}
     assert commands.label(table["job.lock"], at()) == "lock"
     assert commands.label(table["job.lock"], at(job=MYSQLD)) == "unlock"
-    assert commands.label(table["job.stop"], at(job=replace(FFMPEG, state=JobState.STOPPED))) == "go on"
+    assert commands.label(table["job.stop"], at(job=replace(FFMPEG, state=JobState.STOPPED))) == "continue"
     assert commands.label(table["app.escape"], at(filtered=True)) == "clear"
     assert commands.label(table["app.escape"], at(toasts=True)) == "close"
 
@@ -119,18 +119,18 @@ def test_labels_say_what_the_key_would_do_now() -> None:
 def test_the_palette_names_things_and_says_why_not() -> None:
     offers = palette.offers(at(job=MYSQLD))
     titles = {offer.title: offer for offer in offers}
-    assert titles["Move mysqld 1410 to …"].note == "not now: it is locked"
-    assert not titles["Move mysqld 1410 to …"].able
+    assert titles["Move mysqld to …"].note == "not now: it is locked"
+    assert not titles["Move mysqld to …"].able
     assert all("{" not in title for title in titles)
     assert not any("Move " in offer.title for offer in palette.offers(at(job=None)))
 
 
 def test_the_palette_finds_words_in_any_order() -> None:
     offers = palette.offers(at())
-    assert palette.search(offers, "ffm mov")[0].title == "Move ffmpeg 31207 to …"
+    assert palette.search(offers, "ffm mov")[0].title == "Move ffmpeg to …"
     assert palette.search(offers, "") != []
     assert palette.search(offers, "no such words") == []
-    assert palette.search(offers, "lock")[0].title == "Lock or unlock ffmpeg 31207"
+    assert palette.search(offers, "lock")[0].title == "Lock or unlock ffmpeg"
 
 
 def test_actions_are_found_by_name() -> None:

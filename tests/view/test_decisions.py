@@ -50,8 +50,8 @@ def test_an_event_speaks_of_a_move_that_ended_as_it_says() -> None:
 def test_the_answer_names_both_loads_and_the_gain() -> None:
     text = answer(listed(TOLD)[0], demo.view())
     assert (
-        text
-        == "atlas had a load of 2.90 a core, birch one of 0.57. Its move counted in, it was expected to gain 9.0 s."
+        text == "atlas had a load of 2.90 per core, birch had 0.57. "
+        "After the cost of the move, it was expected to gain 9.0 s."
     )
 
 

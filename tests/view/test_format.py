@@ -56,7 +56,7 @@ def test_memory_in_sentences_has_its_unit(value: int | None, text: str) -> None:
 def test_plain_figures() -> None:
     assert (fmt.percent(None), fmt.percent(98.6)) == ("?", "99")
     assert (fmt.gib(None), fmt.gib(int(41.2 * GIB)), fmt.gib(224 * GIB)) == ("?", "41.2", "224")
-    assert (fmt.rate(None), fmt.rate(0.4e6), fmt.rate(88e6)) == ("?", "0.4", "88")
+    assert [fmt.short_rate(bps) for bps in (None, 0, 4e5, 999_600, 2e10)] == ["?", "0B", "400k", "1.0M", "20G"]
     assert (fmt.freeze(None), fmt.freeze(0.423), fmt.freeze(11.2)) == ("?", "0.42 s", "11 s")
     assert (fmt.about(0.61), fmt.about(11.2)) == ("0.6 s", "11 s")
     assert (fmt.gain(0.001), fmt.gain(9.0), fmt.gain(7800.0)) == ("<0.1 s", "9.0 s", "2 h 10 m")

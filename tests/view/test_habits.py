@@ -37,7 +37,7 @@ async def test_the_busiest_process_takes_one_key_and_moving_it_three() -> None:
     async with running(client, "3", size=SIZE) as (app, pilot):
         await until(pilot, lambda: bool(re.search(r"yes +calc", cursor(app))))
         await pilot.press("m")
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         assert await asked(client, pilot, "adopt") == ("adopt", 77, "4")
 
@@ -64,7 +64,7 @@ async def test_a_drain_takes_two_keys() -> None:
 async def test_what_happened_at_three_takes_two_keys_and_the_time() -> None:
     async with running(demo.DemoClient(), "at", size=SIZE) as (app, pilot):
         await pilot.press("3", "enter")
-        await shows(app, pilot, "Around this moment")
+        await shows(app, pilot, "Events")
         assert "PAST 03:00:00" in text(app)
 
 
@@ -119,7 +119,7 @@ async def test_the_keys_of_htop_and_vi() -> None:
 
 async def test_f6_shows_which_orders_follow() -> None:
     async with running(demo.DemoClient(), "3", "f6", size=(80, 24)) as (app, pilot):
-        await shows(app, pilot, "order by  cpu  mem  time  pid")
+        await shows(app, pilot, "sort by  cpu  mem  time  pid")
 
 
 async def test_our_own_processes_are_hidden_and_killing_a_pod_names_its_job() -> None:
@@ -131,7 +131,7 @@ async def test_our_own_processes_are_hidden_and_killing_a_pod_names_its_job() ->
     ):
         assert ("the-pod" in text(app), "the-miner" in text(app), "1 hidden" in text(app)) == (False, True, True)
         await pilot.press("I", "G", "K")
-        await shows(app, pilot, "This holds the job ffmpeg: it ends with it.")
+        await shows(app, pilot, "Killing this also ends the job ffmpeg.")
 
 
 def test_an_engine_that_adopts_nothing_is_not_asked_about_each_row() -> None:
@@ -164,7 +164,7 @@ async def test_esc_leads_back_the_way_one_came_but_not_behind_a_digit() -> None:
 
 
 @pytest.mark.parametrize(
-    ("word", "title"), [("sort", "Order processes by memory"), ("log", "Output of a job"), ("reboot", "Drain")]
+    ("word", "title"), [("sort", "Sort processes by memory"), ("log", "Output of a job"), ("reboot", "Drain")]
 )
 def test_the_palette_finds_commands_of_other_screens_by_other_words(word: str, title: str) -> None:
     now = Situation("history", nodes=2)
@@ -173,7 +173,7 @@ def test_the_palette_finds_commands_of_other_screens_by_other_words(word: str, t
 
 async def test_the_palette_goes_to_the_screen_of_a_command() -> None:
     async with running(demo.DemoClient(), "colon", *"sort", "space", *"ram", "enter") as (app, pilot):
-        await shows(app, pilot, "order mem")
+        await shows(app, pilot, "sort mem")
 
 
 def test_later_commands_give_their_keys_up_to_those_of_the_user() -> None:
@@ -194,7 +194,7 @@ async def test_a_node_at_a_glance() -> None:
             "96G free, full in 2 h",
             "31G of 40G",
             "laptop",
-            "Guests may come; jobs leave only by hand.",
+            "Guests may come; jobs leave only manually.",
         ):
             await shows(app, pilot, words)
 
@@ -225,7 +225,7 @@ async def test_history_has_gpus_and_the_events_of_a_moment_that_many_newer_ones_
 def test_settings_are_one_sentence() -> None:
     some = NodeSettings(balance=True, lstay=True, guests_most=2)
     assert settings_sentence(some) == "At most 2 guests may come; only guests leave when it is loaded."
-    assert settings_sentence(replace(some, stay=True, block=True)) == "No guests come; jobs leave only by hand."
+    assert settings_sentence(replace(some, stay=True, block=True)) == "No guests come; jobs leave only manually."
 
 
 @pytest.mark.parametrize(

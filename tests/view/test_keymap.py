@@ -115,7 +115,7 @@ async def test_whoever_has_other_keys_reads_of_no_usual_one(size: tuple[int, int
         met["program"] = usual_keys(app)
         screen.action_programs()
         screen.action_lock()
-        await shows(app, pilot, "takes it back")
+        await shows(app, pilot, "undo.")
         met["lock"] = usual_keys(app)
         assert not {name: keys for name, keys in met.items() if keys}
 

@@ -66,7 +66,7 @@ async def test_letters_choose_the_layout_and_what_bars_show() -> None:
         await shows(app, pilot, "gpu[007-012]")
         for key, words in (
             ("s", "Speed of a core"), ("M", "Memory in use, %"), ("r", "Memory in use, GiB"), ("i", "waited for"),
-            ("u", "Time its cores worked"), ("L", "logarithmic"), ("l", "Load per core"), ("V", "How load is spread"),
+            ("u", "CPU utilization"), ("L", "logarithmic"), ("l", "Load per core"), ("V", "How load is spread"),
             ("w", "10 min"), ("t", "Tasks "), ("Y", "is the standard core"),
         ):  # fmt: skip
             await pilot.press(key)

@@ -22,12 +22,12 @@ def test_each_job_is_named_once_with_what_speaks_against_it() -> None:
     assert chosen("mysqld or blastp or sshd", "move") == {
         "mysqld": "it is locked",
         "blastp": "it is moving",
-        "sshd": "it is no job",
+        "sshd": "it is not a job",
     }
     assert chosen("sshd or mysqld", "kill") == {"sshd": "", "mysqld": ""}
     assert chosen("mysqld", "lock") == {"mysqld": "it is locked already"}
     assert chosen("ffmpeg or povray", "home") == {"ffmpeg": "it is at home", "povray": bulk.ASKING}
-    assert chosen("ffmpeg", "go on") == {"ffmpeg": "it runs already"}
+    assert chosen("ffmpeg", "continue") == {"ffmpeg": "it runs already"}
 
 
 def test_what_is_best_for_one_is_not_for_all() -> None:

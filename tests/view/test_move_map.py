@@ -68,7 +68,7 @@ def test_a_node_that_is_lost_or_takes_no_guests_is_no_target_but_a_home_is() -> 
     away = replace(FFMPEG, node=4)
     assert refusal(view, away, 1) == ""
     assert refusal(view, away, 2) == "it takes no guests (block)"
-    assert refusal(view, away, 3) == "it is not heard"
+    assert refusal(view, away, 3) == "it is not responding"
     assert refusal(view, away, 4) == "it is not in the cluster"
 
 
@@ -91,7 +91,7 @@ async def test_esc_leaves_the_job_where_it_is_and_its_own_node_is_no_target() ->
     client = demo.DemoClient(STILL)
     async with running(client, "4", "m", "left", "up", size=LARGE) as (app, pilot):
         await pilot.press("enter")
-        await shows(app, pilot, "atlas is no target for ffmpeg: it runs there.")
+        await shows(app, pilot, "Cannot move ffmpeg to atlas: it runs there.")
         await pilot.press("m", "escape")
         await shows(app, pilot, "and arrows")
         assert not [call for call in client.calls if call[0] in {"plan", "migrate"}]
@@ -131,7 +131,7 @@ async def test_a_node_verb_is_about_the_tile_on_which_the_cursor_is() -> None:
 async def test_u_in_the_history_brings_back_the_job_of_that_move() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "4", "tab", "U", size=LARGE) as (app, pilot):
-        await shows(app, pilot, "Bring back povray")
+        await shows(app, pilot, "Move povray from birch to atlas (home)?")
         await shows(app, pilot, "frozen about")
         await pilot.press("y")
         assert (await asked(client, pilot, "migrate"))[2] == "1"
@@ -174,5 +174,5 @@ async def test_a_job_dropped_on_a_node_that_refuses_says_why_and_asks_nothing() 
         job = next((line.index("ffmpeg"), y) for y, line in enumerate(lines) if "ffmpeg" in line)
         delta = next((line.index("4 delta"), y) for y, line in enumerate(lines) if "4 delta" in line)
         await drag(app, job, delta)
-        await shows(app, pilot, "Not now. ffmpeg: it is moving")
+        await shows(app, pilot, "Not possible for ffmpeg: it is moving")
         assert not client.calls

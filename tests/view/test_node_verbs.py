@@ -40,7 +40,7 @@ async def test_stay_and_block_turn_what_is_set_now(screen: str) -> None:
     client = demo.DemoClient(with_settings(NodeSettings(block=True)))
     async with running(client, screen, "S") as (app, pilot):
         assert await asked(client, pilot, "set_node") == ("set_node", "1", ("stay", "on"))
-        await shows(app, pilot, "Nothing leaves atlas by itself now.")
+        await shows(app, pilot, "Nothing leaves atlas automatically now.")
         client.calls.clear()
         await pilot.press("B")
         assert await asked(client, pilot, "set_node") == ("set_node", "1", ("block", "off"))
@@ -49,7 +49,7 @@ async def test_stay_and_block_turn_what_is_set_now(screen: str) -> None:
 async def test_settings_show_the_true_state_and_send_only_what_was_changed() -> None:
     client = demo.DemoClient(with_settings(NodeSettings(stay=True, guests_most=3)))
     async with running(client, "2", "n") as (app, pilot):
-        await shows(app, pilot, "What atlas does.")
+        await shows(app, pilot, "Settings of atlas.")
         rows = {
             line.split()[1]: line.split()[2]
             for line in text(app).splitlines()
@@ -65,11 +65,11 @@ async def test_settings_show_the_true_state_and_send_only_what_was_changed() -> 
         assert await asked(client, pilot, "set_node") == ("set_node", "1", ("block", "on", "max-guests", "4"))
 
 
-@pytest.mark.parametrize("keys", [("n",), ("escape",), ("enter",), ("y",)])
+@pytest.mark.parametrize("keys", [("n",), ("escape",), ("enter", "escape"), ("y",)])
 async def test_leaving_the_settings_sends_nothing(keys: tuple[str, ...]) -> None:
     client = demo.DemoClient()
     async with running(client, "n") as (app, pilot):
-        await shows(app, pilot, "What atlas does.")
+        await shows(app, pilot, "Settings of atlas.")
         if keys != ("y",):  # with y: nothing was changed
             await pilot.press("space")
         await pilot.press(*keys)
@@ -137,7 +137,7 @@ async def test_on_a_drained_node_the_same_key_asks_and_takes_it_back() -> None:
     [
         ((), (160, 50), "atlas  no guests  jobs stay"),
         (("w",), (160, 50), "atlas no guests, jobs stay"),
-        (("2",), (160, 50), "jobs leave only by hand"),
+        (("2",), (160, 50), "jobs leave only manually"),
         (("2",), (120, 30), "No guests come"),
     ],
 )
@@ -167,7 +167,7 @@ def test_sentences_of_a_drain() -> None:
     assert summary("atlas", None).startswith("Asking where")
     empty = replace(PLAN, rows=(), away=2)
     assert "None will come or start there" in summary("atlas", empty)
-    assert "2 jobs of atlas on other nodes go on" in summary("atlas", empty)
+    assert "2 jobs of atlas on other nodes keep" in summary("atlas", empty)
     assert ending(replace(PLAN, late=True), "drain") == (
         "atlas: 1 job stays. The deadline passed. mysqld: mysqld is locked."
     )
@@ -183,12 +183,12 @@ async def test_the_best_next_move_is_shown_and_one_key_leads_to_it() -> None:
         assert "ffmpeg  atlas → delta" in line
         assert "atlas 2.31 → 1.31" in line
         await pilot.press("b")
-        await shows(app, pilot, "Where to?")
+        await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         assert await asked(client, pilot, "migrate") == ("migrate", job.id, "4")
 
 
 async def test_where_no_move_helps_there_is_no_strip_and_the_key_says_so() -> None:
     async with running(demo.DemoClient(), "b") as (app, pilot):
-        await shows(app, pilot, "no move would help now")
+        await shows(app, pilot, "▌ No move would improve the balance")
         assert "Best next move" not in text(app)

@@ -58,9 +58,9 @@ def test_a_job_means_all_of_it() -> None:
 async def test_m_means_the_job_and_p_then_the_process() -> None:
     client = demo.DemoClient(VIEW, PROCS)
     async with running(client, "3", "m") as (app, pilot):
-        await shows(app, pilot, "p move only awk 11")
+        await shows(app, pilot, "p move only awk (PID 11)")
         await pilot.press("p")
-        await shows(app, pilot, "It goes alone")
+        await shows(app, pilot, "It moves alone")
         await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         assert await asked(client, pilot, "move_part") == ("move_part", JOB.id, 11, "4")

@@ -23,7 +23,7 @@ def test_plain_words_are_split_and_run_without_a_shell() -> None:
     assert command("  ", "sh") == ((), "")
     with pytest.raises(UsageError, match="A quote is not closed"):
         command("echo 'a", "sh")
-    with pytest.raises(UsageError, match="nothing behind the last"):
+    with pytest.raises(UsageError, match="Nothing follows the last"):
         command("echo \\", "sh")
 
 
@@ -99,5 +99,5 @@ def test_it_is_offered_everywhere_but_not_in_the_past_nor_without_an_engine() ->
     command = by_id("app.run")
     assert [offer.able for offer in offers(Situation("history")) if offer.command is command] == [True]
     assert why_not(command, Situation("node", past=True)) == PAST
-    assert "only looked at" in why_not(command, Situation("node", view_only=True))
+    assert "read-only" in why_not(command, Situation("node", view_only=True))
     assert why_not(command, Situation("node", live=False)) == "the engine does not answer"

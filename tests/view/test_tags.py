@@ -59,23 +59,23 @@ async def test_a_tag_is_seen_in_every_layout(layout: str, size: tuple[int, int],
 async def test_one_question_names_all_that_are_tagged_and_the_default_is_no() -> None:
     client = demo.DemoClient(with_settings(NodeSettings(), NodeSettings(stay=True)))
     async with running(client, "asterisk", "S") as (app, pilot):
-        await shows(app, pilot, "Stay: nothing leaves 4 nodes by itself?")
+        await shows(app, pilot, "Stay: stop automatic moves from 4 nodes?")
         assert all(node.name in text(app) for node in NODES)
-        assert "it is so already" in text(app)
+        assert "already set" in text(app)
         await pilot.press("enter")
         assert not told(client, "set_node")
         await pilot.press("S", "y")
-        await shows(app, pilot, "Nothing leaves 3 nodes by itself now. S takes it")
+        await shows(app, pilot, "Nothing leaves 3 nodes automatically now. Press S")
         assert told(client, "set_node") == [(number, ("stay", "on")) for number in ("1", "3", "4")]
         await pilot.press("escape", "escape")
         await pilot.press("S")  # now of one node, at once
-        await shows(app, pilot, "Nothing leaves atlas by itself now.")
+        await shows(app, pilot, "Nothing leaves atlas automatically now.")
 
 
 async def test_what_all_of_them_have_is_taken_back() -> None:
     client = demo.DemoClient(with_settings(NodeSettings(block=True), NodeSettings(block=True)))
     async with running(client, "space", "space", "B") as (app, pilot):
-        await shows(app, pilot, "May guests come to 2 nodes again?")
+        await shows(app, pilot, "Accept guests on 2 nodes again?")
         await pilot.press("y")
         await shows(app, pilot, "Guests may come to 2 nodes again.")
         assert told(client, "set_node") == [("1", ("block", "off")), ("2", ("block", "off"))]
@@ -84,7 +84,7 @@ async def test_what_all_of_them_have_is_taken_back() -> None:
 async def test_settings_that_differ_stay_so_until_they_are_changed() -> None:
     client = demo.DemoClient(with_settings(NodeSettings(stay=True, quiet=True), NodeSettings(quiet=True)))
     async with running(client, "space", "space", "n") as (app, pilot):
-        await shows(app, pilot, "What atlas, birch do.")
+        await shows(app, pilot, "Settings of atlas, birch.")
         rows = {line.split()[1]: line.split()[2] for line in text(app).splitlines() if "▌   " in line}
         assert (rows["stay"], rows["quiet"], rows["block"]) == ("-", "on", "off")
         await pilot.press("y")  # nothing was changed
@@ -102,7 +102,7 @@ async def test_a_drain_of_many_says_of_each_what_would_leave() -> None:
     client.drained = {"plan": (DrainView(1, "atlas", "drain", (row, held), expected_s=3.0),)}
     async with running(client, "space", "space", "space", "D") as (app, pilot):
         await shows(app, pilot, "1 of 2 jobs can leave birch, about 3.0 s; mysqld cannot")
-        assert "it is not heard" in text(app)
+        assert "it is not responding" in text(app)
         await pilot.press("y")
         await shows(app, pilot, "safe to reboot")
         assert {call[:2] for call in told(client, "drain")} == {(n, what) for n in "12" for what in ("plan", "drain")}

@@ -87,16 +87,16 @@ async def test_comma_goes_back_on_every_screen_and_0_to_now() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "less_than_sign", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "PAST 09:31:07   10 min ago")
-        await shows(app, pilot, "not kept")
+        await shows(app, pilot, "no data")
         assert "ffmpeg" not in text(app)
         await pilot.press("comma")
         await shows(app, pilot, "PAST 09:30:07")
         await pilot.press("full_stop", "2")
-        await shows(app, pilot, "Its settings then are not kept")
+        await shows(app, pilot, "Past settings are not recorded")
         await pilot.press("3")
-        await shows(app, pilot, "No history holds processes.")
+        await shows(app, pilot, "History does not record processes.")
         await pilot.press("4")
-        await shows(app, pilot, "What was on its way then is not kept.")
+        await shows(app, pilot, "Moves in progress are not recorded.")
         await pilot.press("0")
         await shows(app, pilot, "ffmpeg")
         assert "PAST" not in text(app)
@@ -110,7 +110,7 @@ async def test_verbs_do_nothing_in_the_past_and_say_so(screen: str, keys: str) -
         for key in keys:
             app.toasts.clear()
             await pilot.press(key)
-            await shows(app, pilot, "You look at 09:40:07. Press 0 to act on what")
+            await shows(app, pilot, "You are viewing 09:40:07. Press 0")
         assert {call[0] for call in client.calls} <= {
             "past",
             "processes",
@@ -126,7 +126,7 @@ async def test_the_cursor_of_history_sets_the_time_for_all_screens() -> None:
         await shows(app, pilot, "PAST ")
         at = app.travel.at
         await pilot.press("1")
-        await shows(app, pilot, "not kept")
+        await shows(app, pilot, "no data")
         assert app.travel.at == at
         await pilot.press("7", "end")
         await until(pilot, lambda: app.travel.at is None)
@@ -171,11 +171,11 @@ async def test_a_button_let_go_outside_of_the_terminal_draws_the_time_no_more() 
 
 async def test_spans_and_what_happened_can_be_clicked_in_history() -> None:
     async with running(demo.DemoClient(), "7", size=(160, 50)) as (app, pilot):
-        await shows(app, pilot, "Around this moment")
+        await shows(app, pilot, "Events")
         await pilot.click(Canvas, offset=(text(app).splitlines()[2].index(" 7d ") + 1, 2))
         await shows(app, pilot, "one column is 81 min")
         assert app.travel.at is None
-        row = next(y for y, line in enumerate(text(app).splitlines()) if "Around this moment" in line) + 1
+        row = next(y for y, line in enumerate(text(app).splitlines()) if "Events" in line) + 1
         await pilot.click(Canvas, offset=(150, row))
         await shows(app, pilot, "PAST ")
 
