@@ -2,7 +2,7 @@
 
 python -m tools.screenshots DIR [NAME...]    writes DIR/NAME.svg for every shot below, or those named, and DIR/web.png
 
-A lab of one host shows the first start. One of three, whose balancers are on and among whose hosts somebody is logged
+A lab of one host shows the first start. One of four, whose balancers are on and among whose hosts somebody is logged
 in over ssh, shows all else: this file runs once more there, on node1, with `--inside`.
 """
 
@@ -21,17 +21,29 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.client import connect
+from omcore.client import Client, connect
 from omcore.lab.demo import start_jobs
+from omcore.lab.record import demo_directory
 from omview.app import OmView
-from omview.model.cluster import Book
+from omview.model.cluster import WINDOW_S, Book
 from omview.widgets.canvas import Canvas
-from tools.benchlab import PYTHON, Hosts, hosts
+from tools.benchlab import OMVIEW, PYTHON, Hosts, hosts
 from tools.browser import chromium, find_chromium
 
-SETTLE_S = 300.0  # so that the charts have something to show
+SETTLE_S = WINDOW_S + 30.0  # so that the charts are full
 SHOWN_S = 60.0
 WEB_S = 20.0  # until the page has the app, and that its figures
+WAVES = """\
+import random, sys, time
+data = [random.randbytes(1 << 20) for _ in range(int(sys.argv[1]))]
+while True:
+    end = time.time() + random.uniform(30, 90)
+    while time.time() < end:
+        pass
+    time.sleep(random.uniform(5, 20))
+"""
+MOVED = "model"  # large enough for its move to take seconds
+WORK = ((MOVED, "node1", 500), ("render", "node2", 60), ("solve", "node3", 90), ("encode", "node4", 40))  # MiB
 
 
 class Shot(msgspec.Struct, frozen=True):
@@ -42,13 +54,14 @@ class Shot(msgspec.Struct, frozen=True):
     shows: str = "node1"
     size: tuple[int, int] = (120, 36)
     theme: str = "om-night"
+    moving: bool = False  # taken in the middle of a move
 
 
 FIRST = Shot("first-start", shows="Three steps to a cluster")
 JOBS = Shot("jobs", ("8",), " left", (140, 36))
 SHOTS = (
-    Shot("cluster", size=(140, 46)),
-    Shot("cluster-day", size=(140, 46), theme="om-day"),
+    Shot("cluster", size=(140, 48), moving=True),
+    Shot("cluster-day", size=(140, 48), theme="om-day"),
     Shot("cluster-80x24", size=(80, 24)),
     Shot("node", ("2",), "Disks", (140, 44)),
     Shot("drain", ("2", "right", "D"), "Load before and after"),
@@ -58,9 +71,9 @@ SHOTS = (
     Shot("output", ("3", *"/job primes", "enter", "L"), "Output of primes", (100, 24)),
     Shot("migrations", ("4",), "frozen", (140, 40)),
     Shot("sessions", ("5",), "in front", (140, 36)),
-    Shot("decisions", ("6", "v"), "What came of it", (150, 46)),
+    Shot("decisions", ("6", "v"), "Outcome", (150, 46)),
     Shot("history", ("7", "plus"), "Load per core", (140, 40)),
-    Shot("help", ("question_mark",), "keys and signs", (128, 40)),
+    Shot("help", ("question_mark",), "keys and symbols", (128, 40)),
     Shot("palette", ("3", *"/job", "enter", "ctrl+p", *"mo"), "Move ", (128, 36)),
     Shot("tiny", size=(38, 9)),
     JOBS,  # last, because its tasks would be in all other pictures
@@ -85,8 +98,24 @@ async def take(shot: Shot, folder: Path, book: Book) -> None:
                 await pilot.pause(0.05 if len(key) == 1 and not key.isdigit() else 2.5)
             await seen(app, shot.shows, shot)
             await pilot.pause(2.5)
-            (folder / f"{shot.name}.svg").write_text(app.export_screenshot(title=f"omview · {shot.name}"))
+            title = f"omview · {shot.name}"
+            picture = await during_move(app, client, title) if shot.moving else app.export_screenshot(title=title)
+            (folder / f"{shot.name}.svg").write_text(picture)
     print(f"{shot.name}.svg", flush=True)
+
+
+async def during_move(app: OmView, client: Client, title: str) -> str:
+    """Move the large job, and return the middle one of the pictures that show the move."""
+    assert app.view is not None
+    job = next(job for job in app.view.jobs if job.name == MOVED)
+    move, pictures = asyncio.create_task(client.migrate(job.id, "node4")), []
+    while not move.done():
+        if f"» {MOVED}  node1 → node4" in text(app):
+            pictures.append(app.export_screenshot(title=title))
+        await asyncio.sleep(0.2)
+    if not pictures:
+        raise SystemExit(f"The move was never on the screen: {move.result()}")
+    return pictures[len(pictures) // 2]
 
 
 async def seen(app: OmView, words: str, shot: Shot) -> None:
@@ -162,7 +191,7 @@ def people(made: Hosts) -> Iterator[None]:
             "PasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitRootLogin yes\n"
         )
         ssh = f"ssh -tt -i {place}/key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
-        _, second, third = made.status.hosts
+        _, second, third, _ = made.status.hosts
 
         def start(node: str, command: str) -> None:
             process = subprocess.Popen(
@@ -182,6 +211,15 @@ def people(made: Hosts) -> Iterator[None]:
         yield
 
 
+def start_work(made: Hosts) -> None:
+    """Give every node a job that the balancers leave there, so that all are busy."""
+    folder = demo_directory(made.status.name)
+    for name, node, size_mib in WORK:
+        (folder / f"{name}.py").write_text(WAVES)
+        run = (OMVIEW, "run", "-d", "--name", name, "--max-moves", "0", "--", "nice", "python3", f"{name}.py")
+        made.on(node, "env", "-C", str(folder), *run, str(size_mib))
+
+
 def main(folder: Path, wanted: list[str]) -> None:
     """Make the labs and have the pictures taken there."""
     names = wanted or [*(shot.name for shot in (FIRST, *SHOTS)), "web"]
@@ -198,8 +236,9 @@ def main(folder: Path, wanted: list[str]) -> None:
             there(made, FIRST.name, settle_s=20.0)
     rest = [name for name in names if name != FIRST.name]
     if rest:
-        with hosts("pictures", 3, settings=("balance = true",)) as made, people(made):
+        with hosts("pictures", 4, settings=("balance = true",)) as made, people(made):
             start_jobs(made.status)
+            start_work(made)
             there(made, *rest, settle_s=SETTLE_S)
 
 
