@@ -69,7 +69,7 @@ def settings(name: str = "", listen: tuple[str, ...] = (), system: bool = False)
     if not system and places.socket == paths.system_socket() and _answers(places.socket):
         # Root's own engine would take its directory away from the users.
         text = "The engine of all users already answers here, where root's own would."
-        raise ConfigError(text, "Use it: `omview` connects by itself. Or set XDG_RUNTIME_DIR.")
+        raise ConfigError(text, "Use it: `omview` connects automatically. Or set XDG_RUNTIME_DIR.")
     config = load_config(places.config)
     if name:
         config = replace(config, name=name)

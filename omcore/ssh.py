@@ -129,7 +129,7 @@ class Session(msgspec.Struct):
             text = f"The host key of {host} is not the one that ssh knows: another machine may be in its place."
             return OmError(text, "If you know why, for example a new installation: ssh-keygen -R NAME")
         if "Host key verification failed" in last:
-            return OmError(f"ssh does not know the host key of {host} yet.", f"Log in by hand once: ssh {host}")
+            return OmError(f"ssh does not know the host key of {host} yet.", f"Log in once: ssh {host}")
         if self.alone and re.search(r"Permission denied \(.*(password|keyboard-interactive)", last):
             text = f"{host} asks for a password, and nobody is there to type it."
             return OmError(text, f"Give it your key once: ssh-copy-id {host}")

@@ -70,7 +70,7 @@ def warnings(directory: Path) -> tuple[str, ...]:
     except OSError:
         return ()
     return tuple(
-        f"{name.rsplit('.', 2)[0]} {why} and was begun anew. Look at the old one, or delete it: {directory / name}"
+        f"{name.rsplit('.', 2)[0]} {why} and was replaced. Look at the old one, or delete it: {directory / name}"
         for name in names
         if (why := REASONS.get(name.rpartition(".")[2]))
     )

@@ -162,7 +162,9 @@ class Deputy:
             return
         self.told = True
         if self.ever and self.screen.raw:
-            _say("omview: the engine is gone; the job goes on, and what you type waits (omview serve --daemon)\r\n")
+            _say(
+                "omview: the engine is gone; the job keeps running, and what you type waits (omview serve --daemon)\r\n"
+            )
 
     def _send(self, kind: int, *parts: bytes) -> None:
         if self.attached:
@@ -414,7 +416,7 @@ def main(words: list[str]) -> None:
     try:
         status = Deputy(engine, job, tuple(map(int, tty)), tuple(map(int, pipes))).run()
     except Exception as error:  # a fault of ours must not end somebody's program, as our death would
-        _say(f"omview: the deputy begins anew: {type(error).__name__}: {error}\n")
+        _say(f"omview: the deputy restarts: {type(error).__name__}: {error}\n")
         _begin_anew()
     _end_like(status)
 

@@ -31,7 +31,7 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
     if arch not in MACHINES:
         yield _no("arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job.")
     if standing.state in "Tt":
-        yield _no(STOPPED, f"{who} is stopped", "Let it go on first: fg, or kill -CONT")
+        yield _no(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if standing.bits32:
         yield _no("bits32", f"{who} is a program of 32 bits, and its deputy would not be", "Move all of the job.")
     if standing.split_session:

@@ -72,9 +72,7 @@ def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iter
     elif standing.apart:
         kinds = ", ".join(standing.apart)
         text = f"This engine is kept apart from the machine's programs (namespaces: {kinds}), so it cannot save {who}"
-        yield _no(
-            "apart", text, "omview service install writes its unit anew; no Protect... or Private... may be in it."
-        )
+        yield _no("apart", text, "omview service install rewrites its unit; no Protect... or Private... may be in it.")
     elif not container and _contained(standing.group_path) and standing.group_path != adopter.group_path:
         text = f"{who} belongs to a container ({clean(standing.group_path, 80)})"
         yield _no("container", text, "If you mean it: omview migrate --container")
@@ -107,7 +105,7 @@ def _able(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
         yield "no_criu", "There is no CRIU here", "omview doctor --fix"
     if adopter.uid == 0 and adopter.lacks:
         text = f"This engine lacks {' and '.join(adopter.lacks)}, without which nothing is adopted"
-        yield "no_capability", text, "An engine that root starts by hand has them: omview serve --daemon"
+        yield "no_capability", text, "An engine that root starts manually has them: omview serve --daemon"
     elif adopter.no_freezer:
         yield "no_freezer", f"It cannot be held still: {adopter.no_freezer}", _AS_JOB
 
@@ -145,7 +143,7 @@ def replaceable(standing: Standing, findings: Findings) -> Iterator[Check]:
     """What stands in the way of a deputy in its place, or of two copies of it for a moment."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if standing.state in "Tt":
-        yield _no("stopped", f"{who} is stopped", "Let it go on first: fg, or kill -CONT")
+        yield _no("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if standing.bits32:
         yield _no("bits32", f"{who} is a program of 32 bits, and the deputy is not", _AS_JOB)
     if standing.low_code:

@@ -18,7 +18,7 @@ from omcore.runtime.control_socket import frame, peer_uid, read_frame
 from omcore.text import clean
 from omcore.types import replace
 
-RESTART = "To replace it while its jobs go on: omview serve --restart"
+RESTART = "To replace it while its jobs keep running: omview serve --restart"
 GREETING_S = 60.0
 """A slow machine with more busy programs than cores can take that long."""
 

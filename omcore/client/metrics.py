@@ -74,7 +74,7 @@ def _of_gauges(gauges: Gauges, node: dict[str, str]) -> Iterator[Sample]:
     yield "node_users", "People who are logged in.", gauges.users, node
     for result, count in (("moved", gauges.moves_done), ("failed", gauges.moves_failed)):
         yield "moves_total", "Ended moves of jobs with this home.", count, {**node, "result": result}
-    yield "frozen_seconds_total", "Time that jobs with this home stood still in moves.", gauges.frozen_s, node
+    yield "frozen_seconds_total", "Time that jobs with this home were frozen in moves.", gauges.frozen_s, node
     if (reserved := gauges.reserved) is not None:
         yield "queue_waiting", "Jobs and tasks with this home that wait for room.", gauges.waiting, node
         yield "node_reserved_cores", "Cores that jobs have reserved.", reserved.cores, node

@@ -211,4 +211,6 @@ _GONE = requests.Failed("EngineUnreachable", "The engine went away.", "Start it 
 
 
 def _cut(host: str) -> requests.Failed:
-    return requests.Failed("EngineUnreachable", f"The line to {host} was cut.", "The engine and its jobs go on there.")
+    return requests.Failed(
+        "EngineUnreachable", f"The line to {host} was cut.", "The engine and its jobs keep running there."
+    )

@@ -40,7 +40,7 @@ class FrontEnds:
         who = requests.who_may(type(request))
         if self._permissions.system and actor.uid != ROOT and who is requests.Who.ROOT:
             text = f"Only root may do that: this is the engine of all users of {self._context.info.name}."
-            raise Refused(text, "Say it with sudo; or run an engine of your own: omview serve --daemon")
+            raise Refused(text, "Run it with sudo; or run an engine of your own: omview serve --daemon")
         if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
             text = f"This program {sandbox}, so the engine of all users lets it only look."
             raise Refused(text, "Run the command in an ordinary login.")

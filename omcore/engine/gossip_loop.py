@@ -61,10 +61,10 @@ class GossipLoop:
                         older = self._context.cluster.infos[node].knows < KNOWS_GPUS
                         self._transport.send(node, bytes((GOSSIP_KIND,)) + (without_gpus(data) if older else data))
                 case NodeLost(number):
-                    self._event("lost", number, "not heard of any more; its jobs are not started again")
+                    self._event("lost", number, "not responding; its jobs are not started again")
                 case NodeBack(number, after_loss):
                     if after_loss:
-                        self._event("back", number, "heard of again")
+                        self._event("back", number, "responding again")
                         self._greet([self._context.cluster.numbers[number]])
                 case NodeLeft(number):
                     self._event("left", number, "its engine was stopped")

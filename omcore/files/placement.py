@@ -62,7 +62,7 @@ def losses(places: Places) -> Iterator[Check]:
     """What the job cannot do there that it could do here."""
     for path in places.covers:
         if os.access(path, os.W_OK, effective_ids=True):
-            text = f"No new files can be made in {clean(path, 200)} there while its files lie in it"
+            text = f"No new files can be made in {clean(path, 200)} there while its files are mounted in it"
             yield Check(False, False, "directory_covered", text)
 
 

@@ -124,7 +124,7 @@ def opened(h: HomeCore, ok: bool) -> None:
         h.asking_owner = not h.new
         _next(h)
         return
-    h.fail("home's engine restarted during the move", "the job goes on; move it again")
+    h.fail("home's engine restarted during the move", "the job keeps running; move it again")
     if book.move.phase is Phase.PREPARE:
         _cancel_prepared(h)
     elif book.move.phase is Phase.COMMITTED:
@@ -331,7 +331,7 @@ def undone(h: HomeCore, sender: NodeId, message: Undone) -> None:
 
 def discarded(h: HomeCore, sender: NodeId, message: Discarded) -> None:
     """COMMITTED, UNSURE: the dest deleted its images, so the source told it that it runs; see whether it still does."""
-    h.fail("taken back by the source")
+    h.fail("rolled back by the source")
     h.mark(source_gone=True)
     _back(h)
 

@@ -65,7 +65,7 @@ class Gateway:
             if self._passt is None:
                 await self._start(order).ready()
             elif self._runner is None or self._held:
-                raise Refused("The job's network stands still just now.", "Try again when the job runs.")
+                raise Refused("The job's network is frozen at the moment.", "Try again when the job runs.")
             else:
                 await self._passt.change_ports(order.ports)
         self.order = order

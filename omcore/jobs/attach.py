@@ -184,7 +184,7 @@ class Attach:
                     if heard.done():
                         if await _with_the_machine(heard.result()):
                             here = self._context.info.name
-                            text = f"{here} goes down, and this terminal with it; {job.meta.name} goes on"
+                            text = f"{here} goes down, and this terminal with it; {job.meta.name} keeps running"
                             await line.send(requests.JobEnded(-heard.result().signum, text))
                             return
                         if job.suspended and (signum := _interrupt(job, heard.result())):

@@ -32,6 +32,6 @@ def start_notice(cwd: str, node: str) -> str:
     if is_shared(cwd):
         return text
     return (
-        f"{clean(cwd, 200)} is no network file system: with a file there open for writing the job can go on only "
-        f"where the disk of {node} is; {text}"
+        f"{clean(cwd, 200)} is on a local disk. If the job has a file there open for writing, it can be restored only "
+        f"on {node}; {text}"
     )

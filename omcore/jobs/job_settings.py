@@ -58,7 +58,7 @@ class JobSettings:
             part.write_down(replace(part.meta, wishes=wishes))
             self.tell(part)
         self._context.changed()
-        text = f"{meta.name}: {', '.join(wishes.words) or 'nothing is wished, it goes where there is room'}"
+        text = f"{meta.name}: {', '.join(wishes.words) or 'no rules are set, so it may run anywhere'}"
         number = self._context.cluster.number(home.owner)
         if not may_go(wishes, number, self.names()):
             text += f"; it still runs on {self._context.cluster.name(home.owner)}: omview migrate {meta.name} NODE"
@@ -73,7 +73,7 @@ class JobSettings:
             return ""
         number = self._context.cluster.number(dest)
         set_so = f"not {wishes.never}" if number in numbers(wishes.never, self.names()) else f"only {wishes.only}"
-        return f"its owner does not want it there ({set_so})"
+        return f"the job's rule '{set_so}' forbids it"
 
     def refuse_unwished(self, home: HomeJob, dest: NodeId, by_itself: bool) -> None:
         """Raises `Refused` where the owner does not want this move."""

@@ -15,8 +15,8 @@ def checked_name(name: str) -> str:
     """A name that somebody chose.  Raises UsageError where it is none."""
     if not name or len(name) > LONGEST or not name[0].isalnum() or not all(map(_fits, name)):
         raise UsageError(
-            f"{clean(name, 40)!r} is no name for a job.",
-            f"Letters, digits and . _ - + @ : are, at most {LONGEST} of them, a letter or digit first.",
+            f"{clean(name, 40)!r} is not a valid job name.",
+            f"Use up to {LONGEST} letters, digits or . _ - + @ : and begin with a letter or digit.",
         )
     return name
 

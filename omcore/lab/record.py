@@ -71,7 +71,7 @@ class LabStatus(msgspec.Struct, frozen=True):
 def lab_directory(name: str) -> Path:
     """The private directory of the lab `name`; touches nothing. Raises LabError for a bad name."""
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,30}", name):
-        raise LabError(f"{name!r} is no name for a lab", "lower-case letters, digits and '-', at most 31")
+        raise LabError(f"{name!r} is not a valid name for a lab", "lower-case letters, digits and '-', at most 31")
     given = os.environ.get("XDG_RUNTIME_DIR", "")
     uid = os.geteuid()
     if os.path.isabs(given) and os.path.isdir(given):

@@ -28,7 +28,7 @@ def expand(text: str) -> tuple[str, ...]:
         for at, piece in enumerate(re.split(r"[\[\]]", part)):
             choices = _numbers(piece, part) if at % 2 else [piece]
             if not at % 2 and not _PLAIN.fullmatch(piece):
-                raise UsageError(f"{part[:60]!r} is no name of a node.", "For example: gpu[1-4],birch")
+                raise UsageError(f"{part[:60]!r} is not a valid node name.", "For example: gpu[1-4],birch")
             if len(names) * len(choices) + len(found) > MOST:
                 raise UsageError(f"{part[:60]!r} means more than {MOST} nodes.")
             names = [name + choice for name in names for choice in choices]

@@ -29,13 +29,13 @@ def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -
     if len(words) > MOST_WORDS:
         raise UsageError("That is too much for one command.", HINT)
     if not words or len(words) % 2:
-        raise UsageError("Each wish is a word and what it should be.", HINT)
+        raise UsageError("Each job setting needs a value.", HINT)
     said: dict[str, str] = {}
     for name, value in zip(words[::2], words[1::2], strict=True):
         if name not in NAMES:
-            raise UsageError(f"A job has no wish {ascii(clean(name, 40))}.", HINT)
+            raise UsageError(f"Unknown job setting {ascii(clean(name, 40))}.", HINT)
         if said.setdefault(name, value) != value:
-            raise UsageError(f"{name} cannot be two things.", "Say it once.")
+            raise UsageError(f"{name} cannot be two things.", "Give it once.")
         wishes = _with(wishes, name, value, nodes)
     if wishes.only and not numbers(wishes.only, nodes) - numbers(wishes.never, nodes):
         raise UsageError(f"only {wishes.only} and not {wishes.never} leave no node.", "omview job JOB not none")

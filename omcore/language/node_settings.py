@@ -39,7 +39,7 @@ def changed(settings: NodeSettings, words: Sequence[str]) -> NodeSettings:
     wishes: dict[str, str] = {}
     for name, value in _pairs(words):
         if wishes.setdefault(name, value) != value:
-            raise UsageError(f"{name} cannot be both {wishes[name]} and {value}.", "Say one of the two.")
+            raise UsageError(f"{name} cannot be both {wishes[name]} and {value}.", "Choose one.")
     for name, value in wishes.items():
         settings = _with(settings, name, value)
     return settings

@@ -28,7 +28,7 @@ def lock_state(directory: Path) -> int:
         holder = os.fsdecode(os.read(lock, 64)).strip()
         os.close(lock)
         if holder in ("", socket.gethostname()):
-            hint = "Use it: `omview` connects by itself. Or end it first: omview serve --stop"
+            hint = "Use it: `omview` connects automatically. Or end it first: omview serve --stop"
             raise ConfigError("Another engine of yours already runs on this machine.", hint) from None
         text = f"Your engine on {holder} uses {directory}: both hosts have one home and the same /etc/machine-id."
         raise ConfigError(text, "Give this host an ID of its own, or set XDG_STATE_HOME to a local disk.") from None

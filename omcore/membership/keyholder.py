@@ -188,8 +188,8 @@ class ClusterSigner:
         context.audit.note("left", key=context.audit.key(context.me), granted=granted)
         self._restart()
         if granted:
-            return "This machine has left; it begins anew, alone, with new keys."
-        return "This machine begins anew, alone, with new keys. The others know nothing of it: forget it there."
+            return "This machine has left; it starts again, alone, with new keys."
+        return "This machine starts again, alone, with new keys. The others know nothing of it: forget it there."
 
     async def _farewell(self, anyway: bool) -> bool:
         """Our signed removal is on its way to the others; False: nobody signed it, and we go all the same."""

@@ -39,7 +39,7 @@ class Signers:
             )
         if refusers := [self._context.cluster.name(key) for key in self.keyholders() if self.refusing.get(key)]:
             text = f"{refusers[0]} is up, but refuses this node's key: this node was probably removed from the cluster."
-            return PeerUnreachable(text, "To begin anew: omview leave --anyway")
+            return PeerUnreachable(text, "To start again: omview leave --anyway")
         if len(names) == 1:
             return PeerUnreachable(f"{names[0]} holds the cluster key and is down.", "Try again when it is up.")
         return PeerUnreachable(f"{', '.join(names)} hold the cluster key and are down.", "Try again when one is up.")

@@ -96,6 +96,7 @@ class AtHome:
                 move = partial(
                     self._moving.migrate,
                     to=message.to,
+                    by="undrain" if message.undrain else "you",
                     tcp=message.tcp,
                     files=message.files,
                     pace=message.pace,

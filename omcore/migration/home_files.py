@@ -42,7 +42,7 @@ class HomeFiles:
             return "check" if wanted == "home" or self.rooted(home) else wanted
         if self.rooted(home):
             if files in ("check", "ship"):
-                text = f"{home.meta.name} works on the files of its home: it cannot go on with others."
+                text = f"{home.meta.name} works on the files of its home: it cannot run with other files."
                 raise Refused(text, "Move it home first, or leave --files out.")
             return "home"
         return wanted

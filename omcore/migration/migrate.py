@@ -67,7 +67,7 @@ PASSING = ("file_missing", "file_size")
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
 _TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
-_WAIT_FOR_IT = "Wait until it is heard of again: omview nodes"
+_WAIT_FOR_IT = "Wait until it responds again: omview nodes"
 LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview migrate --plain"
 
 
@@ -215,7 +215,7 @@ class Migrator:
         learned = self._experience.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
         if view.state is NodeState.LOST and not here:
             code = "lost"
-            reason = f"{view.name} is lost" + (f", last heard of {view.age_s:.0f} s ago" if view.age_s else "")
+            reason = f"{view.name} is lost" + (f", last seen {view.age_s:.0f} s ago" if view.age_s else "")
         elif unwished and not here:
             reason, hint, code = unwished, "omview job JOB only any not none", "not_wished"
         elif view.info.settings.guests_why_not and not at_home:
@@ -398,7 +398,7 @@ class Migrator:
         if home.doubt is not None:
             raise Refused(f"{name} is in doubt: that must be settled first.", f"omview resolve {name} --help")
         if (unheard := home.hearing.view()) is not None:
-            hint = f"If that node is off for good: omview resolve {name} {unheard.choices[0].word}"
+            hint = f"If that node stays off: omview resolve {name} {unheard.choices[0].word}"
             raise Refused(f"{name} cannot move: {unheard.text}.", hint)
         if dest == home.owner:
             raise Refused(f"{name} already runs on {self._context.cluster.name(dest)}.")

@@ -191,7 +191,7 @@ class ParkedImages:
         except OSError as error:
             raise Refused(f"{name} cannot be brought back: {error.strerror}.", "Its images stay parked.") from error
         name, here = new.meta.name, self._context.info.name
-        return f"{name} goes on on {here}, from the cut, as a new job: omview attach {name}"
+        return f"{name} has resumed on {here}, from the freeze, as a new job: omview attach {name}"
 
     async def _begin_again(self, old: HomeJob) -> HomeJob:
         jobs, parked = self._jobs, old.parked
@@ -235,7 +235,7 @@ class ParkedImages:
         home.streams.started = True
         if held.pod is not None and held.pod.phase in ("running", "ended"):
             home.unpark()
-        self._context.cluster.event("back", home.meta.name, "goes on from its parked images")
+        self._context.cluster.event("back", home.meta.name, "has resumed from its parked images")
         self._context.changed()
         return home
 

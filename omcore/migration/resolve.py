@@ -55,7 +55,7 @@ class Resolver:
         if home.end is not None:
             return f"{name} has ended meanwhile."
         if track.running:
-            return f"The move of {name} is being taken back; it goes on on {where} as soon as {where} answers."
+            return f"The move of {name} is being rolled back; it resumes on {where} as soon as {where} answers."
         return f"{name} stays on {where}."
 
     # -- settle a doubt
@@ -89,7 +89,7 @@ class Resolver:
             return f"The decision stands; it is carried out as soon as {holder} answers."
         if home.end is not None:
             return f"{name} is given up." if choice == "drop" else f"{name} could not be saved: {home.end.text}."
-        return f"{name} goes on on {self._context.cluster.name(home.owner)}."
+        return f"{name} has resumed on {self._context.cluster.name(home.owner)}."
 
     async def _give_up(self, home: HomeJob) -> str:
         """Give up a job whose runner is silent.  If that node turns up, it ends its copy."""
@@ -98,7 +98,7 @@ class Resolver:
         await self._until(lambda: home.given_up or home.disk_errors != errors)
         if not home.given_up:
             self._not_written(home)
-        return f"{home.meta.name} is given up. Should {where} turn up with it, it is ended there."
+        return f"{home.meta.name} is given up. If {where} comes back with it, it is killed."
 
     def _not_written(self, home: HomeJob) -> NoReturn:
         why = f": {home.note}" if home.note else ""
@@ -127,11 +127,11 @@ class Resolver:
         await self._until(lambda: home.settled or home.doubt is not None)
         if home.end is not None:
             lost = home.with_remark(f"{name} is lost: no other copy exists")
-            return f"{lost}. Should {word} turn up with it, it runs on."
+            return f"{lost}. If {word} comes back with it, it keeps running."
         if home.doubt is not None:
             return f"{name} is in doubt now: omview resolve {name} {' or '.join(home.doubt.choices)}"
         if home.settled:
-            return f"{name} goes on on {self._context.cluster.name(home.owner)}."
+            return f"{name} has resumed on {self._context.cluster.name(home.owner)}."
         return f"{word} counts as rebooted; {TWICE}. The other node of the move is asked what it holds."
 
     async def _until(self, true: Callable[[], bool]) -> None:

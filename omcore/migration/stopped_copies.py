@@ -111,7 +111,7 @@ class StoppedCopies:
             case Carry.VOID:
                 raise UsageError("This node is the source of that move.", "Say void on its destination.")
             case Carry.VOIDED:
-                raise UsageError("This node is not the source of that move, or goes on by itself.")
+                raise UsageError("This node is not the source of that move, or resumes the job automatically.")
             case _:
                 raise UsageError(f"{word} is no word for a stopped copy.", "void, voided or drop")
 
@@ -125,7 +125,7 @@ class StoppedCopies:
         if said and said.strip().lower() != spoken(record):
             raise UsageError("That word is not of this move.", "Its destination says it: omview resolve JOB void")
         held.feed(Carried(Carry.VOIDED, record.session if said else None))
-        return "The job goes on on this node, from the cut."
+        return "The job has resumed on this node, from the freeze."
 
 
 def parked(held: LocalCopy) -> bool:

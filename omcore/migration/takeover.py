@@ -62,10 +62,10 @@ class Takeovers:
         about, cluster = self._jobs.records.about(held.id), self._context.cluster
         home, me = cluster.name(record.authority), self._context.info.name
         ended = record.state is CopyState.ENDED
-        text = f"its home {home} is not heard of; it {'has ended' if ended else 'goes on'} on {me}"
+        text = f"its home {home} is not responding; it {'has ended' if ended else 'is running'} on {me}"
         if held.ending.waits:
-            text = f"its home {home} is not heard of; it has ended on {me}, where its files in /tmp wait"
-        meaning = f"{me} becomes its home for good: what it prints from now on is kept there, its terminal is there"
+            text = f"its home {home} is not responding; it has ended on {me}, where its files in /tmp wait"
+        meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,
             (Choice("takeover", meaning),),
@@ -115,10 +115,10 @@ class Takeovers:
                 f"{name} is on its way: only what runs here can be taken over.", "Wait until its move is over."
             )
         if self._jobs.records.files(job).home is not None:
-            raise Refused(f"{name} works on the files of {home}: without them it cannot go on.", "omview ps --stopped")
+            raise Refused(f"{name} works on the files of {home}: without them it cannot run.", "omview ps --stopped")
         if not anyway and not self._silent(record.authority):
-            text = f"{home} is heard of: it is the home of {name} still."
-            raise Refused(text, "Taking over is for a home that is gone for good.")
+            text = f"{home} is responding, and is still the home of {name}."
+            raise Refused(text, "Taking over is for a home that is permanently gone.")
         answer = self._asked.setdefault(job, asyncio.get_running_loop().create_future())
         held.feed(TakeOver())
         try:

@@ -79,7 +79,7 @@ class ToHome:
             return await self._at_home.obey(request, actor)
         if context.gossip.state(context.cluster.number(home), context.now()) is NodeState.LOST:
             name = context.cluster.name(home)
-            raise PeerUnreachable(f"{name}, the home of that job, is not heard of.", "See: omview jobs")
+            raise PeerUnreachable(f"{name}, the home of that job, is not responding.", "See: omview jobs")
         moves = isinstance(request, requests.Migrate | requests.MovePart | requests.Suspend | requests.Resume)
         watching = asyncio.create_task(self._known.watch_moves(home)) if moves else None
         question = messages.Forward(CONTROL.encode(request), actor)

@@ -24,7 +24,7 @@ async def ask_long(context: Context, node: NodeId, question: object, answer: typ
     try:
         while not (await asyncio.wait({asking}, timeout=ASK_S))[0]:
             if context.is_lost(node):
-                raise PeerUnreachable(f"{context.cluster.name(node)} is not heard of any more.", "See: omview nodes")
+                raise PeerUnreachable(f"{context.cluster.name(node)} is not responding.", "See: omview nodes")
         return asking.result()
     finally:
         asking.cancel()

@@ -233,7 +233,9 @@ class Planner:
         if not (_copied(file) and self._own(file.path)):
             raise Refused(text, f"{self._then('Put the old one back')}{otherwise}")
         if not self._restart.put_back:
-            raise Refused(text, f"To set it aside and go on with the old one: {self._command('--put-back')}{otherwise}")
+            raise Refused(
+                text, f"To set it aside and resume with the old one: {self._command('--put-back')}{otherwise}"
+            )
         yield Step("remove", file)
         yield Step("create", file)
 

@@ -70,10 +70,10 @@ class Heir:
         choice = choose(verdict.keepers(survey), wish.number)
         if not wish.on and all(kept.why_not for kept in choice.keepers.values()):
             why = next(iter(choice.keepers.values())).why_not
-            raise Refused(f"No keeper can run {ours.name}: {why}.", "It goes on when its home is back.")
+            raise Refused(f"No keeper can run {ours.name}: {why}.", "It resumes when its home is back.")
         ages = (context.gossip.board.age(context.cluster.number(node), context.now()) or 0.0 for node in silent)
         idle_s = min(ages, default=0.0)
-        text = f"{context.info.name} becomes the home of {ours.name}, which goes on from {choice.cost(idle_s)}."
+        text = f"{context.info.name} becomes the home of {ours.name}, which resumes from {choice.cost(idle_s)}."
         plan = RestorePlan(f"{text} Its earlier output stays at its old home.", risk_of(context, silent))
         if not wish.dry:
             if not wish.sure:
@@ -90,7 +90,7 @@ class Heir:
             raise UsageError(f"{name} has ended, and is not begun again.", "See: omview jobs --all")
         if found.holder is not None:
             text = f"{name} is not lost: {context.cluster.name(found.holder)} has it."
-            raise Refused(text, f"If its home is gone for good: omview resolve {name} takeover")
+            raise Refused(text, f"If its home is permanently gone: omview resolve {name} takeover")
         if last.home in survey and last.home != context.me:
             raise Refused(f"Its home {context.cluster.name(last.home)} answers.", "See: omview jobs")
         return found.silent

@@ -185,7 +185,7 @@ class Keeper:
             raise Refused("It is not known yet which copy of the job is here.")
         if held.record.generation < by.generation:
             name = self._jobs.records.about(by.job).name or by.job[:8]
-            self._context.cluster.event("ended", name, "an old copy here: the job went on from a checkpoint")
+            self._context.cluster.event("ended", name, "an old copy here: the job was restored from a checkpoint")
             await self.discard(held)
 
     async def discard(self, held: LocalCopy) -> None:
@@ -261,7 +261,7 @@ class Keeper:
             return
         why_not = await self.prospects.ever(Entry(manifest, at), home, owner)
         if home != context.me and (why := why_not or context.settings.guests_why_not):
-            raise Refused(f"It cannot go on on {context.info.name}: {why}.", "See: omview checkpoints")
+            raise Refused(f"It cannot be restored on {context.info.name}: {why}.", "See: omview checkpoints")
         async with self.filling(manifest.job, manifest.serial) as place:
             has_base = manifest.base is None or self.store.link_base(manifest.job, manifest.base, place)
             size = manifest.size_bytes + (0 if has_base else manifest.whole.size_bytes)

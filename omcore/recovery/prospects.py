@@ -75,7 +75,7 @@ class Prospects:
         volumes = open_files.Volumes(manifest.volumes | (manifest.working if unasked else {}), saved.nodes)
         if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):
             disk = self._context.cluster.name(manifest.disk)
-            raise Refused(f"its files in {clean(path, 200)} are on a disk of {disk}.", f"It can go on on {disk}.")
+            raise Refused(f"its files in {clean(path, 200)} are on a disk of {disk}.", f"It can be restored on {disk}.")
         needs = unpack(manifest.needs, Needs)
         planned = {file.path for file in saved.inputs or ()} | saved.nodes.keys()
         files = tuple(file for file in needs.files if file.path not in planned)

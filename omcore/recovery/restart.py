@@ -65,7 +65,7 @@ def risk_of(context: Context, silent: Iterable[NodeId]) -> str:
     """Return what a person vouches for where these nodes do not answer."""
     names = sorted(map(context.cluster.name, silent))
     listed = ", ".join(names[:6]) + (f" and {len(names) - 6} more" if names[6:] else "")
-    return f"You say that {listed} {'are' if names[1:] else 'is'} off: {TWICE}." if names else ""
+    return f"Check that {listed} {'are' if names[1:] else 'is'} off: {TWICE}." if names else ""
 
 
 class Restarter:
@@ -90,7 +90,7 @@ class Restarter:
                         return await self._restart(job, wish, unasked)
                     except ImageRefused as error:  # its keeper has deleted it: the next best is taken
                         job.say("error", clean(error.text, 400))
-                raise Refused(f"{name} has no checkpoint to go on from.", "See: omview checkpoints")
+                raise Refused(f"{name} has no checkpoint to restore.", "See: omview checkpoints")
         finally:
             job.restarting = False
 
@@ -109,11 +109,11 @@ class Restarter:
         cost += ", without the input that it got since" if deaf else ""
         if wish.dry:
             await self._foresee(job, wish, choice, manifest, survey)
-            return RestorePlan(f"{name} goes on from {cost}.", risk)
+            return RestorePlan(f"{name} will resume from {cost}.", risk)
         if silent and not wish.sure:
             names = ", ".join(map(context.cluster.name, silent[:6]))
-            text = f"{names} must answer first: the job may have gone on there."
-            raise PeerUnreachable(text, f"If you know that it has not: omview restore {name}")
+            text = f"{names} must answer first: the job may have resumed there."
+            raise PeerUnreachable(text, f"If confirm that it has not: omview restore {name}")
         if deaf and unasked:
             raise Refused("The input that it got since its checkpoint is gone.", f"omview restore {name}")
         keep = messages.KeepCheckpoint(job.by, manifest, choice.age_s, source)
@@ -123,7 +123,7 @@ class Restarter:
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
         there = context.cluster.name(node)
         context.audit.note("restored", job=home.id, node=there, checkpoint=choice.serial[1], proven=not silent)
-        text = f"{name} goes on on {there} from {cost}. {files}".rstrip()
+        text = f"{name} has resumed on {there} from {cost}. {files}".rstrip()
         job.say("back", text)
         return RestorePlan(text, risk)
 
@@ -142,7 +142,7 @@ class Restarter:
         # A damaged one is replaced by that of another keeper, or by the one before.
         if len(kept) == len(nodes) and all(one.why_not not in ("", DAMAGED) for one in kept.values()):
             text, _, hint = clean(kept[nodes[0]].why_not, 1000).partition(". ")
-            raise Refused(f"It cannot go on on {self._context.cluster.name(nodes[0])}: {text}.", hint)
+            raise Refused(f"It cannot be restored on {self._context.cluster.name(nodes[0])}: {text}.", hint)
 
     async def _survey(self, job: Protected, unasked: bool) -> tuple[verdict.Survey, tuple[NodeId, ...]]:
         """Return what the nodes say, and for which a person must vouch; raises where nobody can."""

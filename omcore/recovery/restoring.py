@@ -127,7 +127,7 @@ class Restorer:
         try:
             await self._keeper.prospects.check_node(manifest, home, owner, Look(), unasked)
         except Refused as no:
-            raise Refused(f"It cannot go on on {here}: {no.text}", no.hint) from no
+            raise Refused(f"It cannot be restored on {here}: {no.text}", no.hint) from no
 
     async def _unpack(self, session: Session) -> None:
         store, manifest = self._keeper.store, session.manifest
@@ -202,7 +202,7 @@ class Restorer:
             raise WrongProcessor(error.text, hint) from error
         except CopyDiffers as error:  # its hint is for a move
             again = f"{session.files.command} --as-is{' --put-back' * session.files.put_back}"
-            raise CopyDiffers(error.text, f"To go on with that difference: {again}") from error
+            raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
 
     async def _make_pod(self, session: Session, record: Record) -> None:
         records, manifest = self._jobs.records, session.manifest

@@ -188,7 +188,7 @@ class Saver:
             await held.second_look.check(pod.root_pid)
             files = await owner.do(open_files.save, saving, os.dup(images.fd))
             if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
-                raise CheckpointFailed("A move that was taken back let it go on too early.", "Try again.")
+                raise CheckpointFailed("A move that was rolled back resumed it too early.", "Try again.")
         except CheckpointFailed as error:
             self._jobs.criu_logs.note(held.id, held.home(), error)
             raise

@@ -120,7 +120,7 @@ class Supervisor:
             elif now - began >= ASK_S:  # a node is up and does not answer
                 job.retry_at = now + min(now - job.lost_at, QUIET_S)
             if job.lost:
-                job.fail("it does not go on yet", error)
+                job.fail("it has not been restored yet", error)
 
     def _note_ends(self) -> None:
         """Write down ends that their home has not taken: after a reboot this node would only say "no copy"."""

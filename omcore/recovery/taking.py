@@ -48,7 +48,7 @@ class Taker:
             return "is moving"
         # A dump overwrites where the streams of a restarted copy began; home must have heard that.
         if job.restarting or home.launching or not home.streams.heard or home.hearing.silent_s is not None:
-            return "is not heard of just now"
+            return "is not responding"
         return ""
 
     def begin(self, job: Protected) -> asyncio.Task[str]:
@@ -93,7 +93,7 @@ class Taker:
             job.write(replace(job.ledger, counted=_worth_keeping((new, *older), job.policy.keep)))
         names = ", ".join(map(context.cluster.name, new.keepers))
         size = mib(manifest.size_bytes) + (" of changes" if manifest.base else "")
-        text = f"{home.meta.name} stood still for {manifest.freeze_s:.2f} s; {size} kept on {names}."
+        text = f"{home.meta.name} was frozen for {manifest.freeze_s:.2f} s; {size} kept on {names}."
         if warning := self._warning(job, manifest, new, refusal):
             text += f" {warning}"
         return text
@@ -102,7 +102,7 @@ class Taker:
         """Say it, once, if the job depends on one machine in spite of its checkpoint."""
         here = self._keeper.entry(job.by, manifest.serial).why_not
         alone = len(new.keepers) - bool(here) < 2
-        warning = (f"It cannot go on on {self._context.info.name}: {here}." if here else refusal) if alone else ""
+        warning = (f"It cannot be restored on {self._context.info.name}: {here}." if here else refusal) if alone else ""
         if alone and not warning and self._context.others():
             warning = "No other node that answers may keep it."
         if warning and not job.alone:

@@ -151,7 +151,7 @@ class Context:
 
         async def one(node: NodeId) -> tuple[NodeId, T | OmError]:
             if node in lost:
-                return node, PeerUnreachable(f"{self.cluster.name(node)} is lost: it is not heard of any more.")
+                return node, PeerUnreachable(f"{self.cluster.name(node)} is lost: it is not responding.")
             async with gate:
                 try:
                     return node, await self.ask(node, question, answer, within_s)

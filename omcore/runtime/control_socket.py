@@ -172,7 +172,7 @@ class ControlServer:
         if await self._answered():
             raise ConfigError(
                 f"Another engine already answers on {self._path}.",
-                "Use it: `omview` connects by itself. Or end it first: omview serve --stop",
+                "Use it: `omview` connects automatically. Or end it first: omview serve --stop",
             )
         with contextlib.suppress(FileNotFoundError):
             self._path.unlink()

@@ -51,5 +51,5 @@ def _unseen(context: Context, one: Going, view: JobView | None) -> str:
         return "its home says that it is still here"
     where = context.cluster.name(context.cluster.numbers[view.node]) if view.node in context.cluster.numbers else "?"
     if view.state is JobState.STOPPED:
-        return "" if one.stood else f"it stands still on {where}"
+        return "" if one.stood else f"it is stopped on {where}"
     return "" if view.state is JobState.RUNNING else f"its home calls it {view.state.value} on {where}"

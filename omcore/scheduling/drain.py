@@ -105,10 +105,10 @@ class Draining:
         rest_s = until - time.time() if until else 0.0
         if until and rest_s <= 0:
             self._departed.end()
-            text = f"{what}: cut off by the end of the engine, and its time is over: say it again"
+            text = f"{what}: the engine stopped, and the deadline has passed; run it again"
             context.cluster.event("error", context.info.name, text)
             return
-        context.cluster.event("set", context.info.name, f"{what}: goes on, the engine was started anew")
+        context.cluster.event("set", context.info.name, f"{what}: continues after a restart of the engine")
         await self.do(what, rest_s)
 
     @property
@@ -360,7 +360,9 @@ class Draining:
             self._departed.write()
         try:
             if one.back:
-                await self._plan.at_home(one, requests.Migrate(one.job, context.me), MOVE_S)
+                await self._plan.at_home(
+                    one, requests.Migrate(one.job, context.me, undrain=self._what == "undrain"), MOVE_S
+                )
             else:
                 why = "drain" if self._what in EMPTIES else self._what
                 question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s)
@@ -388,7 +390,7 @@ class Draining:
         assert self._task is not None
         self._task.cancel()
         await asyncio.wait({self._task})
-        await self._take_back("it was taken back")
+        await self._take_back("it was rolled back")
         self._over()
 
     async def _take_back(self, why: str) -> None:

@@ -245,7 +245,7 @@ def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
     elif paths.socket.exists():
         yield _ok("engine", f"its socket is {paths.socket}")
     else:
-        yield _ok("engine", "none runs; omview starts one by itself")
+        yield _ok("engine", "none runs; omview starts one automatically")
 
 
 def aside_lines(paths: Paths) -> Lines:

@@ -80,7 +80,7 @@ class Service:
         self._systemctl("enable", NAME)
         self._systemctl("restart", NAME)
         whose = "The engine of all users of this machine" if self.system else "Your engine"
-        said = [f"{whose} runs as a service ({self.unit}).", "Jobs go on when it is restarted."]
+        said = [f"{whose} runs as a service ({self.unit}).", "Jobs keep running when it is restarted."]
         if not self.system and not _lingers():
             said.append("It ends with your last login here, unless you say: loginctl enable-linger")
         return said
@@ -99,7 +99,7 @@ class Service:
             self.unit.unlink()
         if _systemd_runs():
             self._systemctl("daemon-reload")
-        return ["The service is gone. Its keys and settings stay, and jobs go on until an engine finds them again."]
+        return ["The service is gone. Its keys and settings stay, and jobs run until an engine finds them again."]
 
     def status(self) -> Status:
         """Report whether the unit is installed, up to date, and running."""
@@ -108,7 +108,7 @@ class Service:
         state = self._state() if _systemd_runs() else "no systemd runs here"
         current = self.unit.read_text(errors="replace") == self.text()
         text = f"{self.unit}: {state}{'' if current else '; written by another omview'}."
-        hint = "" if current else "omview service install writes it anew"
+        hint = "" if current else "omview service install rewrites it"
         return Status(text, hint, state.startswith("active"))
 
     def goes_down(self) -> bool:
@@ -157,7 +157,7 @@ class Service:
             raise OmError(f"{' '.join(command)} failed: {error}.", "Is systemd well? systemctl status") from error
         if done.returncode:
             why = (done.stderr.strip() or done.stdout.strip()).splitlines()
-            hint = "" if self.system else "Log in anew, not by su or sudo: systemd knows only users with a session."
+            hint = "" if self.system else "Log in again, not by su or sudo: systemd knows only users with a session."
             raise OmError(f"{' '.join(command)} failed: {why[-1] if why else done.returncode}.", hint)
         return done.stdout
 
@@ -210,7 +210,7 @@ def refuse_writable(path: Path) -> None:
         else:
             continue
         text = f"{place} can be changed by {owner}, and root's service would run what is in it."
-        raise NotTrusted(text, "Install omview as root, for example in /opt/omview, and say it from there.")
+        raise NotTrusted(text, "Install omview as root, for example in /opt/omview, and run it from there.")
 
 
 def offer_criu() -> None:

@@ -156,7 +156,7 @@ class Link:
             try:
                 count = self._socket.recv_into(view, 0, socket.MSG_WAITALL)
             except BlockingIOError:
-                raise TransferError("the stream stands still") from None
+                raise TransferError("the transfer has stalled") from None
             except ConnectionError:
                 raise TransferError("the stream was cut before its end") from None
             if count == 0:

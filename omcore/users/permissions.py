@@ -67,7 +67,9 @@ class Permissions:
         if not self.system:
             return  # all of an engine of one user is his, and who is a member may do as he may
         if actor is None:
-            raise Refused(f"{me} does nothing for nobody: {name} did not say whose wish that is.", "Is it up to date?")
+            raise Refused(
+                f"{me} cannot act without a user: {name} did not say which user is asking.", "Is it up to date?"
+            )
         trusted = listed(self._config.homes, sender, number)
         if (refusal := why_not_actor(actor, accounts.known(actor), me, name, trusted)) is not None:
             raise refusal

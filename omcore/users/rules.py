@@ -97,7 +97,7 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
     if known.name is None and known.uid is None:
         return Refused(
             f"{node} has no user {who} with the number {actor.uid}.",
-            f"Make him there, with the same number: useradd -u {actor.uid} {shlex.quote(name) or 'NAME'}",
+            f"Create the user there, with the same ID: useradd -u {actor.uid} {shlex.quote(name) or 'NAME'}",
         )
     if known.uid != actor.uid or known.name != actor.name:
         return Refused(
@@ -105,7 +105,7 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
             "Give the user one name and one number on all nodes.",
         )
     if not is_person(actor.uid, known.least_uid, known.most_uid):
-        return Refused(f"{who} is a system user: {node} does nothing for him.", f"Do it on {node} itself.")
+        return Refused(f"{who} is a system user: {node} does not act for it.", f"Do it on {node} itself.")
     if known.shells and known.login_shell not in known.shells:
         return Refused(f"{who} may not log in to {node}.", "His shell there is none that logs in (/etc/shells).")
     return None

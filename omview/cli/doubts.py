@@ -10,6 +10,7 @@ import click
 from omcore.client import Client
 from omcore.text import clean
 from omcore.types import ClusterView, DoubtView, JobState, JobView, Protection, StoppedView
+from omcore.types.saved import FOR_ROOM
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import SHORT_ID, node_name
@@ -36,7 +37,7 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
                 click.echo(line)
         elif job.state is JobState.LOST and job.note:
             click.echo(f"\n{paint(f'× {job.name or job.id[:SHORT_ID]} is', 'bad', wants_colour())} {job.note}.")
-        elif job.suspended:
+        elif job.suspended and job.suspended != FOR_ROOM:  # that one resumes automatically
             click.echo(f"\n{job.name} is suspended {clean(job.suspended, 40)}. To resume it: omview resume {job.name}")
         elif job.files_note:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.files_note, 1000)}.")

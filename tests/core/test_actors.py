@@ -52,7 +52,7 @@ def test_every_other_one_is_refused_with_its_reason() -> None:
     assert why(ANA, listed=False) == "birch does nothing for users of ash: it is not among its homes."
     assert why(Actor(0, "root"), Known(0, "root")) == "birch does nothing for root of ash."
     www = Known(33, "www-data", "/bin/sh", HERE.shells)
-    assert why(Actor(33, "www-data"), www) == "www-data is a system user: birch does nothing for him."
+    assert why(Actor(33, "www-data"), www) == "www-data is a system user: birch does not act for it."
     closed = replace(HERE, login_shell="/usr/sbin/nologin")
     assert why(ANA, closed) == "ana may not log in to birch."
     assert why(ANA, Known(None, None)) == "birch has no user ana with the number 1001."

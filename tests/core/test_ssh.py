@@ -134,7 +134,7 @@ async def test_whatever_ssh_says_is_one_clear_sentence(
             "is not the",
             "-R",
         ),
-        ("Host key verification failed.", True, "does not know the host key of ash", "Log in by hand once: ssh ash"),
+        ("Host key verification failed.", True, "does not know the host key of ash", "Log in once: ssh ash"),
         ("ana@ash: Permission denied (publickey,password).", True, "ash asks for a password", "ssh-copy-id ash"),
         ("ana@ash: Permission denied (publickey,password).", False, "could not log in to ash", "the right user?"),
         ("ana@ash: Permission denied (publickey).", True, "could not log in to ash", "the right user?"),

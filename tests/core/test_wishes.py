@@ -56,7 +56,7 @@ def test_names_fold_into_a_list_that_means_them(names: str, text: str) -> None:
         ("gpu[]", "no range"),
         ("", "missing"),
         ("a,,b", "missing"),
-        ("a b", "no name of a node"),
+        ("a b", "not a valid node name"),
         ("n[1-99999]", "no range"),
         ("n[1-999]m[1-999]", "more than 4096"),
         ("x" * 500, "400 characters"),
@@ -88,9 +88,9 @@ def test_words_set_and_take_back() -> None:
         ("priority high", "not 'high'"),
         ("max-moves -1", "from 0 to 1000"),
         ("hint gpu", "A hint is cpu, io or none"),
-        ("only", "a word and what it should be"),
-        ("", "a word and what it should be"),
-        ("fast yes", "no wish 'fast'"),
+        ("only", "needs a value"),
+        ("", "needs a value"),
+        ("fast yes", "Unknown job setting 'fast'"),
     ],
 )
 def test_what_makes_no_sense_or_leaves_no_node_is_refused(words: str, said: str) -> None:

@@ -266,7 +266,7 @@ async def words_for_users_that_do_not_count() -> None:
             Actor(2001, "carl"): "The number 2001 is ana on ash, carl on birch",
             Actor(2050, "ana"): "ana is 2001 on ash, 2050 on birch",
             Actor(2001, ""): "birch has no name for the number 2001",
-            None: "did not say whose wish",
+            None: "did not say which user",
         }
         lock = requests.CONTROL.encode(requests.Lock(job, True))
         for actor, why in said.items():

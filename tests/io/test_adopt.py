@@ -436,7 +436,7 @@ async def test_a_deputy_that_fails_begins_anew(root: Path, ash: Engine, shell: S
     (home,) = ash.node.jobs.homes.values()
     await seen(ash, lambda: home.terminal.attached)
     home.terminal.tell(requests.JobEnded("no number", "not really"))  # type: ignore[arg-type]
-    await shell.see("begins anew")
+    await shell.see("deputy restarts")
     shell.type("again\n")
     await shell.see(rf"got again {pid}")
     assert is_deputy(pid)

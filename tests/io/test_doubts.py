@@ -129,14 +129,14 @@ async def test_the_destination_goes_down_after_the_commit_and_a_person_says_reru
         await ash.client.resolve(home.id, "salvage")
     with pytest.raises(Refused, match="in doubt: that must be settled first"):
         await ash.client.migrate(home.id, "birch")
-    assert await ash.client.resolve(home.id, "rerun") == f"{home.meta.name} goes on on ash."
+    assert await ash.client.resolve(home.id, "rerun") == f"{home.meta.name} has resumed on ash."
     assert state_at(ash, home.id) is CopyState.RUNNING
     await until(lambda: reader.rewound > 0)
     (root / "stop").touch()
     ended = await reader.ended()
     assert ended.status == 5
     assert reader.numbers() == list(range(len(reader.numbers())))
-    assert [text.split(";")[0].split(".")[0] for text in reader.notices][-1] == "it goes on on ash from the cut"
+    assert [text.split(",")[0] for text in reader.notices][-1] == "it resumes on ash from the freeze"
     assert not list(ash.places.images.glob("*.img"))
 
 
@@ -205,7 +205,7 @@ async def test_the_source_goes_down_while_the_move_is_undone_and_a_person_says_s
     await told
     assert home.doubt is not None
     assert home.doubt.choices == ("salvage", "drop")
-    assert await ash.client.resolve(home.id, "salvage") == f"{home.meta.name} goes on on cedar."
+    assert await ash.client.resolve(home.id, "salvage") == f"{home.meta.name} has resumed on cedar."
     (root / "stop").touch()
     assert (await reader.ended()).status == 5
     assert reader.numbers() == list(range(len(reader.numbers())))
@@ -280,7 +280,7 @@ async def test_a_person_carries_the_words_of_a_home_that_is_gone(
     with pytest.raises(UsageError, match="not of this move"):
         await birch.client.carry(home.id, "voided", "0" * 12)
     assert state_at(birch, home.id) is CopyState.SEALED
-    assert await birch.client.carry(home.id, "voided", word) == "The job goes on on this node, from the cut."
+    assert await birch.client.carry(home.id, "voided", word) == "The job has resumed on this node, from the freeze."
     with pytest.raises(MigrationError, match="a person said"):
         await moving
     (root / "stop").touch()

@@ -121,7 +121,7 @@ async def test_a_job_that_does_not_run_where_it_went_is_named(ash: Engine, birch
     views = await drained(ash, "birch", "drain")
     assert {row.job: row.unseen for row in views[-1].rows} == {
         ends: "it ended with status 3 as it was moved",
-        stops: "it stands still on ash",
+        stops: "it is stopped on ash",
         runs: "",
     }
 
@@ -140,11 +140,12 @@ async def test_a_machine_that_goes_down_is_open_again_after_the_reboot_and_gets_
     said = [event.text for event in (await birch.names("ash", "birch")).events if event.kind == "set"]
     assert said[:2] == [
         "1 job left before the machine went down; omview undrain birch brings it back",
-        "shutdown: done",
+        "shutdown: 1 job moved",
     ]
     assert owner(birch, job) == "ash"
     assert states((await drained(ash, "birch", "undrain"))[-1]) == {job: Leaving.LEFT}
     assert owner(birch, job) == "birch"
+    assert (await birch.client.snapshot()).moves[0].by == "undrain"
 
 
 @pytest.mark.long
@@ -175,7 +176,7 @@ async def test_a_drain_whose_time_was_over_when_the_engine_came_back_is_said_to_
     await birch.revive()
     view = await birch.until(lambda view: any(event.kind == "error" for event in view.events))
     text = next(event.text for event in view.events if event.kind == "error")
-    assert text == "drain: cut off by the end of the engine, and its time is over: say it again"
+    assert text == "drain: the engine stopped, and the deadline has passed; run it again"
 
 
 async def test_a_plan_touches_nothing_and_says_who_cannot_go_and_why(ash: Engine, birch: Engine) -> None:

@@ -413,7 +413,7 @@ def test_hosts_still_see_what_lies_below_tmp_when_it_is_needed(name: str) -> Non
         (("-n", "0"), "0 hosts"),
         (("-n", "101"), "101 hosts"),
         (("--cpu", "0.001"), "0.001 cores"),
-        (("--name", "../x"), "no name for a lab"),
+        (("--name", "../x"), "not a valid name for a lab"),
         (("--memory", "1"), "more memory"),
     ],
 )

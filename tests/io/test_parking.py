@@ -111,7 +111,7 @@ async def test_a_job_whose_nodes_both_lost_power_goes_on_from_what_home_has(
     with pytest.raises(Refused, match="images are parked here"):
         await ash.client.resolve(home.id, "rerun")
     said = await ash.client.resolve(home.id, "salvage")
-    assert "goes on on ash, from the cut, as a new job" in said
+    assert "has resumed on ash, from the freeze, as a new job" in said
     with pytest.raises(UsageError, match="not in doubt"):
         await ash.client.resolve(home.id, "salvage")
     (new,) = [job for job in ash.node.jobs.homes.values() if job.end is None]

@@ -1,4 +1,4 @@
-"""A home that is gone for good: who runs the job takes it over; when the old home comes back it stands down."""
+"""A home that is permanently gone: who runs the job takes it over; when the old home comes back it stands down."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ async def test_a_guest_outlives_its_home_and_the_old_one_stands_down(
     await until(lambda: not home.machine.book.leftovers)  # ash has confirmed
     view = await ash.until(lambda view: any(one.id == job and one.generation == 1 for one in view.jobs))
     assert [one.home for one in view.jobs if one.id == job] == [birch.node.info.number]
-    assert await farewell(ash, job) == "birch has taken it over while this node was away: there it goes on"
+    assert await farewell(ash, job) == "birch has taken it over while this node was away, and runs it now"
 
     await birch.names("ash", "birch")
     await birch.client.migrate(job, "ash")  # with birch as its home
@@ -119,7 +119,7 @@ async def test_a_home_that_is_heard_is_not_taken_over_unless_that_is_said(
 ) -> None:
     await pair(ash, birch)
     job, reader = await guest(ash, birch, tmp_path / "stop")
-    with pytest.raises(Refused, match="ash is heard of"):
+    with pytest.raises(Refused, match="ash is responding"):
         await birch.client.resolve(job, "takeover")
     with pytest.raises(UsageError):
         await ash.client.resolve(JobId("0" * 32), "takeover")

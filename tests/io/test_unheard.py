@@ -38,7 +38,7 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def cut(engine: Engine, seen_by: Engine) -> None:
-    """Nobody hears of the engine any more; its jobs go on."""
+    """Nobody hears of the engine any more; its jobs keep running."""
     await engine.client.close()
     await engine.node.close()
     await lost(seen_by, engine.config.name)
@@ -70,7 +70,7 @@ async def test_a_job_whose_node_is_not_heard_of_may_be_lost_until_it_is_back(
     assert doubt is not None
     assert doubt.unheard_s is not None
     assert (doubt.waits, [choice.word for choice in doubt.choices]) == (True, ["off birch", "drop"])
-    assert "it ran on birch, which has not been heard of for" in doubt.text
+    assert "it ran on birch, which has not responded for" in doubt.text
     await until(lambda: reader.notices)
     assert f"omview resolve {home.meta.name} off birch" in reader.notices[0]
     waits = await ash.client.send_signal(home.id, signal.SIGCONT)
@@ -83,7 +83,7 @@ async def test_a_job_whose_node_is_not_heard_of_may_be_lost_until_it_is_back(
 
     await birch.reopen()
     await until(lambda: reader.notices[1:])
-    assert reader.notices[1] == f"{home.meta.name} is heard of again: it goes on on birch"
+    assert reader.notices[1] == f"{home.meta.name} responds again: it is running on birch"
     await until(lambda: not home.terminal.signalled)  # it has the signal
     (root / "stop").touch()
     assert (await reader.ended()).status == 5
@@ -98,7 +98,7 @@ async def test_a_job_that_was_given_up_is_ended_where_it_turns_up(ash: Engine, b
     await cut(birch, ash)
     await shown(ash, JobState.DOUBT)
     said = await ash.client.resolve(home.id, "drop")
-    assert said == f"{home.meta.name} is given up. Should birch turn up with it, it is ended there."
+    assert said == f"{home.meta.name} is given up. If birch comes back with it, it is killed."
     ended = await reader.ended()
     assert (ended.status, ended.text) == (255, "a person gave it up")
     assert alive(pid)
@@ -185,7 +185,7 @@ async def test_other_nodes_say_so_too_also_where_the_home_itself_is_gone(
     await lost(cedar, "ash")
     view = await cedar.until(lambda view: view.jobs[0].doubt is not None and "its home" in view.jobs[0].doubt.text)
     assert view.jobs[0].state is JobState.DOUBT
-    with pytest.raises(PeerUnreachable, match="ash, the home of that job, is not heard of"):
+    with pytest.raises(PeerUnreachable, match="ash, the home of that job, is not responding"):
         await cedar.client.signal(home.id, signal.SIGTERM)
     await birch.reopen()  # so that its pods are ended with it
 

@@ -23,14 +23,14 @@ async def test_only_and_not_hold_against_hand_and_show_in_every_plan(ash: Engine
     assert said == "sleep: not birch"
     view = await cedar.until(lambda view: any(one.id == job and one.wishes.never for one in view.jobs))
     assert next(one.wishes for one in view.jobs if one.id == job) == JobWishes(never="birch")
-    with pytest.raises(Refused, match=r"cannot move to birch: its owner does not want it there \(not birch\)"):
+    with pytest.raises(Refused, match=r"cannot move to birch: the job's rule 'not birch' forbids it"):
         await ash.client.migrate(job, "birch")
     plan = await ash.client.plan(job)
     assert {target.node: target.ok for target in plan.targets} == {1: False, 2: False, 3: True}
     assert (await ash.client.migrate(job, "cedar")).ok
     await ash.again()
     await ash.names("ash", "birch", "cedar")
-    with pytest.raises(Refused, match="does not want it there"):
+    with pytest.raises(Refused, match="forbids it"):
         await ash.client.migrate(job, "birch")
     await seen(cedar, lambda: cedar.node.jobs.jobs.settings.of(job).forbidden == {2})
     with pytest.raises(UsageError, match="no node 'oak'"):

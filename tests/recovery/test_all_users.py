@@ -116,7 +116,7 @@ async def power_failures() -> None:
         await omview(birch, ANA, "restore", "--yes", "--put-back", "sim", fails="that its owner may change")
         with acting_as(ANA):
             work.chmod(0o700)
-        assert "goes on on birch" in await omview(birch, ANA, "restore", "--yes", "sim")
+        assert "has resumed on birch" in await omview(birch, ANA, "restore", "--yes", "sim")
         await counts_on(Job(birch, job.id), work)
         await omview(birch, ANA, "kill", "sim")
         await until(lambda: not found(cedar.places.state, "checkpoints/*/*/"))

@@ -83,7 +83,7 @@ async def test_changes_go_to_keepers_and_a_spoilt_base_comes_from_another(
     await ash.reboot()
     await job.lost()
     await ash.names("ash", "birch")
-    assert "goes on on ash from checkpoint 3" in (await job.restore()).text
+    assert "has resumed on ash from checkpoint 3" in (await job.restore()).text
     assert await job.do("state()") == state
 
 

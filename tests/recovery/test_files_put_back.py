@@ -154,4 +154,4 @@ async def test_a_namesake_on_another_disk_is_never_touched(
     await job.lost()
     with pytest.raises(Refused, match="on a disk of birch"):
         await job.restore(on="ash")
-    assert "goes on on birch" in (await job.restore()).text
+    assert "has resumed on birch" in (await job.restore()).text

@@ -38,7 +38,7 @@ async def test_after_its_node_rebooted_it_goes_on_at_the_same_terminal_with_the_
     await ash.client.send_signal(job.id, signal.SIGTERM)
     assert (await reader.ended()).status == -signal.SIGTERM
     assert reader.text.decode().split() == ["ready", "before", *["60000"] * 12, "[]"]
-    assert any("sim goes on on birch from checkpoint 1" in notice for notice in reader.notices)
+    assert any("sim has resumed on birch from checkpoint 1" in notice for notice in reader.notices)
 
 
 @pytest.mark.long
@@ -96,7 +96,7 @@ async def test_silence_needs_a_word_and_a_wrong_word_is_mended(ash: Engine, birc
         assert "birch is off" in (await job.restore(dry=True)).risk
         with pytest.raises(PeerUnreachable, match="birch must answer first"):
             await job.restore()
-        assert "goes on on ash" in (await job.restore(sure=True)).text
+        assert "has resumed on ash" in (await job.restore(sure=True)).text
         await until(old.exists)
     finally:
         await birch.reopen()

@@ -23,17 +23,15 @@ def doubt_view(doubt: Doubt, name: Name, number: Number, cut_age_s: float | None
         ran = "it certainly ran there" if doubt.ran == "yes" else "nobody knows whether it ran there"
         text = (
             f"{gone} was handed the job and lost it: it was rebooted, or the copy there was killed; {ran}. "
-            f"{holder} still has it, stopped at the cut"
+            f"{holder} still has it, as it was at the freeze"
         )
-        again = Choice("rerun", f"it goes on on {holder} from the cut; what it did on {gone} since then happens again")
+        again = Choice("rerun", f"resume it on {holder} as it was frozen; its work on {gone} since then is repeated")
     else:
         text = (
-            f"{gone} was rebooted while the move was being taken back; it may have gone on there. "
-            f"{holder} has its images, as it was at the cut"
+            f"{gone} was rebooted while the move was being rolled back; it may have resumed there. "
+            f"{holder} has its images, as it was at the freeze"
         )
-        again = Choice(
-            "salvage", f"it goes on on {holder} from the cut; what it did on {gone} since then happens again"
-        )
+        again = Choice("salvage", f"resume it on {holder} as it was frozen; its work on {gone} since then is repeated")
     return DoubtView(text, (again, drop), cut_age_s, number(doubt.holder), number(doubt.gone))
 
 
@@ -62,23 +60,21 @@ def waits_view(
         text = f"its move waits for {node}, where it is not done yet (see: omview ps --stopped); the job is safe"
         return DoubtView(text, (), cut_age_s, number(other), number(silent), waits=True)
     text = f"its move waits for {node}, which does not answer; the job is safe"
-    off = Choice(f"off {node}", f"you know that {node} is off, or was rebooted since the cut: {TWICE}")
+    off = Choice(f"off {node}", f"confirm that {node} is off, or was rebooted since the freeze: {TWICE}")
     return DoubtView(text, (off,), cut_age_s, number(other), number(silent), waits=True)
 
 
 def unheard_view(node: str, number: int, silent_s: float) -> DoubtView:
     """A job that just ran on a node which is not heard of any more: it may be lost, or go on as if nothing were."""
-    text = f"it ran on {node}, which has not been heard of for {lasting(silent_s)}"
-    off = Choice(
-        f"off {node}", f"you know that {node} is off or was rebooted: it is lost, but runs on should it turn up"
-    )
-    drop = Choice("drop", f"it is given up for good: should {node} turn up with it, it is ended there")
+    text = f"it ran on {node}, which has not responded for {lasting(silent_s)}"
+    off = Choice(f"off {node}", f"confirm that {node} is off or was rebooted; the job is lost, unless it comes back")
+    drop = Choice("drop", f"abandon the job; if {node} comes back with it, it is killed")
     return DoubtView(text, (off, drop), None, number, number, waits=True, unheard_s=silent_s)
 
 
 def homeless_view(home: str, number: int, node: int, silent_s: float) -> DoubtView:
     """A job of which neither its home nor the node that ran it is heard of: only they can say more."""
-    text = f"its home {home} has not been heard of for {lasting(silent_s)}"
+    text = f"its home {home} has not responded for {lasting(silent_s)}"
     return DoubtView(text, (), None, node, number, waits=True, unheard_s=silent_s)
 
 

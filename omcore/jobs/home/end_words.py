@@ -14,7 +14,7 @@ def farewell(end: End, runner: str) -> str:
     if end.how not in (How.LOST, How.DROPPED, How.SUPERSEDED):
         return end.text if end.status == SAVED_STATUS else ""
     if end.how is How.SUPERSEDED:
-        return f"{runner} has taken it over while this node was away: there it goes on"
+        return f"{runner} has taken it over while this node was away, and runs it now"
     text = end.text.replace(ITS_NODE, runner)
     if end.how is How.LOST:
         return f"lost: {text}" if text else "lost"

@@ -143,7 +143,7 @@ class HomeJob(HomeBook):
         if view is None or view.waits:
             return self.hearing.notice
         words = " or ".join(choice.word for choice in view.choices)
-        return f"{view.text}. It stands still until somebody decides: omview resolve {self.meta.name} {words}"
+        return f"{view.text}. It is frozen until you decide: omview resolve {self.meta.name} {words}"
 
     def doubt_view(self) -> DoubtView | None:
         """What only a person can settle, or whom its move waits for."""
@@ -168,7 +168,7 @@ class HomeJob(HomeBook):
         self.end = None
         self.ended.clear()
         self.streams.heard = 0.0
-        self.note = "it was given up, and has turned up again"
+        self.note = "it was given up, and has come back"
         self.write_down(replace(self.meta, ended=0.0))
         self.context.cluster.event("back", self.meta.name, f"runs on {self.context.cluster.name(self.owner)} after all")
         self.context.changed()

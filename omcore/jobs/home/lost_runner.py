@@ -72,7 +72,7 @@ class RunnerWatch:
         word = f"omview resolve {self._home.meta.name} {view.choices[0].word}"
         if self._home.checkpoints and self._home.checkpoints.view().age_s is not None:
             word = f"omview restore {self._home.meta.name}"
-        return f"{self._home.meta.name} may be lost: {view.text}. If that is off for good: {word}"
+        return f"{self._home.meta.name} may be lost: {view.text}. If that node stays off: {word}"
 
     def tick(self) -> None:
         """Once a second: say what has changed, and ask a node that is back whether it has the job still."""
@@ -89,11 +89,11 @@ class RunnerWatch:
             now = self._context.now()
             self._missed = now - silent_s, now
             home.terminal.tell(requests.Notice(self.notice, routine=bool(home.checkpoints)))
-            self._context.cluster.event("doubt", home.meta.name, f"{name} is not heard of: the job there may be lost")
+            self._context.cluster.event("doubt", home.meta.name, f"{name} is not responding: the job there may be lost")
         else:
             self._missed = None
             if home.end is None:
-                text = f"{home.meta.name} is heard of again: it goes on on {name}"
+                text = f"{home.meta.name} responds again: it is running on {name}"
                 home.terminal.tell(requests.Notice(text, routine=bool(home.checkpoints)))
                 self._context.cluster.event("back", home.meta.name, text)
         self._context.changed()

@@ -126,7 +126,7 @@ class CopyAhead:
         finally:
             self.stop()
         if rounds.cancelled():
-            raise CheckpointFailed("the move was taken back")
+            raise CheckpointFailed("the move was rolled back")
         if why := rounds.result():
             log.info("plain move job=%s why=%s", self._held.id[:8], why)
         return not why

@@ -35,6 +35,7 @@ class Migrate(msgspec.Struct, frozen=True):
     lazy: bool | None = None
     park: bool = False  # home's disk keeps its images while no copy of it lives
     allow_unknown: bool = False  # it may hold what preflight does not know
+    undrain: bool = False  # that asks for it, and not the user
 
 
 class Adopt(msgspec.Struct, frozen=True):

@@ -48,7 +48,7 @@ def give(rows: list[list[int]], last_copy: bool) -> None:
         if inside and not last_copy:
             raise Unfit(f"{who} is just reading a clock, and the other kernel has other code for that", IN_A_MOMENT)
         if any(old not in (0, new) for old, new in zip(functions, found, strict=True)) and not last_copy:
-            text = f"{who} knows functions of its kernel that lie elsewhere in the other one"
+            text = f"{who} knows functions of its kernel that are elsewhere in the other one"
             raise Unfit(text, "Choose a node with the same kernel.")
         if now.proxy and found[0] and os.uname().machine == "x86_64":
             processes.poke(pid, found[0], _CALL_GETRES)
