@@ -69,7 +69,7 @@ def start() -> list[Number]:
 
     with crowd() as made:
         found = {f"omview {verb}": (median("--", OMVIEW, verb), 0.3) for verb in ("nodes", "ps")}
-        frame, key = ("--until", "node4", "--", OMVIEW), ("--keys", "?", "--until", "keys and signs", "--", OMVIEW)
+        frame, key = ("--until", "node4", "--", OMVIEW), ("--keys", "?", "--until", "keys and symbols", "--", OMVIEW)
         found["app, first frame"] = median(*frame), 0.35
         found["app, first key"] = median(*key), 1.0
         end_engine(made)

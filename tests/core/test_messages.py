@@ -28,6 +28,8 @@ from omcore.types import (
     NodeInfo,
     NodeState,
     NodeView,
+    QueueView,
+    Resources,
     RunSpec,
     Series,
 )
@@ -72,6 +74,17 @@ def no_nan() -> None:
     st.register_type_strategy(str, st.text(st.characters(codec="utf-8"), max_size=20))
     for kind in (CopiedAhead, messages.MemoryUse):
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
+    for kind in (
+        Resources,
+        QueueView,
+        messages.Reserve,
+        requests.SubmitList,
+        requests.AskTasks,
+        requests.AskTaskOutput,
+    ):
+        fields, numbers = inspect.type_info(kind).fields, (inspect.IntType, inspect.FloatType, inspect.TupleType)
+        counts = {field.name: bounded(field.type) for field in fields if isinstance(field.type, numbers)}
+        st.register_type_strategy(kind, st.builds(kind, **counts))
 
 
 no_nan()

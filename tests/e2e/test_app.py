@@ -97,7 +97,7 @@ def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster,
     app.keys("job", "Space", "ticker", "Enter")
     app.wait(r"▌ +●.*python3 tick")
     app.keys("m")
-    app.wait("Where to")
+    app.wait("Yes, move it")
     app.keys("2")
     app.wait("move it to node2")
     app.keys("y")
@@ -105,7 +105,7 @@ def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster,
     assert cluster.until("walker", node="node2")["moves"] == 1
     app.wait("◆")
     app.keys("h")
-    app.wait(r"(?s)Bring home walker.*move it to node1")
+    app.wait(r"(?s)Move walker from node2 to node1.*move it to node1")
     app.keys("y")
     app.wait(r"Moved walker +node2 → node1")
     cluster.until("walker", node="node1", moves=2)
@@ -117,9 +117,9 @@ def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster,
     app.keys("l")
     cluster.until("walker", locked=False)
     app.keys("?")
-    app.wait("keys and signs of this screen")
+    app.wait("keys and symbols of this screen")
     app.keys("Escape")
-    app.gone("keys and signs of this screen")
+    app.gone("keys and symbols of this screen")
     app.keys("q")
     assert app.ended() == 0
     cluster.stop("walker")
@@ -145,8 +145,8 @@ def test_every_screen_tells_of_a_job_and_its_cluster(cluster: Cluster, app: Tmux
         assert "Traceback" not in app.wait(words)
     for key, words in (
         ("D", r"(?s)goes to.*✓ seen.*Load before and after"),
-        ("n", "What node1 does"),
-        ("?", "signs of this"),
+        ("n", "Settings of node1"),
+        ("?", "symbols of this"),
     ):
         app.keys(key)
         app.wait(words)
@@ -161,7 +161,7 @@ def test_a_line_for_a_shell_is_run_read_attached_to_and_left(app: Tmux) -> None:
     for keys, seen in (
         ((), r"(?s)node1.*node2.*node3"),
         (("2",), "Programs here"),
-        (("R",), "Run something new"),
+        (("R",), "Run a new job"),
         (("echo $((6 * 7))th; head -2", "Enter"), "echo is started"),
         (("L",), r"(?s)Output of echo.*42th.*A attach"),
         (("A",), r"(?s)Attached to echo.*42th"),

@@ -95,6 +95,7 @@ def test_the_history_keeps_the_use_of_gpus(tmp_path: Path) -> None:
 
 def test_only_a_disk_that_fills_steadily_has_a_forecast() -> None:
     assert full_in([(0, 1200), (100, 1100), (200, 1000)]) == 1000
+    assert full_in([(0, 50200), (100, 50100), (200, 50000)]) is None  # too far ahead
     assert full_in([(0, 9000), (100, 1000), (200, 1000)]) is None
     assert full_in([(0, 1200), (1, 1100), (2, 1000)]) is None
 

@@ -47,6 +47,12 @@ def machine(tmp_path: Path) -> Path:
     return tmp_path
 
 
+def test_only_a_whole_machine_has_load_averages(machine: Path) -> None:
+    write(machine, proc__loadavg="0.50 1.25 2.00 1/99 4711\n")
+    assert HardwareSensor(WHOLE, str(machine)).read(1.0).load_averages == (0.5, 1.25, 2.0)
+    assert not HardwareSensor(replace(WHOLE, cpu="cgroup"), str(machine)).read(1.0).load_averages
+
+
 def test_rates_are_over_the_time_between_two_readings_and_disks_count_once(machine: Path) -> None:
     sensor = HardwareSensor(WHOLE, str(machine))
     first = sensor.read(10.0)
@@ -96,6 +102,7 @@ def test_the_past_of_each_core_is_kept_whoever_looks_and_is_bounded(
     "lie",
     [
         HardwareView((101.0,)),
+        HardwareView(load_averages=(1.0, 1.0, float("nan"))),
         HardwareView((1.0,) * 9000),
         HardwareView(swap_used_bytes=-1),
         HardwareView((), 0, 0, 1e30),

@@ -32,6 +32,8 @@ from omcore.types import (
     GpuView,
     JobId,
     ProcKey,
+    QueueView,
+    Resources,
     Rule,
     Step,
     Weighed,
@@ -189,7 +191,10 @@ async def test_idle_connections_do_not_keep_a_scrape_out(ash):
 
 
 def test_the_page_names_every_metric_and_the_board_no_other() -> None:
-    text = render(demo.view().nodes, [replace(demo.JOBS[0], cpu_s=1.0)])[0].decode()
+    first, *others = demo.view().nodes
+    nodes = [replace(first, gauges=replace(first.gauges, reserved=Resources())), *others]
+    jobs = [replace(demo.JOBS[0], cpu_s=1.0), replace(demo.JOBS[1], queue=QueueView(True, waiting=1))]
+    text = render(nodes, jobs)[0].decode()
     names = {sample.name for family in parsed(text) for sample in family.samples}
     assert set(re.findall(r"omview_\w+", (DOCS / "metrics.md").read_text())) == names
     assert set(re.findall(r"omview_\w+", str(json.loads((DOCS / "grafana.json").read_text())))) <= names
