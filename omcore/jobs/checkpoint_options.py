@@ -28,10 +28,10 @@ def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) ->
 
 def start_notice(cwd: str, node: str) -> str:
     """Say what a restart cannot put back, for a job that starts on this node; blocking."""
-    text = "after a restart from a checkpoint its connections are closed, and what it did since happens again"
+    text = "A restart closes the job's connections and repeats its work since the checkpoint"
     if is_shared(cwd):
         return text
     return (
         f"{clean(cwd, 200)} is on a local disk. If the job has a file there open for writing, it can be restored only "
-        f"on {node}; {text}"
+        f"on {node}. {text}"
     )

@@ -47,10 +47,8 @@ class Choice(NamedTuple):
 
     def cost(self, idle_s: float) -> str:
         """`idle_s`: for so long the job is known not to have run; 0: nobody knows."""
-        again = (
-            f"up to {lasting(max(1.0, self.age_s - idle_s))} of work happen" if idle_s else "what it did since happens"
-        )
-        return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: {again} again"
+        work = f"up to {lasting(max(1.0, self.age_s - idle_s))} of work" if idle_s else "the work since then"
+        return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: {work} will be repeated"
 
 
 def choose(found: dict[Serial, dict[NodeId, Kept]], number: int) -> Choice:

@@ -172,7 +172,8 @@ class _Teller:
         elif now.unseen:
             click.echo(f"{name} is empty, but not all of its jobs were seen running elsewhere. See: omview jobs --all")
         elif self._what in ("drain", "shutdown"):
-            back = f" {_jobs(left)} left it; omview undrain {name} brings them back." if left else ""
+            them = "it" if left == 1 else "them"
+            back = f" {_jobs(left)} left; omview undrain {name} brings {them} back." if left else ""
             click.echo(f"{name} is empty and safe to reboot.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
