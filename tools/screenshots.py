@@ -2,8 +2,8 @@
 
 python -m tools.screenshots DIR [NAME...]    writes DIR/NAME.svg for every shot below, or those named, and DIR/web.png
 
-A lab of one host shows the first start. One of four, whose balancers are on and among whose hosts somebody is logged
-in over ssh, shows all else: this file runs once more there, on node1, with `--inside`.
+A lab of one host shows the first start, and one of three the queue. One of four, with balancing and logins over ssh,
+shows all else. This file runs once more in each lab, on node1, with `--inside`.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Shot(msgspec.Struct, frozen=True):
 
 
 FIRST = Shot("first-start", shows="Three steps to a cluster")
-JOBS = Shot("jobs", ("8",), " left", (140, 36))
+JOBS = Shot("jobs", ("8",), " left", (120, 24))
 SHOTS = (
     Shot("cluster", size=(140, 48), moving=True),
     Shot("cluster-day", size=(140, 48), theme="om-day"),
@@ -76,7 +76,7 @@ SHOTS = (
     Shot("help", ("question_mark",), "keys and symbols", (128, 40)),
     Shot("palette", ("3", *"/job", "enter", "ctrl+p", *"mo"), "Move ", (128, 36)),
     Shot("tiny", size=(38, 9)),
-    JOBS,  # last, because its tasks would be in all other pictures
+    JOBS,
 )
 
 
@@ -234,7 +234,10 @@ def main(folder: Path, wanted: list[str]) -> None:
     if FIRST.name in names:
         with hosts("first", 1) as made:
             there(made, FIRST.name, settle_s=20.0)
-    rest = [name for name in names if name != FIRST.name]
+    if JOBS.name in names:
+        with hosts("queue", 3) as made:  # the busy lab has no free core for a task
+            there(made, JOBS.name, settle_s=1.0)
+    rest = [name for name in names if name not in (FIRST.name, JOBS.name)]
     if rest:
         with hosts("pictures", 4, settings=("balance = true",)) as made, people(made):
             start_jobs(made.status)
