@@ -45,9 +45,9 @@ async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
     await pair(ash, birch)
     create, may = LocalCopy.create, asyncio.Event()
 
-    async def slow(self: LocalCopy, epoch: Any) -> Any:
+    async def slow(self: LocalCopy, *args: Any) -> Any:
         await may.wait()
-        return await create(self, epoch)
+        return await create(self, *args)
 
     monkeypatch.setattr(LocalCopy, "create", slow)
     asked = heard(birch, (messages.AskOwner, handoff.Probe), monkeypatch)
