@@ -16,7 +16,8 @@ from omcore.shim.carried import holding, stops
 from omcore.shim.vdso import Vdso
 
 _CALL_GETRES = bytes.fromhex("b8e5000000 0f05 c3")  # mov $229,%eax; syscall; ret
-_SIGTRAP, _MOST_STEPS, _STOPS_S = 5, 2000, 1.0
+_SIGTRAP, _STOPS_S = 5, 1.0
+_STEPS_S = 2.0  # each timer tick makes a reading start again, so on a busy node it can take thousands of steps
 _FORCED = 1 << 4 | 1 << 6 | 1 << 10  # SIGTRAP, SIGBUS, SIGSEGV: a step or a fault would remove a blocked handler
 SAVED = 5
 """A row has a PID, a sum of its vDSO, whether a thread is inside, and `Vdso.functions`."""
@@ -72,7 +73,8 @@ def _step_process(vdso: Vdso) -> None:
         blocked = ptrace.mask(thread)
         ptrace.mask(thread, ptrace.ALL_SIGNALS & ~_FORCED)
         try:
-            for _ in range(_MOST_STEPS):
+            until = time.monotonic() + _STEPS_S
+            while time.monotonic() < until:
                 ptrace.step(thread)
                 if ptrace.signalled(status := stops.arrive(thread)) and (
                     os.WSTOPSIG(status) != _SIGTRAP
