@@ -32,7 +32,7 @@ class Reach(Enum):
     HERE = "is about this machine"
 
 
-class Verb(msgspec.Struct, frozen=True):
+class Entry(msgspec.Struct, frozen=True):
     """Where a verb's command is found, and its line in the help (so that the help loads none of them)."""
 
     module: str
@@ -43,78 +43,78 @@ class Verb(msgspec.Struct, frozen=True):
 
 
 VERBS = {
-    "run": Verb(
+    "run": Entry(
         "omview.cli.run",
         "run",
         "Start a movable job; with -d it outlives the terminal",
         Reach.THERE,
         acts=True,
     ),
-    "attach": Verb("omview.cli.run", "attach", "Connect this terminal to a job", Reach.THERE, acts=True),
-    "logs": Verb("omview.cli.run", "logs", "Print a job's saved output"),
-    "jobs": Verb("omview.cli.listing", "jobs", "List the jobs of the cluster"),
-    "wait": Verb("omview.cli.wait", "wait", "Wait until jobs have ended, and exit with their status"),
-    "tasks": Verb("omview.cli.tasks", "tasks", "List the tasks of a list, with status, time and node"),
-    "retry": Verb("omview.cli.tasks", "retry", "Run the failed tasks of a list again", acts=True),
-    "ps": Verb("omview.cli.listing", "ps", "List processes of all nodes, the busiest first"),
-    "nodes": Verb("omview.cli.listing", "nodes", "List the nodes with their loads"),
-    "node": Verb("omview.cli.node", "node", "Show or change a node's settings"),
-    "rebalance": Verb("omview.cli.rebalance", "rebalance", "Balance the cluster once", acts=True),
-    "drain": Verb("omview.cli.drain", "drain", "Move all jobs off a node, e.g. for a reboot", acts=True),
-    "undrain": Verb("omview.cli.drain", "undrain", "End a drain, and bring the jobs back", acts=True),
-    "best": Verb("omview.cli.best", "best", "Print the best node to start something on"),
-    "sessions": Verb("omview.cli.sessions", "sessions", "List the logins on all nodes"),
-    "tell": Verb("omview.cli.sessions", "tell", "Write a line to the terminal of a session", acts=True),
-    "disconnect": Verb("omview.cli.sessions", "disconnect", "End a login session", acts=True),
-    "board": Verb("omview.cli.board", "board", "Show how fresh each node's view of the cluster is"),
-    "net": Verb("omview.cli.net", "net", "Show the traffic with each node"),
-    "matrix": Verb("omview.cli.matrix", "matrix", "Show between which nodes jobs can move, and why not"),
-    "can-move": Verb("omview.cli.can_move", "can_move", "Check whether a job or process can move"),
-    "decisions": Verb("omview.cli.decisions", "decisions", "Show what the balancers decided, and why"),
-    "alerts": Verb("omview.cli.alerts", "alerts", "List the alert rules, or test one"),
-    "metrics": Verb("omview.cli.metrics", "metrics", "Print metrics in OpenMetrics format"),
-    "why": Verb("omview.cli.decisions", "why", "Explain why a job waits, was moved, or stayed"),
-    "migrate": Verb("omview.cli.migrate", "migrate", "Move a running job to another node, or home", acts=True),
-    "move": Verb("omview.cli.migrate", "migrate", "", acts=True),
-    "resolve": Verb("omview.cli.resolve", "resolve", "Decide what happens to a job whose move is in doubt", acts=True),
-    "checkpoint": Verb("omview.cli.checkpoints", "checkpoint", "Take a checkpoint of a job now", acts=True),
-    "checkpoints": Verb("omview.cli.checkpoints", "checkpoints", "List checkpoints and where they are stored"),
-    "restore": Verb("omview.cli.checkpoints", "restore", "Restore a lost job from a checkpoint", acts=True),
-    "save": Verb("omview.cli.saved", "save", "Save a job in a file, and end it", Reach.THERE, acts=True),
-    "suspend": Verb("omview.cli.saved", "suspend", "Write a job to the disk, and free its memory", acts=True),
-    "resume": Verb("omview.cli.saved", "resume", "Resume a suspended job, or one from a file", Reach.THERE, acts=True),
-    "batch": Verb(
+    "attach": Entry("omview.cli.run", "attach", "Connect this terminal to a job", Reach.THERE, acts=True),
+    "logs": Entry("omview.cli.run", "logs", "Print a job's saved output"),
+    "jobs": Entry("omview.cli.listing", "jobs", "List the jobs of the cluster"),
+    "wait": Entry("omview.cli.wait", "wait", "Wait until jobs have ended, and exit with their status"),
+    "tasks": Entry("omview.cli.tasks", "tasks", "List the tasks of a list, with status, time and node"),
+    "retry": Entry("omview.cli.tasks", "retry", "Run the failed tasks of a list again", acts=True),
+    "ps": Entry("omview.cli.listing", "ps", "List processes of all nodes, the busiest first"),
+    "nodes": Entry("omview.cli.listing", "nodes", "List the nodes with their loads"),
+    "node": Entry("omview.cli.node", "node", "Show or change a node's settings"),
+    "rebalance": Entry("omview.cli.rebalance", "rebalance", "Balance the cluster once", acts=True),
+    "drain": Entry("omview.cli.drain", "drain", "Move all jobs off a node, e.g. for a reboot", acts=True),
+    "undrain": Entry("omview.cli.drain", "undrain", "End a drain, and bring the jobs back", acts=True),
+    "best": Entry("omview.cli.best", "best", "Print the best node to start something on"),
+    "sessions": Entry("omview.cli.sessions", "sessions", "List the logins on all nodes"),
+    "tell": Entry("omview.cli.sessions", "tell", "Write a line to the terminal of a session", acts=True),
+    "disconnect": Entry("omview.cli.sessions", "disconnect", "End a login session", acts=True),
+    "board": Entry("omview.cli.board", "board", "Show how fresh each node's view of the cluster is"),
+    "net": Entry("omview.cli.net", "net", "Show the traffic with each node"),
+    "matrix": Entry("omview.cli.matrix", "matrix", "Show between which nodes jobs can move, and why not"),
+    "can-move": Entry("omview.cli.can_move", "can_move", "Check whether a job or process can move"),
+    "decisions": Entry("omview.cli.decisions", "decisions", "Show what the balancers decided, and why"),
+    "alerts": Entry("omview.cli.alerts", "alerts", "List the alert rules, or test one"),
+    "metrics": Entry("omview.cli.metrics", "metrics", "Print metrics in OpenMetrics format"),
+    "why": Entry("omview.cli.decisions", "why", "Explain why a job waits, was moved, or stayed"),
+    "migrate": Entry("omview.cli.migrate", "migrate", "Move a running job to another node, or home", acts=True),
+    "move": Entry("omview.cli.migrate", "migrate", "", acts=True),
+    "resolve": Entry("omview.cli.resolve", "resolve", "Decide what happens to a job whose move is in doubt", acts=True),
+    "checkpoint": Entry("omview.cli.checkpoints", "checkpoint", "Take a checkpoint of a job now", acts=True),
+    "checkpoints": Entry("omview.cli.checkpoints", "checkpoints", "List checkpoints and where they are stored"),
+    "restore": Entry("omview.cli.checkpoints", "restore", "Restore a lost job from a checkpoint", acts=True),
+    "save": Entry("omview.cli.saved", "save", "Save a job in a file, and end it", Reach.THERE, acts=True),
+    "suspend": Entry("omview.cli.saved", "suspend", "Write a job to the disk, and free its memory", acts=True),
+    "resume": Entry("omview.cli.saved", "resume", "Resume a suspended job, or one from a file", Reach.THERE, acts=True),
+    "batch": Entry(
         "omview.cli.batch", "batch", "Run a program under Slurm, beyond its time limit", Reach.HERE, acts=True
     ),
-    "batch-node": Verb("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # what `batch` calls there
-    "lock": Verb("omview.cli.jobs", "lock", "Keep a job on its current node", acts=True),
-    "unlock": Verb("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
-    "job": Verb("omview.cli.jobs", "settings", "Show or change a job's settings"),
-    "kill": Verb("omview.cli.jobs", "kill", "Send a signal to a job, wherever it runs", acts=True),
-    "invite": Verb("omview.cli.membership", "invite", "Create a token that lets one machine join", acts=True),
-    "join": Verb("omview.cli.membership", "join", "Join a cluster with a token", acts=True),
-    "add": Verb("omview.cli.add", "add", "Add a machine to the cluster, over ssh", acts=True),
-    "seat": Verb("omview.cli.add_remote", "seat", "", acts=True),  # what `add` calls there
-    "remove": Verb("omview.cli.remove", "remove", "Remove a machine from the cluster, over ssh", acts=True),
-    "unseat": Verb("omview.cli.remove_remote", "unseat", "", acts=True),  # what `remove` calls there
-    "leave": Verb("omview.cli.membership", "leave", "Take this machine out of the cluster", acts=True),
-    "forget": Verb("omview.cli.membership", "forget", "Remove a node permanently, without ssh", acts=True),
-    "serve": Verb("omview.cli.serve", "serve", "Run the engine without the app", Reach.HERE, acts=True),
-    "service": Verb("omview.cli.service", "service", "Run the engine as a systemd service", Reach.HERE, acts=True),
-    "classic": Verb(
+    "batch-node": Entry("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # what `batch` calls there
+    "lock": Entry("omview.cli.jobs", "lock", "Keep a job on its current node", acts=True),
+    "unlock": Entry("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
+    "job": Entry("omview.cli.jobs", "settings", "Show or change a job's settings"),
+    "kill": Entry("omview.cli.jobs", "kill", "Send a signal to a job, wherever it runs", acts=True),
+    "invite": Entry("omview.cli.membership", "invite", "Create a token that lets one machine join", acts=True),
+    "join": Entry("omview.cli.membership", "join", "Join a cluster with a token", acts=True),
+    "add": Entry("omview.cli.add", "add", "Add a machine to the cluster, over ssh", acts=True),
+    "seat": Entry("omview.cli.add_remote", "seat", "", acts=True),  # what `add` calls there
+    "remove": Entry("omview.cli.remove", "remove", "Remove a machine from the cluster, over ssh", acts=True),
+    "unseat": Entry("omview.cli.remove_remote", "unseat", "", acts=True),  # what `remove` calls there
+    "leave": Entry("omview.cli.membership", "leave", "Take this machine out of the cluster", acts=True),
+    "forget": Entry("omview.cli.membership", "forget", "Remove a node permanently, without ssh", acts=True),
+    "serve": Entry("omview.cli.serve", "serve", "Run the engine without the app", Reach.HERE, acts=True),
+    "service": Entry("omview.cli.service", "service", "Run the engine as a systemd service", Reach.HERE, acts=True),
+    "classic": Entry(
         "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
     ),
-    "lab": Verb("omview.cli.lab", "lab", "Run a test cluster on this machine", Reach.HERE),
-    "proc": Verb("omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True),
-    "sim": Verb("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
-    "record": Verb("omview.cli.record", "record", "Record the workload for omview sim replay"),
-    "key": Verb("omview.cli.key", "key", "Show, back up, share or replace keys"),
-    "audit": Verb("omview.cli.audit", "audit", "Show who did what on this node", Reach.THERE),
-    "doctor": Verb("omview.cli.doctor", "doctor", "Check this machine, and fix problems", Reach.THERE),
-    "version": Verb("omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE),
-    "help": Verb("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
-    "completion": Verb("omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE),
-    "stdio": Verb("omview.cli.stdio", "stdio", "", Reach.HERE),
+    "lab": Entry("omview.cli.lab", "lab", "Run a test cluster on this machine", Reach.HERE),
+    "proc": Entry("omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True),
+    "sim": Entry("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
+    "record": Entry("omview.cli.record", "record", "Record the workload for omview sim replay"),
+    "key": Entry("omview.cli.key", "key", "Show, back up, share or replace keys"),
+    "audit": Entry("omview.cli.audit", "audit", "Show who did what on this node", Reach.THERE),
+    "doctor": Entry("omview.cli.doctor", "doctor", "Check this machine, and fix problems", Reach.THERE),
+    "version": Entry("omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE),
+    "help": Entry("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
+    "completion": Entry("omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE),
+    "stdio": Entry("omview.cli.stdio", "stdio", "", Reach.HERE),
 }
 
 
