@@ -28,7 +28,7 @@ apt: ## Install the Debian packages that the demo and the tests use (root; other
 	@bash tools/apt.sh
 
 criu: venv ## Get CRIU 4.2 or newer for this user, beside the system's packages
-	@$(BIN)/python -P -m omcore.checkpoint.get_criu
+	@$(BIN)/python -P -m omcore.host.get_criu
 
 demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and the app on the first
 	@bash tools/demo.sh

@@ -10,4 +10,4 @@ except ImportError:  # a source tree that was never built
 __all__ = ["__version__"]
 
 if not (hasattr(os, "pidfd_open") and hasattr(os, "memfd_create")):
-    __import__("omcore.missing_calls", fromlist=["add"]).add()
+    __import__("omcore.common.missing_calls", fromlist=["add"]).add()

@@ -17,8 +17,8 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from omcore.common.text import NotText, decode
 from omcore.errors import ConfigError
-from omcore.text import NotText, decode
 
 DEFAULT_PORT = 4632
 ENGINE_PORTS = 14

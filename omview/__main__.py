@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from omcore import startup
+from omcore.common import startup
 
 
 def main() -> None:

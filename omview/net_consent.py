@@ -6,7 +6,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 from omcore.types import ClusterView
 
 RISK = "With --net home, root of a node that runs the job can connect from this machine in your name."

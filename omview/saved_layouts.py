@@ -12,9 +12,9 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import stored
+from omcore.common import stored
+from omcore.common.paths import make_private
 from omcore.errors import OmError
-from omcore.paths import make_private
 
 Value = str | int | bool | list[str]
 State = dict[str, Value]

@@ -19,15 +19,15 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from omcore.client import SocketClient, connect
+from omcore.common.ssh import LOGIN_S, Session, remote_command
+from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, OmError, UsageError
-from omcore.processor.kind import kind_of
-from omcore.processor.rules import difference
-from omcore.ssh import LOGIN_S, Session, remote_command
-from omcore.text import clean
+from omcore.host.processor.kind import kind_of
+from omcore.host.processor.rules import difference
 from omcore.types import ClusterView, NodeState
 
 if TYPE_CHECKING:
-    from omcore.remote.bring_criu import Supply
+    from omcore.setup.remote.bring_criu import Supply
 
 # What the other side prints, each at the beginning of a line.
 GREETING = "omview-seat 1 "  # then its public key
@@ -69,9 +69,9 @@ async def bring_in(
 
     Raises OmError that says what went wrong on that machine.  It is safe to try again.
     """
-    from omcore.remote.bring_criu import Supply, equip
-    from omcore.remote.install import bring, command
-    from omcore.remote.trial import result_of_trial
+    from omcore.setup.remote.bring_criu import Supply, equip
+    from omcore.setup.remote.install import bring, command
+    from omcore.setup.remote.trial import result_of_trial
 
     words = ("seat", *(["--again"] if again else []))
     session = await Session.open(host, remote_command(program, *words) if program else command(), alone=alone)

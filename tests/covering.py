@@ -6,7 +6,7 @@ import shlex
 import sys
 from pathlib import Path
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 
 
 def needed() -> list[Path]:

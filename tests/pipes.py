@@ -7,8 +7,8 @@ import fcntl
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.linux import freezer
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
+from omcore.host.linux import freezer
 
 
 @contextlib.contextmanager

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import psutil
 
-from omcore import lab
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.setup import lab
 from tests import covering
 from tests.io.systemkit import GROUP, LIMITED, PASSWD
 from tools.benchlab import Hosts, wait_for

@@ -20,22 +20,29 @@ TREES = {path.relative_to(ROOT).as_posix(): ast.parse(path.read_text(), str(path
 HEAVY = ("textual", "rich", "plotext", "zmq", "cryptography", "psutil", "zeroconf")
 
 OWNERS = {
-    "zmq": ("omcore/transport/", "omcore/trust/"),
-    "cryptography": ("omcore/transport/", "omcore/transfer/", "omcore/trust/", "omcore/files/home_channel.py"),
-    "psutil": ("omcore/sensors/",),
-    "zeroconf": ("omcore/discovery/",),
+    "zmq": ("omcore/cluster/transport/", "omcore/cluster/keys/"),
+    "cryptography": (
+        "omcore/cluster/transport/",
+        "omcore/moves/transfer/",
+        "omcore/cluster/keys/",
+        "omcore/moves/files/home_channel.py",
+    ),
+    "psutil": ("omcore/host/sensors/",),
+    "zeroconf": ("omcore/cluster/discovery/",),
     "textual": ("omview/",),
     "rich": ("omview/",),
     "plotext": ("omview/",),
     "click": ("omview/cli/",),
-    "mfusepy": ("omview/cli/classic/proc.py", "omcore/lab/cached_view.py"),
+    "mfusepy": ("omview/cli/classic/proc.py", "omcore/setup/lab/cached_view.py"),
     "platformdirs": (),
 }
-FRONT_END_MAY = {
-    f"omcore.{name}"
-    for name in "agentless audit client config errors language lab launch linux paths protocol remote requests setup"
-    " allocation_engine processor remedies replace_engine sim ssh startup stored text types users".split()
-}
+FRONT_END_MAY = tuple(
+    f"omcore.{name}."
+    for name in """__version__ client config errors language requests setup types cluster.protocol scheduling.sim
+    common.audit common.paths common.remedies common.ssh common.startup common.stored common.text
+    engine.agentless engine.allocation_engine engine.launch engine.replace_engine
+    host.linux host.processor host.users""".split()
+)
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
 BANNED_CALLS = {"eval", "exec", "recv_pyobj", "send_pyobj", "system", "popen", "getoutput", "getstatusoutput"}
 
@@ -46,9 +53,10 @@ def imports(tree: ast.AST) -> Iterator[str]:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            if node.module in ("omcore", "omview"):
+            if node.module.startswith(("omcore", "omview")):
                 yield from (f"{node.module}.{alias.name}" for alias in node.names)
-            yield node.module
+            else:
+                yield node.module
 
 
 def banned(tree: ast.AST) -> list[str]:
@@ -77,9 +85,9 @@ def test_what_a_listing_needs_loads_nothing_heavy(module: str) -> None:
 
 def test_the_app_and_its_engine_start_without_what_the_first_picture_does_not_need() -> None:
     """As `omview` alone does it: each of these was a fiftieth of the start."""
-    script = "from omcore import startup; startup.without_tls(); import omview.cli.errors, omview.cli.open_app"
+    script = "from omcore.common import startup; startup.without_tls(); import omview.cli.errors, omview.cli.open_app"
     script += "; import omview.app"
-    script += "; import omcore.engine.node, sys; print(*{'click', 'plotext', 'psutil', 'ssl'} & set(sys.modules))"
+    script += "; import omcore.engine.node.node, sys; print(*{'click', 'plotext', 'psutil', 'ssl'} & set(sys.modules))"
     loaded = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
     assert loaded.stdout.strip() == ""
 
@@ -103,9 +111,7 @@ def test_front_ends_import_of_the_engine_only_what_is_meant_for_them() -> None:
     for path, tree in TREES.items():
         for name in imports(tree) if path.startswith("omview/") else ():
             if name.startswith("omcore."):
-                module = ".".join(name.split(".")[:2])
-                there = list(ROOT.glob(f"{module.replace('.', '/')}*"))  # else an attribute of omcore itself
-                assert module in FRONT_END_MAY or not there, f"{path}: {name} is the engine's inside"
+                assert f"{name}.".startswith(FRONT_END_MAY), f"{path}: {name} is the engine's inside"
 
 
 def test_values_are_structs_and_dataclasses_are_left_to_textuals_messages() -> None:
@@ -141,10 +147,14 @@ def test_the_ban_lets_the_rest_pass() -> None:
 
 def test_the_files_of_proc_have_one_parser() -> None:
     may = {
-        "omcore/linux/procfs.py",
-        "omcore/paths.py",  # lies below `linux` in the layers
-        "omcore/shim/carried/stat_files.py",  # passes the text on
-        *("omcore/linux/proc.py", "omcore/sensors/processes.py", "omcore/checkpoint/shared_memory.py"),  # for speed
+        "omcore/host/linux/procfs.py",
+        "omcore/common/paths.py",  # lies below `linux` in the layers
+        "omcore/pods/shim/carried/stat_files.py",  # passes the text on
+        *(
+            "omcore/host/linux/proc.py",
+            "omcore/host/sensors/processes.py",
+            "omcore/moves/preflight/shared_memory.py",
+        ),  # for speed
     }
     reads = re.compile(r'(?:open|Path)\(f?"/proc/[^"]+/(?:stat|status|maps|smaps|mountinfo|fdinfo/[^"]+)"')
     assert [path for path in TREES if path not in may and reads.search((ROOT / path).read_text())] == []

@@ -24,7 +24,7 @@ get_system() {
     rm -rf "$place"
     mkdir -p "$place"/apt/{lists,archives}/partial "$root"/usr/{bin,sbin,lib}
     touch "$place/apt/status" # nothing is installed: so all that is needed comes
-    mirror=$(.venv/bin/python -c "from omcore.checkpoint.get_criu import find_mirror; print(find_mirror())")
+    mirror=$(.venv/bin/python -c "from omcore.host.get_criu import find_mirror; print(find_mirror())")
     keyring=$(ls /usr/share/keyrings/debian-archive-keyring.* | head -1)
     printf "deb [signed-by=$keyring] $mirror %s main\n" trixie forky >"$place/apt/sources.list"
     apt update

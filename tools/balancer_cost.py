@@ -10,9 +10,9 @@ import time
 from pathlib import Path
 
 from omcore.client import connect
+from omcore.common.paths import SHARED_MEMORY, Paths
 from omcore.config import Config
-from omcore.engine.node import Node
-from omcore.paths import SHARED_MEMORY, Paths
+from omcore.engine.node.node import Node
 from omcore.types import LoadSample, NodeId, NodeInfo, NodeState, RunSpec
 from tools.benchlab import Number
 

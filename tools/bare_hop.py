@@ -22,7 +22,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from omcore.checkpoint.criu import find_criu
+from omcore.host.criu import find_criu
 
 PORT, PAGES_PORT = 47123, 47124
 BUFFER = 1 << 20

@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from omcore import lab
+from omcore.setup import lab
 from tools.bench_costs import costs
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, gaps, hosts, wait_for, wait_for_gaps
 from tools.tui_cost import Cost, cpu_seconds, pss_mib, tree

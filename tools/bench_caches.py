@@ -12,8 +12,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from omcore.lab.cached_view import TRUST_S
-from omcore.shim.caches.watch import SKEW_S
+from omcore.pods.shim.caches.watch import SKEW_S
+from omcore.setup.lab.cached_view import TRUST_S
 from tools.benchlab import OMVIEW, PYTHON, Hosts, Number, compile_all, hosts
 
 ROUNDS, MOST_MS = 7, 20.0

@@ -18,14 +18,14 @@ from random import Random
 from statistics import fmean
 from time import process_time
 
-from omcore.gossip import Board, Gossip, GossipConfig, Send, Status, codec, formulas
-from omcore.gossip.messages import Kind, Message, Record, pack
-from omcore.gossip.suspicion import least_s
-from omcore.sim import Plan, simulate
-from omcore.sim.ages import Ages, measure
-from omcore.sim.clusters import boards, gossips, members
-from omcore.sim.net import SAMPLE, SimNet
-from omcore.sim.trials import crash, first_probes, members_of, spread
+from omcore.cluster.gossip import Board, Gossip, GossipConfig, Send, Status, codec, formulas
+from omcore.cluster.gossip.messages import Kind, Message, Record, pack
+from omcore.cluster.gossip.suspicion import least_s
+from omcore.scheduling.sim import Plan, simulate
+from omcore.scheduling.sim.ages import Ages, measure
+from omcore.scheduling.sim.clusters import boards, gossips, members
+from omcore.scheduling.sim.net import SAMPLE, SimNet
+from omcore.scheduling.sim.trials import crash, first_probes, members_of, spread
 from tools.rows import Job, Row, main, most, near
 
 CONFIG = GossipConfig()

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 
-from omcore import lab
+from omcore.setup import lab
 from tools.tui_cost import cpu_seconds
 
 LAB = "bench-loss"
@@ -40,7 +40,7 @@ def on(node: str, *command: str, text: str = "") -> str:
 def given_up(node: str) -> int:
     """How often the engine of a host gave another one up."""
     said = on(node, "sh", "-c", "cat /run/omview-lab/state/omview/*/engine.log /run/omview-lab/engine.log")
-    return sum("omcore.engine.node lost node=" in line for line in said.splitlines())
+    return sum("omcore.engine.node.node lost node=" in line for line in said.splitlines())
 
 
 def dropped(node: str) -> int:

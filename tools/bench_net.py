@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from omcore.paths import find_paths, host_tag
+from omcore.common.paths import find_paths, host_tag
 from tools.tui_cost import cpu_seconds, pss_mib
 
 PYTHON = sys.executable
@@ -35,7 +35,7 @@ SERVE = ("-c", "from omview.__main__ import main; main()")
 PROVISION = """
 import sys, time
 from pathlib import Path
-from omcore.trust.provision import provision
+from omcore.cluster.keys.provision import provision
 provision([Path(word) for word in sys.argv[1:]], time.time())
 """
 PORT = 4632

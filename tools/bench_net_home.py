@@ -15,9 +15,9 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from omcore.checkpoint.criu import find_criu
-from omcore.homenet.requirements import find_passt
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.host.criu import find_criu
+from omcore.pods.home_network.requirements import find_passt
 from tests.e2e.kit import Cluster
 from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
 from tools.benchlab import Number, compile_all, hosts

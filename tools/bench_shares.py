@@ -19,7 +19,7 @@ from typing import Any
 
 import psutil
 
-from omcore.pod import limits
+from omcore.pods.control import limits
 from tests.released.unpack import unpack
 from tests.shared_lab import shared_lab
 from tools.benchlab import Number, compile_all, wait_for

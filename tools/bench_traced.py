@@ -9,12 +9,12 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from omcore.linux import procfs
-from omcore.pod.pod import Ended, Output, Pod, PodEvent, PodSpec
-from omcore.processor import cpuid
-from omcore.processor.features import AVX512, BITS
-from omcore.processor.history import History
-from omcore.processor.kind import Kind
+from omcore.host.linux import procfs
+from omcore.host.processor import cpuid
+from omcore.host.processor.features import AVX512, BITS
+from omcore.host.processor.history import History
+from omcore.host.processor.kind import Kind
+from omcore.pods.control.pod import Ended, Output, Pod, PodEvent, PodSpec
 from omcore.types import JobId, RunSpec
 from tools.benchlab import PYTHON, Number
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from omcore import lab
+from omcore.setup import lab
 
 HERE = Path(__file__).resolve().parent
 PYTHON = sys.executable

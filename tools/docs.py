@@ -13,9 +13,9 @@ from pathlib import Path
 import click
 import msgspec
 
-from omcore.checkpoint.table import GROUPS, Fate, Row
 from omcore.config import ALLOWED, Config
-from omcore.shim.proof import expected
+from omcore.moves.preflight.table import GROUPS, Fate, Row
+from omcore.pods.shim.proof import expected
 from omview import commands
 from omview.cli.help import full_help
 from omview.cli.root import root

@@ -13,8 +13,8 @@ import time
 from pathlib import Path
 
 from omcore.client import SocketClient, connect
+from omcore.common.paths import find_paths
 from omcore.errors import OmError
-from omcore.paths import find_paths
 from omcore.types import ClusterView, NodeState
 
 STARTED_S = 120.0

@@ -16,11 +16,11 @@ from random import Random
 from typing import Any
 
 TARGETS = (
-    "omcore.protocol.codec",
-    "omcore.gossip",
-    "omcore.trust.passes",
-    "omcore.trust.tokens",
-    "omcore.handoff.journal",
+    "omcore.cluster.protocol.codec",
+    "omcore.cluster.gossip",
+    "omcore.cluster.keys.passes",
+    "omcore.cluster.keys.tokens",
+    "omcore.moves.state_machine.journal",
 )
 
 
@@ -41,12 +41,12 @@ def fuzz(seconds: int) -> None:
     import atheris
 
     with atheris.instrument_imports(include=list(TARGETS)):
+        from omcore.cluster.gossip import Gossip, GossipConfig
+        from omcore.cluster.keys import passes, tokens
+        from omcore.cluster.protocol.messages import PEER
+        from omcore.cluster.protocol.requests import CONTROL
         from omcore.errors import OmError, RemoteProtocolError
-        from omcore.gossip import Gossip, GossipConfig
-        from omcore.handoff.journal import decode_file
-        from omcore.protocol.messages import PEER
-        from omcore.protocol.requests import CONTROL
-        from omcore.trust import passes, tokens
+        from omcore.moves.state_machine.journal import decode_file
         from omcore.types import LoadSample
 
     machine = Gossip(1, GossipConfig(), Random(1))

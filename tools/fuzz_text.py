@@ -35,7 +35,7 @@ EXAMPLES = (
 
 def parsers() -> dict[str, Callable[[str], object]]:
     """Imported here, so that the fuzzer can trace them."""
-    from omcore.discovery.openmosix import parse_map
+    from omcore.cluster.discovery.openmosix import parse_map
     from omcore.language import alert_rules, fields, hostlist, job_settings, node_settings, ports, query, shell_commands
     from omcore.types import JobWishes, NodeSettings
     from omview.cli import sizes
@@ -63,7 +63,9 @@ def fuzz(seconds: int) -> None:
 
     from omcore.errors import OmError
 
-    with atheris.instrument_imports(include=["omcore.language", "omcore.discovery.openmosix", "omview.cli.sizes"]):
+    with atheris.instrument_imports(
+        include=["omcore.language", "omcore.cluster.discovery.openmosix", "omview.cli.sizes"]
+    ):
         from omcore.language.shell_commands import Unfinished
 
         known = list(parsers().items())

@@ -10,7 +10,7 @@ import random
 import sys
 from collections.abc import AsyncIterator
 
-from omcore import startup
+from omcore.common import startup
 from omcore.types import ClusterView, NodeView, replace
 from omview.app import OmView
 from tests import demo

@@ -10,7 +10,7 @@ import sys
 import time
 
 from omcore.client import connect
-from omcore.paths import control_socket
+from omcore.common.paths import control_socket
 
 
 async def move_all(node: str, names: set[str]) -> None:

@@ -22,8 +22,8 @@ from pathlib import Path
 import msgspec
 
 from omcore.client import Client, connect
-from omcore.lab.demo import start_jobs
-from omcore.lab.record import demo_directory
+from omcore.setup.lab.demo import start_jobs
+from omcore.setup.lab.record import demo_directory
 from omview.app import OmView
 from omview.model.cluster import WINDOW_S, Book
 from omview.widgets.canvas import Canvas

@@ -27,16 +27,22 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import faults
 from omcore.adoption import image, shared_ports
 from omcore.adoption.deputy_program import OURS, Program, program_for
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, deputy_stands
 from omcore.adoption.rules import LOCKED, Adopter, guard
 from omcore.adoption.steps import Save, Saved, Stood, save, stand
-from omcore.checkpoint.obstacles import first_obstacle
-from omcore.checkpoint.surroundings import Standing, machine_spaces
+from omcore.cluster.protocol.codec import pack as pack_wire
+from omcore.cluster.protocol.frames import pack, unpack
+from omcore.cluster.protocol.messages import CheckNeeds, Examined, NeedsChecked
+from omcore.common import faults
+from omcore.common.text import clean
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
-from omcore.handoff.records import FIRST, first_journal, first_record
+from omcore.host.linux import freezer
+from omcore.host.linux.proc import TICKS_PER_S
+from omcore.host.linux.user_name import user_name
+from omcore.host.users.accounts import account_of_process
+from omcore.host.users.run_as import DUMP_S
 from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
@@ -44,20 +50,14 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
-from omcore.linux import freezer
-from omcore.linux.proc import TICKS_PER_S
-from omcore.linux.user_name import user_name
-from omcore.migration.migrate import Migrator
-from omcore.migration.preflight import Looked, Preflight
-from omcore.pod.spawn import STANDALONE
-from omcore.protocol.codec import pack as pack_wire
-from omcore.protocol.frames import pack, unpack
-from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
-from omcore.shim.carried import interrupted_calls
-from omcore.text import clean
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.preflight import Looked, Preflight
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.surroundings import Standing, machine_spaces
+from omcore.moves.state_machine.records import FIRST, first_journal, first_record
+from omcore.pods.control.spawn import STANDALONE
+from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
-from omcore.users.accounts import account_of_process
-from omcore.users.run_as import DUMP_S
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ import time
 
 from omcore.adoption import deputy_frames as wire
 from omcore.adoption.deputy_output import CHUNK, Screen, Sink
-from omcore.protocol import frames
+from omcore.cluster.protocol import frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

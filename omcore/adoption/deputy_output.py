@@ -9,7 +9,7 @@ import stat
 import termios
 import time
 
-from omcore.linux.raw_terminal import RawTerminal
+from omcore.host.linux.raw_terminal import RawTerminal
 
 CHUNK = 65536
 _LINE_S, _FULL_S = 0.05, 1.0

@@ -15,8 +15,8 @@ import msgspec
 
 from omcore.adoption.steps import runs
 from omcore.errors import PodError
+from omcore.host.users.run_as import Owner
 from omcore.jobs.store import replace_file
-from omcore.users.run_as import Owner
 
 DEPUTY = Path(__file__).with_name("deputystart.py")
 _FILES = (
@@ -24,8 +24,8 @@ _FILES = (
     "adoption/deputy.py",
     "adoption/deputy_frames.py",
     "adoption/deputy_output.py",
-    "linux/raw_terminal.py",
-    "protocol/frames.py",
+    "host/linux/raw_terminal.py",
+    "cluster/protocol/frames.py",
 )
 _SYSTEMS = "/usr/bin/python3"
 
@@ -68,13 +68,12 @@ def program_for(owner: Owner, copy: Path) -> Program | None:
 
 def _lay_out(copy: Path) -> None:
     """Put the deputy's files where everybody may read them; raises OSError."""
-    copy.mkdir(exist_ok=True)
-    copy.chmod(0o755)
     for name in _FILES:
         data = (DEPUTY.parents[1] / name).read_bytes()
         path = copy / name
-        path.parent.mkdir(exist_ok=True)
-        path.parent.chmod(0o755)
+        for folder in reversed(Path(name).parents):
+            (copy / folder).mkdir(exist_ok=True)
+            (copy / folder).chmod(0o755)
         if not path.exists() or path.read_bytes() != data:
             replace_file(path, data)
             path.chmod(0o644)

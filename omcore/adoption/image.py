@@ -10,16 +10,16 @@ import os
 from pathlib import Path
 from random import Random
 
-from omcore.checkpoint.criu import COMMON, Criu
-from omcore.checkpoint.surroundings import End, Standing
-from omcore.linux import procfs
-from omcore.linux.proc import visible_pids
-from omcore.linux.process_numbers import LOWEST, choose_first, limit
-from omcore.shim import images as podimages
-from omcore.shim import outsider, processes
-from omcore.shim.carried import clocks, interrupted_calls, settings, stops
-from omcore.shim.carried.descriptors import terminal_files
-from omcore.shim.carried.state import CarriedState, criu_words
+from omcore.host.criu import COMMON, Criu
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import visible_pids
+from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
+from omcore.moves.preflight.surroundings import End, Standing
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import outsider, processes
+from omcore.pods.shim.carried import clocks, interrupted_calls, settings, stops
+from omcore.pods.shim.carried.descriptors import terminal_files
+from omcore.pods.shim.carried.state import CarriedState, criu_words
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from omcore.checkpoint import workers
-from omcore.checkpoint.shared_memory import Shared
-from omcore.checkpoint.surroundings import Standing
-from omcore.linux import procfs
-from omcore.shim.forwarding.memory import regions
-from omcore.text import clean
+from omcore.common.text import clean
+from omcore.host.linux import procfs
+from omcore.moves.preflight import workers
+from omcore.moves.preflight.shared_memory import Shared
+from omcore.moves.preflight.surroundings import Standing
+from omcore.pods.shim.forwarding.memory import regions
 from omcore.types import SHARE_MEMORY, Check
 
 _WHOLE = "Move all of the job."

@@ -1,6 +1,6 @@
 """May this process leave its job alone, with all below it?  Pure: facts in, checks out.
 
-What CRIU cannot save is judged by `omcore.checkpoint.preflight`, as for every job; here is what it has in common with
+What CRIU cannot save is judged by `omcore.moves.preflight.preflight`, as for every job; here is what it has in common with
 those that stay, and what a deputy in its place could not stand for.
 """
 
@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omcore.checkpoint.job_facts import Findings
-from omcore.checkpoint.preflight import DEPUTY
-from omcore.checkpoint.surroundings import Standing
-from omcore.checkpoint.table import UNKNOWN
-from omcore.checkpoint.workers import SHARE_OR_STAY
-from omcore.linux.ptrace import MACHINES
-from omcore.shim.forwarding.holdings import is_forwarded
-from omcore.text import clean
+from omcore.common.text import clean
+from omcore.host.linux.ptrace import MACHINES
+from omcore.moves.preflight.job_facts import Findings
+from omcore.moves.preflight.preflight import DEPUTY
+from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.table import UNKNOWN
+from omcore.moves.preflight.workers import SHARE_OR_STAY
+from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
 
 STOPPED = "stopped"

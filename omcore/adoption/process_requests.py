@@ -6,14 +6,14 @@ import asyncio
 
 from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry, part_behind
+from omcore.cluster.protocol import requests
+from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import Refused, UsageError
+from omcore.host.linux.proc import stat, tree
+from omcore.host.users.rules import Deed
 from omcore.jobs.registry import Jobs
-from omcore.linux.proc import stat, tree
-from omcore.migration.to_home import ToHome
-from omcore.protocol import requests
-from omcore.runtime.handlers import Caller, Handlers
+from omcore.moves.driver.to_home import ToHome
 from omcore.types import Check, JobId, MovePlan
-from omcore.users.rules import Deed
 
 
 class ProcessRequests:

@@ -1,6 +1,6 @@
 """May this process be adopted?  Guard rails, each with its reason; pure: facts in, checks out.
 
-What CRIU cannot save is judged by `omcore.checkpoint.preflight`, as for every job; here is what makes a process
+What CRIU cannot save is judged by `omcore.moves.preflight.preflight`, as for every job; here is what makes a process
 untouchable, and what a deputy in its place could not be.
 """
 
@@ -12,10 +12,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from omcore.checkpoint.job_facts import Findings
-from omcore.checkpoint.surroundings import Standing
-from omcore.linux.ptrace import MACHINES
-from omcore.text import clean
+from omcore.common.text import clean
+from omcore.host.linux.ptrace import MACHINES
+from omcore.moves.preflight.job_facts import Findings
+from omcore.moves.preflight.surroundings import Standing
 from omcore.types import Check
 
 LEAST_MEMORY = 256 << 20

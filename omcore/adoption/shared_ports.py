@@ -11,7 +11,7 @@ import os
 import socket
 from collections.abc import Iterable, Iterator
 
-from omcore.linux import syscalls
+from omcore.host.linux import syscalls
 
 Shared = tuple[tuple[int, int], ...]
 """PID and descriptor of each socket."""

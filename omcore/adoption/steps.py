@@ -15,20 +15,20 @@ import msgspec
 from omcore.adoption import image, paged_memory, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
-from omcore.checkpoint import live_tmp, relayed_sockets, workers
-from omcore.checkpoint.criu import Criu, explain, last_errors
-from omcore.checkpoint.descriptors import READS_KEYS
-from omcore.checkpoint.findings import examine
-from omcore.checkpoint.shared_objects import WITH_STATE, add_shared_objects
-from omcore.checkpoint.steps import Look, Seen, judged
-from omcore.checkpoint.surroundings import End, Standing, has_ended, look_at, neighbours
 from omcore.errors import CheckpointFailed
-from omcore.linux import freezer
-from omcore.shim.carried import interrupted_calls
-from omcore.shim.exec import CRIU_ENVIRONMENT
-from omcore.shim.images import log_of
+from omcore.host.criu import Criu, explain, last_errors
+from omcore.host.linux import freezer
+from omcore.host.users.run_as import DUMP_S
+from omcore.moves.preflight import live_tmp, relayed_sockets, workers
+from omcore.moves.preflight.descriptors import READS_KEYS
+from omcore.moves.preflight.findings import examine
+from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
+from omcore.moves.preflight.steps import Look, Seen, judged
+from omcore.moves.preflight.surroundings import End, Standing, has_ended, look_at, neighbours
+from omcore.pods.shim.carried import interrupted_calls
+from omcore.pods.shim.exec import CRIU_ENVIRONMENT
+from omcore.pods.shim.images import log_of
 from omcore.types import Check, replace
-from omcore.users.run_as import DUMP_S
 
 
 class Stood(msgspec.Struct, frozen=True):

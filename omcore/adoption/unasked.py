@@ -9,9 +9,9 @@ import os
 from collections.abc import Iterable
 
 from omcore.adoption.part_rules import shares_input
-from omcore.checkpoint.obstacles import first_obstacle
-from omcore.checkpoint.surroundings import Standing
 from omcore.config import Config
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.surroundings import Standing
 from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20

@@ -9,13 +9,14 @@ import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from omcore import __version__, paths
+from omcore import __version__
 from omcore.client.socket import SocketClient, error_of
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.codec import MAX_CONTROL_BYTES
+from omcore.common import paths
+from omcore.common.text import clean
+from omcore.engine.runtime.control_socket import frame, peer_uid, read_frame
 from omcore.errors import EngineUnreachable, NotTrusted, OmError, RemoteProtocolError
-from omcore.protocol import requests
-from omcore.protocol.codec import MAX_CONTROL_BYTES
-from omcore.runtime.control_socket import frame, peer_uid, read_frame
-from omcore.text import clean
 from omcore.types import replace
 
 RESTART = "To replace it while its jobs keep running: omview serve --restart"
@@ -91,7 +92,7 @@ async def dial(path: Path | None = None, *, here: bool = False) -> tuple[asyncio
 
 async def _connect_over(host: str) -> SocketClient:
     """Connect to the user's engine on another machine: `omview stdio` there, over ssh."""
-    from omcore import ssh  # most front ends look at this machine
+    from omcore.common import ssh  # most front ends look at this machine
 
     session = await ssh.Session.open(host, ssh.remote_command("omview", "stdio"), alone=Elsewhere.asked, packed=True)
     reader, writer = session.process.stdout, session.process.stdin

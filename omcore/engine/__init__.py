@@ -1,1 +1,1 @@
-"""The node: makes all parts, takes packets and requests, wakes the parts once a second."""
+"""The process that runs on each node: how it starts, and how its components are connected."""

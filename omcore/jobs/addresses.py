@@ -27,11 +27,11 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import remedies
+from omcore.common import remedies
 from omcore.config import address_range
 from omcore.errors import PodError, Refused
-from omcore.linux import arp, procfs
-from omcore.shim.network import LINK
+from omcore.host.linux import arp, procfs
+from omcore.pods.shim.network import LINK
 
 log = logging.getLogger(__name__)
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from omcore.common.text import clean
 from omcore.errors import Refused, UsageError
-from omcore.files.volumes import is_shared
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import Ties
-from omcore.text import clean
+from omcore.moves.files.volumes import is_shared
 from omcore.types import CheckpointPolicy
 from omcore.types.checkpoints import MOST_KEPT
 

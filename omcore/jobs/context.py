@@ -11,12 +11,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from omcore.checkpoint.compatibility import this_machine
-from omcore.checkpoint.criu import Criu
-from omcore.handoff.messages import Message, Prepare
-from omcore.handoff.outputs import ClaimFailed
-from omcore.handoff.records import Epoch, Journal, Record
-from omcore.homenet.relays import Relays
+from omcore.common.paths import is_tmpfs
+from omcore.engine.runtime.context import Context
+from omcore.host.criu import Criu
+from omcore.host.sensors.host import HostSensor
+from omcore.host.users.permissions import Permissions
 from omcore.jobs.addresses import Addresses
 from omcore.jobs.criu_logs import CriuLogs
 from omcore.jobs.freeze_slots import FreezeSlots
@@ -25,15 +24,16 @@ from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
 from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation
 from omcore.jobs.usage import UsageMeter
-from omcore.paths import is_tmpfs
-from omcore.pod.pod import Scratch
-from omcore.pod.spawn import PodForkServer
-from omcore.runtime.context import Context
-from omcore.sensors.host import HostSensor
-from omcore.transfer.ways import Ways
-from omcore.transfer.workers import ForkServer
+from omcore.moves.preflight.compatibility import this_machine
+from omcore.moves.state_machine.messages import Message, Prepare
+from omcore.moves.state_machine.outputs import ClaimFailed
+from omcore.moves.state_machine.records import Epoch, Journal, Record
+from omcore.moves.transfer.ways import Ways
+from omcore.moves.transfer.workers import ForkServer
+from omcore.pods.control.pod import Scratch
+from omcore.pods.control.spawn import PodForkServer
+from omcore.pods.home_network.relays import Relays
 from omcore.types import Account, Actor, HomeDoor, JobId, Machine, NodeId
-from omcore.users.permissions import Permissions
 
 
 class JobEvents(Protocol):

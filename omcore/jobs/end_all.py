@@ -12,9 +12,9 @@ import logging
 from collections.abc import Callable
 from signal import SIGCONT, SIGTERM
 
-from omcore.handoff.records import CopyState
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.moves.state_machine.records import CopyState
 from omcore.types import JobId
 
 log = logging.getLogger(__name__)

@@ -13,9 +13,9 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.file_server import bounded
-from omcore.handoff.records import Epoch
-from omcore.trust.private_files import sync_path
+from omcore.cluster.keys.private_files import sync_path
+from omcore.common.file_server import bounded
+from omcore.moves.state_machine.records import Epoch
 from omcore.types import JobId
 
 KEPT = 16

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import resource
 
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import Refused
-from omcore.handoff.messages import Prepare
+from omcore.host.users.rules import ROOT
 from omcore.jobs.network_options import terms_of
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
-from omcore.runtime.context import Context
-from omcore.runtime.user_shares import room_for
+from omcore.moves.state_machine.messages import Prepare
 from omcore.types import JobId
-from omcore.users.rules import ROOT
 
 MOVES_IN = 6
 """Guests of one user that may be on their way to one node at the same time; it refuses more.

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from omcore.file_server import bounded, deferred, stalled
+from omcore.common.file_server import bounded, deferred, stalled
 
 T = TypeVar("T")
 _FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW

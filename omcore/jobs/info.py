@@ -6,8 +6,8 @@ from typing import Annotated, get_args
 
 import msgspec
 
-from omcore.runtime.foreign_words import plain_name
-from omcore.text import clean
+from omcore.common.text import clean
+from omcore.engine.runtime.foreign_words import plain_name
 from omcore.types import CheckpointPolicy, Files, Resources, replace
 
 NAME_CHARS = 64

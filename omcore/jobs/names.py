@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
+from omcore.common.text import clean
 from omcore.errors import UsageError
-from omcore.text import clean
 
 LONGEST = 64
 _SIGNS = frozenset("._-+@:")

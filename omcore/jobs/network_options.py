@@ -7,13 +7,13 @@ from typing import Annotated
 
 import msgspec
 
+from omcore.cluster.protocol.codec import unpack
 from omcore.config import COMPRESS
 from omcore.errors import UsageError
 from omcore.jobs.info import About, checked_about
 from omcore.language.ports import checked_home_ports, parse_ports
-from omcore.pod.pod import Scratch
-from omcore.protocol.codec import unpack
-from omcore.shim.scratch.files import PLACES
+from omcore.pods.control.pod import Scratch
+from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import PACE, JobPort, Pace, RunSpec, replace
 
 NET_FORMS = "host, home, none, own or own=ADDRESS"
@@ -25,7 +25,7 @@ LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
 class Ties(msgspec.Struct, frozen=True):
     """What was asked for when the job was started; the same wherever it is.
 
-    `net`: "host", the network of its node; "home", that of its home (`omcore/homenet/`); "none", one of its own with
+    `net`: "host", the network of its node; "home", that of its home (`omcore/pods/home_network/`); "none", one of its own with
     only a loopback; or "own", one with an address (IPv4) that moves along.
     """
 

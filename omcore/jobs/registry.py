@@ -9,23 +9,23 @@ from pathlib import Path
 from random import Random
 from typing import Protocol
 
-from omcore.checkpoint.criu import Criu
+from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
+from omcore.common.file_server import bounded
+from omcore.engine.runtime.context import Context
 from omcore.errors import OmError, UsageError
-from omcore.file_server import bounded
-from omcore.handoff.records import CopyState
+from omcore.host.criu import Criu
+from omcore.host.linux.proc import visible_pids
+from omcore.host.linux.process_numbers import choose_first, limit, share
+from omcore.host.sensors.host import HostSensor
+from omcore.host.users.permissions import Permissions
 from omcore.jobs.context import JobContext, JobEvents
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.linux.proc import visible_pids
-from omcore.linux.process_numbers import choose_first, limit, share
-from omcore.pod.pod import Pod
-from omcore.protocol.codec import MAX_PEER_BYTES, pack
-from omcore.runtime.context import Context
-from omcore.sensors.host import HostSensor
+from omcore.moves.state_machine.records import CopyState
+from omcore.pods.control.pod import Pod
 from omcore.types import JobId, JobView, replace
-from omcore.users.permissions import Permissions
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
 COMING = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
@@ -35,7 +35,7 @@ MOST_FORGOTTEN = 10_000
 
 
 class Queued(Protocol):
-    """A list, or a job that has not started; see `omcore.queueing`."""
+    """A list, or a job that has not started; see `omcore.scheduling.queue`."""
 
     @property
     def name(self) -> str: ...

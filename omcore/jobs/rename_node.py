@@ -5,10 +5,10 @@ Only for jobs that are at home and run here: other nodes' papers name them as we
 
 from __future__ import annotations
 
-from omcore.handoff.records import Journal, Record
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.common.paths import Paths
 from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, RecordStore
-from omcore.paths import Paths
-from omcore.protocol.codec import pack, unpack
+from omcore.moves.state_machine.records import Journal, Record
 from omcore.types import NodeId
 
 

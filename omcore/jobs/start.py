@@ -10,9 +10,14 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from omcore.cluster.keys.private_files import sync_path
+from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack, unpack
+from omcore.cluster.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
+from omcore.common.text import clean
+from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, PeerUnreachable, PodError, Refused, UsageError
-from omcore.files import scratch
-from omcore.handoff.records import first_journal
+from omcore.host.linux.user_name import user_name
+from omcore.host.users.confinement import FREE, Confinement, within
 from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.guests import refuse_guest, refuse_job
@@ -29,13 +34,9 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
-from omcore.linux.user_name import user_name
-from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
-from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
-from omcore.runtime.handlers import Handlers
-from omcore.shim.caches.network_mounts import refresh
-from omcore.text import clean
-from omcore.trust.private_files import sync_path
+from omcore.moves.files import scratch
+from omcore.moves.state_machine.records import first_journal
+from omcore.pods.shim.caches.network_mounts import refresh
 from omcore.types import (
     KNOWS_QUEUE,
     Account,
@@ -47,7 +48,6 @@ from omcore.types import (
     RunSpec,
     replace,
 )
-from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S, RESERVE_S = 20.0, 5.0
 LIFE_COST = 10.0

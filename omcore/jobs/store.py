@@ -17,19 +17,19 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import stored
+from omcore.cluster.keys.private_files import sync_path
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.common import stored
+from omcore.common.file_server import bounded, deferred
 from omcore.errors import RemoteProtocolError
-from omcore.file_server import bounded, deferred
-from omcore.files.placement import Places
-from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
-from omcore.handoff.records import NEVER, Epoch, Journal, Record
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
 from omcore.jobs.network_options import Ties
-from omcore.pod.spawn import is_alive
-from omcore.protocol.codec import pack, unpack
-from omcore.shim.images import RELAY
-from omcore.trust.private_files import sync_path
+from omcore.moves.files.placement import Places
+from omcore.moves.state_machine.journal import FILE_BYTES, Slots, decode_file, encode_slot
+from omcore.moves.state_machine.records import NEVER, Epoch, Journal, Record
+from omcore.pods.control.spawn import is_alive
+from omcore.pods.shim.images import RELAY
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources
 
 META = "job.json"

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from omcore.cluster.protocol.messages import Figures
+from omcore.host.sensors.host import HostSensor
+from omcore.host.sensors.job_usage import JobMeter
 from omcore.jobs.known_settings import KnownSettings
-from omcore.protocol.messages import Figures
-from omcore.sensors.host import HostSensor
-from omcore.sensors.job_usage import JobMeter
 from omcore.types import JobId, Movable
 
 _IDLE_LOAD = 0.01  # the shim of a sleeping job still answers its engine

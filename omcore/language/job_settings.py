@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from omcore.common.text import clean
 from omcore.errors import UsageError
 from omcore.language.hostlist import expand
-from omcore.text import clean
 from omcore.types import JobWishes, replace
 
 NAMES = ("only", "not", "priority", "max-moves", "hint", "together")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
+from omcore.common.text import NODE_LIMIT
 from omcore.errors import UsageError
-from omcore.text import NODE_LIMIT
 
 RESERVED = ("home", "best", "all", "any", "none")
 """Commands take these words in the place of a node."""

@@ -13,8 +13,8 @@ import re
 from collections.abc import Sequence
 from math import isfinite
 
+from omcore.common.text import clean
 from omcore.errors import UsageError
-from omcore.text import clean
 from omcore.types import NodeSettings, replace
 from omcore.types.balance import Price
 

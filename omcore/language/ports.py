@@ -6,8 +6,8 @@ import ipaddress
 import re
 from collections.abc import Iterable, Sequence
 
+from omcore.common.text import clean
 from omcore.errors import UsageError
-from omcore.text import clean
 from omcore.types import JobPort
 
 MOST_PORTS = 32

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore import stored
+from omcore.common import stored
 
 log = logging.getLogger(__name__)
 

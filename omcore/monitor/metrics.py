@@ -13,9 +13,9 @@ import re
 import socket
 
 from omcore.config import split_peer
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.node_views import node_views
 from omcore.monitor.news import News
-from omcore.runtime.context import Context
-from omcore.runtime.node_views import node_views
 
 log = logging.getLogger(__name__)
 

@@ -8,16 +8,16 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore import stored
-from omcore.file_server import deferred
+from omcore.cluster.protocol import messages, requests
+from omcore.common import stored
+from omcore.common.file_server import deferred
+from omcore.common.text import clean
+from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.host.users.visibility import Sight
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import replace_file
-from omcore.migration.migrate import Migrator
-from omcore.protocol import messages, requests
-from omcore.runtime.handlers import Caller, Handlers
-from omcore.text import clean
+from omcore.moves.driver.migrate import Migrator
 from omcore.types import KNOWS_NEWS, MoveView, Step, replace
-from omcore.users.visibility import Sight
 
 log = logging.getLogger(__name__)
 

@@ -12,18 +12,18 @@ from collections import deque
 
 from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry
+from omcore.cluster.protocol import messages, requests
+from omcore.common.text import USER_LIMIT, clean
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import OmError, Refused, UsageError
+from omcore.host.sensors.session_changes import Coming, Comings
+from omcore.host.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
+from omcore.host.users.permissions import Permissions
+from omcore.host.users.rules import Deed
+from omcore.host.users.visibility import sessions_seen
 from omcore.monitor.overview import Overview
-from omcore.protocol import messages, requests
-from omcore.runtime.context import Context
-from omcore.runtime.handlers import Caller, Handlers
-from omcore.sensors.session_changes import Coming, Comings
-from omcore.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
-from omcore.text import USER_LIMIT, clean
 from omcore.types import Actor, JobId, JobView, Movable, NodeId, ProcKey, SessionView, replace
-from omcore.users.permissions import Permissions
-from omcore.users.rules import Deed
-from omcore.users.visibility import sessions_seen
 
 log = logging.getLogger(__name__)
 

@@ -1,1 +1,1 @@
-"""Where jobs run: balancer, placement, draining, settings of nodes; carries out what `omcore.balance` decides."""
+"""Where and when jobs run: placement, balancing, draining and the queue."""

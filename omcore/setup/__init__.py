@@ -1,1 +1,1 @@
-"""`omview doctor`, and the systemd service."""
+"""Preparing machines: this one, others over ssh, and a lab of test hosts."""

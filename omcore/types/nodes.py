@@ -214,9 +214,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     serial: int = 0  # newer wins
     settings: NodeSettings = NodeSettings()
     ports: str = ""  # that its firewall must let in, e.g. "4632-4664"
-    firewall: str = ""  # which one it has, of `omcore.linux.firewall`
+    firewall: str = ""  # which one it has, of `omcore.host.linux.firewall`
     knows: int = 0  # which later questions it answers, see `KNOWS_NEWS`; others would count them as nonsense
-    processor: str = ""  # see `omcore.processor.kind`; "": no x86-64, or an older omview
+    processor: str = ""  # see `omcore.host.processor.kind`; "": no x86-64, or an older omview
     live_tmp: bool = False  # a part can see its job's /tmp live here
     queue_gpus: int = 0  # that jobs can reserve
 

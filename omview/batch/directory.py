@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import stored
+from omcore.common import stored
 from omcore.errors import Refused, UsageError
 
 

@@ -11,9 +11,9 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
-from omcore.allocation_engine import allocation_engine
 from omcore.client import Client, connect
-from omcore.text import clean
+from omcore.common.text import clean
+from omcore.engine.allocation_engine import allocation_engine
 
 JOINED = b"omview: joined\n"
 AT_ONCE = 16

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from omcore.allocation_engine import AllocationEngine, allocation_engine
 from omcore.client import Client, connect
+from omcore.cluster.protocol.requests import ResumeFile, Save
+from omcore.common.text import clean, mib
+from omcore.engine.allocation_engine import AllocationEngine, allocation_engine
 from omcore.errors import OmError, Refused
-from omcore.protocol.requests import ResumeFile, Save
-from omcore.text import clean, mib
 from omcore.types import SAVED_STATUS, JobState, JobView, SavedView
 from omview.batch import nodes
 from omview.batch.directory import BatchDirectory

@@ -12,7 +12,7 @@ import signal
 import threading
 from collections.abc import Callable
 
-from omcore.linux import procfs, ptrace
+from omcore.host.linux import procfs, ptrace
 
 HELD = (signal.SIGTERM, signal.SIGUSR1)
 

@@ -12,7 +12,7 @@ import secrets
 import shutil
 from pathlib import Path
 
-from omcore.paths import make_private
+from omcore.common.paths import make_private
 from omcore.types import RunSpec, replace
 
 SAVED = ("/tmp/", "/var/tmp/", "/dev/shm/")

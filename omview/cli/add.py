@@ -8,8 +8,8 @@ from typing import BinaryIO
 
 import click
 
-from omcore.launch import connect_or_start
-from omcore.ssh import check_host
+from omcore.common.ssh import check_host
+from omcore.engine.launch import connect_or_start
 from omview.ssh_join import Say, bring_in
 
 

@@ -9,11 +9,11 @@ from typing import BinaryIO
 import click
 import msgspec
 
+from omcore.common.ssh import check_host
+from omcore.common.text import NotText, clean, decode, lines_of
+from omcore.engine.launch import connect_or_start
 from omcore.errors import OmError, UsageError
-from omcore.launch import connect_or_start
-from omcore.remote.bring_criu import Supply
-from omcore.ssh import check_host
-from omcore.text import NotText, clean, decode, lines_of
+from omcore.setup.remote.bring_criu import Supply
 from omview.cli.input_files import read_at_most
 from omview.ssh_join import bring_in
 

@@ -13,9 +13,9 @@ import sys
 import click
 import msgspec
 
+from omcore.engine.launch import connect_or_stay
 from omcore.errors import OmError, UsageError
-from omcore.launch import connect_or_stay
-from omcore.setup.systemd import misses_boot
+from omcore.setup.local.systemd import misses_boot
 from omcore.types import ClusterView, NodeState
 from omview.ssh_join import GREETING, IDS, NO_CRIU, NOTE, Seat, closed_ways, hears
 
@@ -29,8 +29,8 @@ def seat(again: bool, equip: bool) -> None:
     """What `omview add` calls on the other machine: print this node's public key, read a seat from standard input."""
     equipped = False
     if equip:  # before the engine starts, which looks for CRIU then
-        from omcore.remote.bring_criu import be_equipped
-        from omcore.remote.trial import make_trial
+        from omcore.setup.remote.bring_criu import be_equipped
+        from omcore.setup.remote.trial import make_trial
 
         equipped = be_equipped(sys.stdin.buffer)
         make_trial()

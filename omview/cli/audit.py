@@ -10,9 +10,9 @@ from itertools import islice
 
 import click
 
-from omcore.audit import read_audit
+from omcore.common.audit import read_audit
+from omcore.common.paths import places_in_use
 from omcore.errors import UsageError
-from omcore.paths import places_in_use
 from omview.cli.find import SHORT_ID
 from omview.cli.listing import as_json
 from omview.cli.output import Column, print_json, print_table

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from omcore.allocation_engine import check_machine
+from omcore.engine.allocation_engine import check_machine
 from omcore.errors import Refused, UsageError
 from omcore.types import CheckpointPolicy, RunSpec, replace
 from omview.batch import nodes, slurm

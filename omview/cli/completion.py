@@ -11,8 +11,8 @@ import click
 from click.shell_completion import CompletionItem, get_completion_class
 
 from omcore.client import connect
+from omcore.common.paths import manual
 from omcore.errors import OmError, UsageError
-from omcore.paths import manual
 from omcore.types import ClusterView, JobState
 
 SCRIPTS = {

@@ -21,14 +21,14 @@ def doctor(fix: bool, security: bool, as_json: bool) -> int:
     The exit status is 1 if a check is marked bad. Warnings do not affect it.
     """
     from omcore.client import Elsewhere
-    from omcore.setup.doctor import examine, mend
+    from omcore.setup.local.doctor import examine, mend
 
     if fix and Elsewhere.looking:
         raise UsageError("This session is read-only.", "--fix changes something: leave --look out.")
     if fix:
         mend(lambda line: click.echo(line, err=True))
     if security:
-        from omcore.setup.doctor_security import security_lines
+        from omcore.setup.local.doctor_security import security_lines
 
         lines = security_lines()
     else:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import click
 
 from omcore.client import Client
-from omcore.text import clean
+from omcore.common.text import clean
 from omcore.types import ClusterView, DoubtView, JobState, JobView, Protection, StoppedView
 from omcore.types.saved import FOR_ROOM
 from omview import format as fmt

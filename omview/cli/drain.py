@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from omcore.client import Client
-from omcore.text import clean
+from omcore.common.text import clean
 from omcore.types import ClusterView, DrainRow, DrainView, Leaving, replace
 from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client

@@ -41,7 +41,7 @@ def at_the_edge(work: Callable[[], Any]) -> int:
 
 def complain(text: str, hint: str = "") -> None:
     """Print an error to standard error, and below it the remedy."""
-    from omcore.text import clean
+    from omcore.common.text import clean
 
     text = clean(text.strip(), 1000)
     # Not capitalised: the first word may be the name of a job or a node, which has to be typed as it is shown.
@@ -51,7 +51,7 @@ def complain(text: str, hint: str = "") -> None:
 
 
 def _crash(error: Exception) -> int:
-    from omcore.paths import find_paths, make_private
+    from omcore.common.paths import find_paths, make_private
 
     story = "".join(traceback.format_exception(error))
     where = ""

@@ -10,7 +10,7 @@ import sys
 import click
 
 from omcore.client import Elsewhere
-from omcore.remote.bring_criu import Supply, place
+from omcore.setup.remote.bring_criu import Supply, place
 
 
 def fetch() -> None:

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 import click
 
+from omcore.common.paths import manual
 from omcore.errors import UsageError
-from omcore.paths import manual
 
 INDEX = "guide"
 WIDEST = 120

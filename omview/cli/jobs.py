@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import click
 
 from omcore.client import Client
-from omcore.text import clean
+from omcore.common.text import clean
 from omcore.types import JobView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job

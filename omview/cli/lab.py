@@ -9,10 +9,10 @@ from collections.abc import Mapping, Sequence
 
 import click
 
-from omcore.lab import DEFAULT_NAME, HostStatus, LabStatus, all_labs
-from omcore.lab import down as end_lab
-from omcore.lab import status as lab_status
-from omcore.lab import up as make_lab
+from omcore.setup.lab import DEFAULT_NAME, HostStatus, LabStatus, all_labs
+from omcore.setup.lab import down as end_lab
+from omcore.setup.lab import status as lab_status
+from omcore.setup.lab import up as make_lab
 from omview.cli.output import Cell, Column, print_json, print_table
 from omview.json_text import Json
 
@@ -85,7 +85,7 @@ def up(
     _progress("")
     started: Mapping[str, Sequence[str]] | None = None
     if jobs:
-        from omcore.lab.demo import start_jobs
+        from omcore.setup.lab.demo import start_jobs
 
         _progress("starting the jobs")
         try:
@@ -110,7 +110,7 @@ def exec_(name: str, node: str, command: tuple[str, ...]) -> None:
     Signals, exit status and death by a signal are the command's own. The host's CPU share limits its engine and
     its jobs only: to load a host, start a job there (omview run).
     """
-    from omcore.lab.enter import end_like, enter
+    from omcore.setup.lab.enter import end_like, enter
 
     words = command[1:] if command[0] == "--" else command
     if not words:
@@ -126,7 +126,7 @@ def off(name: str, node: str) -> int:
 
     To boot it again: omview lab exec NODE -- omview serve --daemon
     """
-    from omcore.lab.power import power_off
+    from omcore.setup.lab.power import power_off
 
     return power_off(name, node)
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 
 from omcore.client import connect
+from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
-from omcore.launch import connect_or_start
 from omcore.types import NodeView
 from omview.cli.find import find_node
 from omview.cli.input_files import read_at_most

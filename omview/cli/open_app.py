@@ -10,7 +10,7 @@ import sys
 import termios
 from typing import TYPE_CHECKING
 
-from omcore import startup
+from omcore.common import startup
 from omcore.errors import UsageError
 
 if TYPE_CHECKING:
@@ -46,9 +46,9 @@ def open_app(
 
 async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View | None) -> int:
     from omcore.client import Elsewhere, connect
+    from omcore.common.paths import find_paths
     from omcore.config import load_config
-    from omcore.launch import engine
-    from omcore.paths import find_paths
+    from omcore.engine.launch import engine
     from omview import commands
     from omview.first_frame import show_first
     from omview.keymap import in_force

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.text import clean
+from omcore.common.text import clean
 from omview.format import cells, cut_middle, wrap
 from omview.json_text import Json, json_text
 

@@ -7,8 +7,8 @@ import asyncio
 import click
 
 from omcore.client import Client
+from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.text import clean
 from omcore.types import ClusterView, ProposedMove, RebalanceView, Rule
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import node_name

@@ -12,9 +12,9 @@ from pathlib import Path
 import click
 
 from omcore.client import Client
+from omcore.cluster.protocol.codec import to_json
 from omcore.errors import UsageError
-from omcore.protocol.codec import to_json
-from omcore.sim import Recorder, Recording
+from omcore.scheduling.sim import Recorder, Recording
 from omview import format as fmt
 from omview.cli.connect import close_stream, with_client
 from omview.cli.sizes import seconds

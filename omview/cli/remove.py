@@ -8,9 +8,9 @@ import re
 import click
 
 from omcore.client import SocketClient, connect
+from omcore.common.ssh import LOGIN_S, Session, check_host, remote_command
+from omcore.common.text import clean
 from omcore.errors import OmError, UsageError
-from omcore.ssh import LOGIN_S, Session, check_host, remote_command
-from omcore.text import clean
 from omcore.types import ClusterView, JobState, NodeView
 from omview.cli.membership import confirmed
 from omview.cli.remove_remote import GO, GO_ANYWAY, GREETING, last_of

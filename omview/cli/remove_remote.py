@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 import click
 
 from omcore.client import SocketClient, connect
+from omcore.common.paths import find_paths
+from omcore.engine.launch import connect_or_start, wait_until_ended
 from omcore.errors import EngineUnreachable, OmError, UsageError
-from omcore.launch import connect_or_start, wait_until_ended
-from omcore.paths import find_paths
 from omcore.types import ClusterView, DrainView, JobState
 from omview.cli.connect import close_stream
 

@@ -12,7 +12,8 @@ from typing import Any
 import click
 import msgspec
 
-from omcore import __version__, startup
+from omcore import __version__
+from omcore.common import startup
 from omcore.errors import OmError, UsageError
 from omview.cli.errors import INTERRUPTED, at_the_edge, complain
 from omview.cli.examples import add_examples
@@ -253,8 +254,8 @@ def _show_in_browser(port: int, control: bool, words: list[str], host: str | Non
 
 def _go(host: str, words: list[str], look: bool) -> None:
     """Have a verb and its words, or the app, done on another machine."""
-    from omcore import ssh
     from omcore.client import Elsewhere
+    from omcore.common import ssh
 
     ssh.check_host(host)
     reach = VERBS[words[0]].reach if words else Reach.ENGINE
@@ -269,9 +270,9 @@ def _go(host: str, words: list[str], look: bool) -> None:
 
 def _look_at(hosts: tuple[str, ...], words: list[str]) -> None:
     """Have a verb, or the app, look at machines on which nothing is installed."""
-    from omcore import ssh
-    from omcore.agentless.engine import Onlooker
     from omcore.client import Elsewhere
+    from omcore.common import ssh
+    from omcore.engine.agentless.engine import Onlooker
 
     if not hosts:
         raise click.UsageError("Name the machines: omview --agentless ana@ash birch")

@@ -12,11 +12,11 @@ import sys
 import click
 
 from omcore.client import SocketClient, connect
+from omcore.cluster.protocol import requests
+from omcore.common.text import clean, lines_of
+from omcore.engine.launch import connect_or_start
 from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, Refused, UsageError
 from omcore.language.ports import parse_ports
-from omcore.launch import connect_or_start
-from omcore.protocol import requests
-from omcore.text import clean, lines_of
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
 from omcore.types.queue import MOST_CORES, MOST_RETRIES, Resources

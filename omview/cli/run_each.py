@@ -20,12 +20,12 @@ import click
 import msgspec
 
 from omcore.client import SocketClient, Stream
+from omcore.cluster.protocol import requests
+from omcore.common.text import NotText, clean, decode
 from omcore.errors import EngineUnreachable, OmError, UsageError
+from omcore.host.users.own_files import write_file
 from omcore.language.shell_commands import Unfinished, commands_of
-from omcore.protocol import requests
-from omcore.text import NotText, clean, decode
 from omcore.types import Descriptor, NodeState, RunSpec, replace
-from omcore.users.own_files import write_file
 from omview import format as fmt
 from omview.cli import progress
 from omview.cli.errors import INTERRUPTED

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 import click
 
 from omcore.client import SocketClient
+from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
-from omcore.launch import connect_or_start
 from omcore.types import KNOWS_QUEUE, RunSpec, replace
 from omview.terminal.descriptors import Passing
 

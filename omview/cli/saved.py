@@ -11,10 +11,10 @@ import time
 import click
 
 from omcore.client import Client, SocketClient, connect
+from omcore.cluster.protocol.requests import Resume, ResumeFile, Save, Suspend
+from omcore.common.text import clean, mib
+from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
-from omcore.launch import connect_or_start
-from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
-from omcore.text import clean, mib
 from omcore.types import ClusterView, JobView, SavedView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job, node_name

@@ -6,8 +6,9 @@ import asyncio
 
 import click
 
-from omcore import __version__, launch, replace_engine
+from omcore import __version__
 from omcore.config import parse_config
+from omcore.engine import launch, replace_engine
 from omcore.errors import EngineUnreachable
 from omcore.language.node_names import check_name
 

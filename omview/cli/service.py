@@ -20,7 +20,7 @@ def service() -> None:
 @click.option("--print", "only_print", is_flag=True, help="Print the unit and do nothing.")
 def install(system: bool | None, only_print: bool) -> None:
     """Install the unit, and start it now and at every boot. Run this again after an update."""
-    from omcore.setup.systemd import Service
+    from omcore.setup.local.systemd import Service
 
     found = Service(_which(system))
     if only_print:
@@ -34,7 +34,7 @@ def install(system: bool | None, only_print: bool) -> None:
 @_WHOSE
 def status(system: bool | None) -> int:
     """Show whether the service is installed and running. The exit status is 0 if it runs, otherwise 1."""
-    from omcore.setup.systemd import Service
+    from omcore.setup.local.systemd import Service
 
     found = Service(_which(system)).status()
     click.echo(found.text)
@@ -51,9 +51,9 @@ def drain(system: bool | None) -> None:
     The time limit is `shutdown_s` in config.toml. After the reboot `omview undrain NODE` brings them back.
     """
     from omcore.config import load_config
+    from omcore.engine.launch import places_of, shutdown_s
     from omcore.errors import EngineUnreachable
-    from omcore.launch import places_of, shutdown_s
-    from omcore.setup.systemd import Service, need_time
+    from omcore.setup.local.systemd import Service, need_time
     from omview.cli.drain import drain_here
 
     which = _which(system)
@@ -71,7 +71,7 @@ def drain(system: bool | None) -> None:
 @_WHOSE
 def remove(system: bool | None) -> None:
     """Stop the service and remove its unit. Keys, settings and running jobs are kept."""
-    from omcore.setup.systemd import Service
+    from omcore.setup.local.systemd import Service
 
     for line in Service(_which(system)).remove():
         click.echo(line)

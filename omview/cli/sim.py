@@ -7,9 +7,10 @@ from math import inf
 
 import click
 
+from omcore.cluster.protocol.codec import from_json
+from omcore.common.text import NotText, decode
 from omcore.errors import OmError, RemoteProtocolError, UsageError
-from omcore.protocol.codec import from_json
-from omcore.sim import (
+from omcore.scheduling.sim import (
     Ages,
     BalancePlan,
     BalanceReport,
@@ -26,7 +27,6 @@ from omcore.sim import (
     simulate,
     simulate_balance,
 )
-from omcore.text import NotText, decode
 from omview.cli.input_files import read_at_most
 from omview.cli.output import Column, print_json, print_table
 from omview.json_text import Json

@@ -6,7 +6,7 @@ import asyncio
 
 import click
 
-from omcore.remote.stdio import carry
+from omcore.setup.remote.stdio import carry
 
 
 @click.command(hidden=True)

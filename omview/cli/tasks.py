@@ -7,7 +7,7 @@ import sys
 import click
 
 from omcore.client import Client
-from omcore.text import clean
+from omcore.common.text import clean
 from omcore.types import JobView, TaskView
 from omview import format as fmt
 from omview.cli.connect import view_with, with_client

@@ -7,7 +7,7 @@ import sys
 
 import click
 
-from omcore.protocol.codec import PROTO
+from omcore.cluster.protocol.codec import PROTO
 from omview.cli.listing import as_json
 from omview.cli.output import print_json
 
@@ -21,7 +21,7 @@ def version(as_json: bool) -> None:
     from importlib.metadata import PackageNotFoundError
     from importlib.metadata import version as installed
 
-    from omcore.remote.wheels import imprint
+    from omcore.setup.remote.wheels import imprint
 
     found: dict[str, str | int] = {}
     for package in ("omview", *STANDS_ON):

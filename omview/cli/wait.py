@@ -10,8 +10,8 @@ import click
 
 from omcore.client import Client
 from omcore.client.waiting import has_ended
+from omcore.common.text import clean
 from omcore.errors import EngineUnreachable
-from omcore.text import clean
 from omcore.types import JobId, JobView
 from omview.cli import progress
 from omview.cli.connect import view_with, with_client

@@ -57,7 +57,7 @@ class NameDialog(TypedDialog[str]):
 
     def action_take(self) -> None:
         """Accept the typed name, if it is valid."""
-        from omcore.ssh import check_host
+        from omcore.common.ssh import check_host
 
         if host := self.text.strip():
             try:
@@ -101,7 +101,7 @@ async def _add(om: AppContext, host: str) -> None:
 
     Machines that are only looked at have no cluster.  Then the new machine joins that of this machine's own engine.
     """
-    from omcore.launch import connect_or_start
+    from omcore.engine.launch import connect_or_start
     from omview.ssh_join import bring_in
 
     if Elsewhere.looking:  # else it would be refused after the installation there

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from omcore.text import clean
+from omcore.common.text import clean
 from omcore.types import JobOutput
 
 MOST_LINES = 20_000

@@ -13,8 +13,8 @@ from contextlib import suppress
 
 from textual.app import SuspendNotSupported
 
-from omcore import ssh
 from omcore.client import Elsewhere
+from omcore.common import ssh
 from omcore.errors import Refused, UsageError
 from omcore.types import JobView, NodeView
 from omview.commands import key_for

@@ -22,7 +22,7 @@ from omview.widgets.sessions import draw_short
 from omview.widgets.sheet import Sheet
 
 if TYPE_CHECKING:
-    from omcore.protocol.requests import SessionsSeen
+    from omcore.cluster.protocol.requests import SessionsSeen
 
 PROGRAM_ROWS = 8  # kept free in a high window: programs come and go, and what stands below must not jump
 

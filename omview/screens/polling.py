@@ -13,7 +13,7 @@ from omview.screens.base import OmScreen
 from omview.widgets.draw_context import Look
 
 if TYPE_CHECKING:
-    from omcore.protocol.requests import Decisions
+    from omcore.cluster.protocol.requests import Decisions
 
 AHEAD_S = 300.0  # beyond a past moment, so that steps forward find their decisions here
 

@@ -15,9 +15,9 @@ import stat
 from collections.abc import Awaitable, Callable, Iterable
 
 from omcore.client import SocketClient, Stream
+from omcore.cluster.protocol import requests
 from omcore.errors import EngineUnreachable, OmError
-from omcore.linux.raw_terminal import RawTerminal, foreground
-from omcore.protocol import requests
+from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.types import JobId, RunSpec
 from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Courier, Errand

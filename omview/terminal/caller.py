@@ -15,9 +15,9 @@ import termios
 import msgspec
 
 from omcore.errors import UsageError
-from omcore.linux import procfs, thread_settings
-from omcore.linux.raw_terminal import foreground
-from omcore.linux.syscalls import SIGNALS_OF_LIBC
+from omcore.host.linux import procfs, thread_settings
+from omcore.host.linux.raw_terminal import foreground
+from omcore.host.linux.syscalls import SIGNALS_OF_LIBC
 from omcore.types import RunSpec
 
 LIMITS = range(16)

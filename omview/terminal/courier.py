@@ -1,4 +1,4 @@
-"""Serves the pipes that stand for the caller's descriptors above 2 in a job: our side of `omcore.protocol.pieces`.
+"""Serves the pipes that stand for the caller's descriptors above 2 in a job: our side of `omcore.cluster.protocol.pieces`.
 
 Input is only looked at (pread, tee), and taken out of the caller's file or pipe once the job has read it.  What the job
 leaves stays for the next reader, as in a shell.
@@ -15,9 +15,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from omcore.client import SocketClient, Stream
+from omcore.cluster.protocol import pieces, requests
 from omcore.errors import EngineUnreachable, OmError
-from omcore.linux import syscalls
-from omcore.protocol import pieces, requests
+from omcore.host.linux import syscalls
 from omcore.types import Descriptor, JobId
 from omview.terminal.delivery import Delivery
 from omview.terminal.writer import Writer

@@ -17,10 +17,10 @@ from functools import cached_property
 
 import msgspec
 
+from omcore.cluster.protocol.pieces import MOST_DESCRIPTORS
+from omcore.common.text import clean
 from omcore.errors import UsageError
-from omcore.linux import procfs, syscalls
-from omcore.protocol.pieces import MOST_DESCRIPTORS
-from omcore.text import clean
+from omcore.host.linux import procfs, syscalls
 from omcore.types import Descriptor, RunSpec, replace
 from omview.terminal.caller import is_shell
 

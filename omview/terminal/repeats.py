@@ -10,7 +10,7 @@ import zlib
 from array import array
 from bisect import bisect_right
 
-from omcore.protocol.codec import CHUNK
+from omcore.cluster.protocol.codec import CHUNK
 
 MOST_PIECES = 1 << 21
 """The older half is forgotten beyond this; a piece takes 16 bytes."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import stat
 
+from omcore.cluster.protocol.requests import Attach
 from omcore.errors import UsageError
-from omcore.protocol.requests import Attach
 from omcore.types import SavedView
 from omview.terminal.caller import Caller, window_size
 

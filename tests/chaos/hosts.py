@@ -18,13 +18,14 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from omcore import faults, lab
 from omcore.client import SocketClient, connect
+from omcore.cluster.protocol.codec import unpack
+from omcore.common import faults
 from omcore.errors import EngineUnreachable, OmError
-from omcore.handoff.journal import SLOT_BYTES, decode_file, decode_slot
-from omcore.handoff.records import Journal
-from omcore.lab.record import HostStatus
-from omcore.protocol.codec import unpack
+from omcore.moves.state_machine.journal import SLOT_BYTES, decode_file, decode_slot
+from omcore.moves.state_machine.records import Journal
+from omcore.setup import lab
+from omcore.setup.lab.record import HostStatus
 from tests.chaos.watch import Watch
 from tests.pipes import wide_pipes
 

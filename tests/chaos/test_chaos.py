@@ -7,9 +7,9 @@ from collections import Counter
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import LabError
-from omcore.paths import SHARED_MEMORY
+from omcore.host.criu import find_criu
 from tests.chaos import lists
 from tests.chaos.hosts import ChaosLab
 from tests.chaos.plan import draw

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from omcore.client import Client
+from omcore.cluster.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.errors import OmError
-from omcore.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.types import (
     NO_CHOICE,
     PACE,

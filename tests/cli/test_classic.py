@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from omcore.balance import BalanceConfig, Candidate, Here, Seen
-from omcore.balance.rules import gain
+from omcore.cluster.discovery import map_file
+from omcore.common.paths import find_paths
 from omcore.config import Config
-from omcore.discovery import map_file
 from omcore.errors import UsageError
 from omcore.language.node_settings import changed
-from omcore.paths import find_paths
-from omcore.setup.node_map import map_lines
+from omcore.scheduling.decisions import BalanceConfig, Candidate, Here, Seen
+from omcore.scheduling.decisions.rules import gain
+from omcore.setup.local.node_map import map_lines
 from omcore.types import JobId, NodeSettings
 from omview.cli.can_move_name import tried
 from omview.cli.classic.names import COMMANDS
@@ -29,7 +29,7 @@ def no_engine(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monk
     place = tmp_path_factory.mktemp("x")
     for kind in ("RUNTIME_DIR", "STATE_HOME", "CONFIG_HOME"):
         monkeypatch.setenv(f"XDG_{kind}", str(place))
-    monkeypatch.setattr("omcore.paths.system_socket", lambda: place / "none")
+    monkeypatch.setattr("omcore.common.paths.system_socket", lambda: place / "none")
 
 
 @pytest.mark.parametrize(

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore import remedies
-from omcore.checkpoint.criu import Criu
+from omcore.common import remedies
+from omcore.common.paths import Paths, find_paths
 from omcore.errors import PodError
-from omcore.paths import Paths, find_paths
-from omcore.pod.spawn import PodSpec, spawn
-from omcore.setup import doctor
+from omcore.host.criu import Criu
+from omcore.pods.control.spawn import PodSpec, spawn
+from omcore.setup.local import doctor
 from omcore.types import DoctorLine
 from tests.cli.fake import Omview
 from tests.cli.test_get_criu import fake_program
@@ -178,7 +178,7 @@ def test_the_first_error_under_ubuntus_restriction_names_the_remedy(tmp_path, mo
     (tmp_path / "sys/kernel").mkdir(parents=True)
     (tmp_path / "sys/kernel/apparmor_restrict_unprivileged_userns").write_text("1\n")
     monkeypatch.setattr(remedies.user_namespaces, "__defaults__", (tmp_path,))
-    monkeypatch.setattr("omcore.pod.spawn._run", lambda *_: b"Permission denied: /proc/self/setgroups")
+    monkeypatch.setattr("omcore.pods.control.spawn._run", lambda *_: b"Permission denied: /proc/self/setgroups")
     with pytest.raises(PodError, match="apparmor_restrict_unprivileged_userns = 1") as caught:
         spawn(PodSpec("0" * 32, tmp_path, None, None))
     assert "apparmor_parser -r" in caught.value.hint

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.get_criu import NoCriu, prefix_version
-from omcore.paths import find_paths
-from omcore.remote import bring_criu
-from omcore.remote.bring_criu import Parcel, Supply, pack, take
+from omcore.common.paths import find_paths
+from omcore.host.get_criu import NoCriu, prefix_version
+from omcore.setup.remote import bring_criu
+from omcore.setup.remote.bring_criu import Parcel, Supply, pack, take
 from tests.cli.test_get_criu import fake_prefix
 
 

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.get_criu import (
+from omcore.common.paths import find_paths
+from omcore.host.get_criu import (
     KEYRINGS,
     MINIMUM,
     NoCriu,
@@ -19,7 +20,6 @@ from omcore.checkpoint.get_criu import (
     prefix_command,
     prefix_version,
 )
-from omcore.paths import find_paths
 
 
 def fake_program(folder: Path, name: str, script: str) -> None:
@@ -88,7 +88,7 @@ def test_without_apt_the_next_step_fits_the_system(tmp_path, monkeypatch, system
 def test_what_apt_complains_of_becomes_one_sentence_and_the_old_tree_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, complaint: str, hint: str
 ) -> None:
-    monkeypatch.setattr("omcore.checkpoint.get_criu.find_mirror", lambda: "http://mirror/debian")
+    monkeypatch.setattr("omcore.host.get_criu.find_mirror", lambda: "http://mirror/debian")
     fake_program(tmp_path / "bin", "apt-get", f'echo "{complaint}" >&2; exit 100')
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
     fake_prefix(tmp_path / "data/criu", "3.17")
@@ -113,7 +113,7 @@ def test_licences_stay_and_other_documents_go(tmp_path: Path) -> None:
 def test_another_distribution_finds_a_mirror_or_is_told_how(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_program(tmp_path / "bin", "apt-get", "echo \"'http://mirror/ubuntu/dists/noble/InRelease' x 0\"")
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
-    monkeypatch.setattr("omcore.checkpoint.get_criu.MIRROR_NAMED_IN", (tmp_path / "none", tmp_path / "tool"))
+    monkeypatch.setattr("omcore.host.get_criu.MIRROR_NAMED_IN", (tmp_path / "none", tmp_path / "tool"))
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": "ubuntu"})
     with pytest.raises(NoCriu, match="not configured with a Debian mirror") as caught:
         find_mirror()
@@ -129,7 +129,7 @@ def test_another_distribution_finds_a_mirror_or_is_told_how(tmp_path: Path, monk
 
 
 def test_the_mirror_is_known_before_any_list_was_fetched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.checkpoint.get_criu._codename", lambda: "bookworm")
+    monkeypatch.setattr("omcore.host.get_criu._codename", lambda: "bookworm")
     plan = "case $* in *print-uris*) echo \"'http://mirror/debian/dists/bookworm/InRelease' x 0\";; esac"
     fake_program(tmp_path / "bin", "apt-get", plan)
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
@@ -146,7 +146,7 @@ def test_make_criu_finds_it_done(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_suite_without_criu_leads_to_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.checkpoint.get_criu.find_mirror", lambda: "http://mirror/debian")
+    monkeypatch.setattr("omcore.host.get_criu.find_mirror", lambda: "http://mirror/debian")
     fake_program(tmp_path / "bin", "apt-get", 'case $* in *criu) echo "E: Unable to locate package" >&2; exit 1;; esac')
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
     said: list[str] = []

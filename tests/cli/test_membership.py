@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.audit import Audit
-from omcore.paths import find_paths
+from omcore.common.audit import Audit
+from omcore.common.paths import find_paths
 from omcore.types import ClusterView, Keyholder, KeysView, replace
 from omview.cli.key import roster_age
 from tests import demo

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.common.paths import SOCKET_NAME_MAX, find_paths, host_tag, is_tmpfs, make_images, make_private
 from omcore.errors import ConfigError, NotTrusted
-from omcore.paths import SOCKET_NAME_MAX, find_paths, host_tag, is_tmpfs, make_images, make_private
 
 
 def test_xdg_variables_decide_and_relative_ones_do_not() -> None:
@@ -101,6 +101,6 @@ def test_tmpfs_is_told_from_disk_by_the_innermost_mount(tmp_path: Path) -> None:
 
 
 def test_images_are_never_put_on_a_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.paths.is_tmpfs", lambda _path: False)
+    monkeypatch.setattr("omcore.common.paths.is_tmpfs", lambda _path: False)
     with pytest.raises(ConfigError, match="must not touch a disk"):
         make_images(find_paths({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from omcore.protocol.codec import from_json, to_json
-from omcore.sim import Recording
-from omcore.sim.recording import RecordedJob, RecordedNode
+from omcore.cluster.protocol.codec import from_json, to_json
+from omcore.scheduling.sim import Recording
+from omcore.scheduling.sim.recording import RecordedJob, RecordedNode
 from omcore.types import replace
 from tests.cli.fake import FakeClient, Omview
 

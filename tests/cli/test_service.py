@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from omcore.engine.launch import all_ends
 from omcore.errors import NotTrusted, OmError
-from omcore.launch import all_ends
-from omcore.setup import systemd as installing
-from omcore.setup.doctor_pods import CAPABILITIES
-from omcore.setup.systemd import Service, refuse_writable
-from omcore.setup.systemd_unit import MARK, command_line, quoted, system_unit, user_unit
+from omcore.setup.local import systemd as installing
+from omcore.setup.local.doctor_pods import CAPABILITIES
+from omcore.setup.local.systemd import Service, refuse_writable
+from omcore.setup.local.systemd_unit import MARK, command_line, quoted, system_unit, user_unit
 from omcore.types import DrainView
 from omview.cli.root import run_cli
 from tests.cli.fake import FakeClient
@@ -151,7 +151,7 @@ def test_jobs_leave_only_where_the_machine_goes_down(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, client: FakeClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
     client.drained = [DrainView(1, "ash", "shutdown")]
-    monkeypatch.setattr("omcore.sensors.speed.known_speed", lambda state: 2.0)
+    monkeypatch.setattr("omcore.host.sensors.speed.known_speed", lambda state: 2.0)
     monkeypatch.setenv("STATE", "running")  # a restart of the service
     assert run_cli(["service", "drain", "--user"]) == 0
     assert client.told == []
@@ -178,7 +178,7 @@ def test_a_slow_machine_gives_its_jobs_longer_to_leave_unless_the_time_is_set(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, client: FakeClient, setting: str, given_s: float
 ) -> None:
     client.drained = [DrainView(1, "ash", "shutdown")]
-    monkeypatch.setattr("omcore.sensors.speed.known_speed", lambda state: 0.2)
+    monkeypatch.setattr("omcore.host.sensors.speed.known_speed", lambda state: 0.2)
     monkeypatch.setenv("STATE", "stopping")
     config = systemd.parent / "config/omview/config.toml"
     config.parent.mkdir(parents=True)
@@ -202,12 +202,12 @@ def test_a_users_jobs_leave_within_what_systemd_gives_all_his_programs(
 def test_an_engine_ends_its_jobs_only_where_the_machine_goes_down(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    monkeypatch.setattr("omcore.linux.systemd.BOOTED", systemd.parent)
+    monkeypatch.setattr("omcore.host.linux.systemd.BOOTED", systemd.parent)
     monkeypatch.setenv("STATE", "running")
     assert not all_ends(kind)
     monkeypatch.setenv("STATE", "stopping")
     assert all_ends(kind)
-    monkeypatch.setattr("omcore.linux.systemd.BOOTED", systemd.parent / "none")
+    monkeypatch.setattr("omcore.host.linux.systemd.BOOTED", systemd.parent / "none")
     assert not all_ends(kind)
 
 
@@ -265,7 +265,7 @@ def test_a_program_that_somebody_else_may_change_is_no_service_of_roots(tmp_path
 
 def test_hosts_with_one_home_have_the_service_each_for_itself(systemd, monkeypatch):
     def on(host, command):
-        monkeypatch.setattr("omcore.paths.host_id", lambda *_: host)
+        monkeypatch.setattr("omcore.common.paths.host_id", lambda *_: host)
         return run_cli(["service", command, "--user"])
 
     unit = systemd.parent / "config/systemd/user/omview.service"

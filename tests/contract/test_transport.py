@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
+from omcore.cluster.keys.keys import generate_node_key
+from omcore.cluster.transport import dials
+from omcore.cluster.transport.base import MAX_PACKET_BYTES, Failure, Transport
+from omcore.cluster.transport.inbound import Inbound
+from omcore.cluster.transport.memory import MemoryNetwork, MemoryTransport
+from omcore.cluster.transport.sockets import plain_host
+from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import TransportError
-from omcore.transport import dials
-from omcore.transport.base import MAX_PACKET_BYTES, Failure, Transport
-from omcore.transport.inbound import Inbound
-from omcore.transport.memory import MemoryNetwork, MemoryTransport
-from omcore.transport.sockets import plain_host
-from omcore.transport.zmq_transport import ZmqTransport
-from omcore.trust.keys import generate_node_key
 from omcore.types import Drop, LinkState, NodeId
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from omcore.adoption.image import relay_state
 from omcore.adoption.rules import Adopter, guard, replaceable
-from omcore.checkpoint.file_positions import Turns
-from omcore.checkpoint.job_facts import Findings, Held
-from omcore.checkpoint.surroundings import End, Holder, Standing
-from omcore.linux.sockets import Sock
-from omcore.shim.outsider import own_session
+from omcore.host.linux.sockets import Sock
+from omcore.moves.preflight.file_positions import Turns
+from omcore.moves.preflight.job_facts import Findings, Held
+from omcore.moves.preflight.surroundings import End, Holder, Standing
+from omcore.pods.shim.outsider import own_session
 from omcore.types import replace
 
 ENGINE = Adopter(pid=700, uid=0, arch="x86_64", has_criu=True)

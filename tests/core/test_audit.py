@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.audit import AUDIT, Audit, read_audit
+from omcore.common.audit import AUDIT, Audit, read_audit
 
 
 def test_a_line_says_when_and_what(tmp_path: Path) -> None:
@@ -81,7 +81,7 @@ def test_lines_that_are_none_are_passed_over(tmp_path: Path) -> None:
 
 
 def test_nobody_pushes_out_anothers_lines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.audit.ALLOWANCE_BYTES", 200)
+    monkeypatch.setattr("omcore.common.audit.ALLOWANCE_BYTES", 200)
     audit = Audit(tmp_path, clock=lambda: 0.0, max_bytes=1000)
     audit.note_of("ana", "order", actor="ana")
     for number in range(300):

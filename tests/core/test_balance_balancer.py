@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.balance import (
+from omcore.scheduling.decisions import (
     Answer,
     Ask,
     BalanceConfig,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.balance import BalanceConfig, Seen
-from omcore.balance.drain import Leaver, spread, takes_s
+from omcore.scheduling.decisions import BalanceConfig, Seen
+from omcore.scheduling.decisions.drain import Leaver, spread, takes_s
 from omcore.types import JobId, replace
 
 CONFIG = BalanceConfig()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.balance import BalanceConfig, Candidate, Here, Seen
-from omcore.balance.explain import MOST, weigh
+from omcore.scheduling.decisions import BalanceConfig, Candidate, Here, Seen
+from omcore.scheduling.decisions.explain import MOST, weigh
 from omcore.types import JobId, Rule, replace
 
 CONFIG = BalanceConfig()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.balance import BalanceConfig, Candidate
-from omcore.balance.rebalance import Whole, evenness, rebalance
+from omcore.scheduling.decisions import BalanceConfig, Candidate
+from omcore.scheduling.decisions.rebalance import Whole, evenness, rebalance
 from omcore.types import JobId, Rule, replace
 
 CONFIG = BalanceConfig()

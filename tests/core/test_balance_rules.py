@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.balance import BalanceConfig, Candidate, Here, LoadFilters, Seen
-from omcore.balance.choose_node import by_opportunity
-from omcore.balance.rules import by_load, by_memory, is_short
 from omcore.errors import ConfigError
+from omcore.scheduling.decisions import BalanceConfig, Candidate, Here, LoadFilters, Seen
+from omcore.scheduling.decisions.choose_node import by_opportunity
+from omcore.scheduling.decisions.rules import by_load, by_memory, is_short
 from omcore.types import JobId, Rule, Thought, replace
 
 CONFIG = BalanceConfig()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from omcore.balance import BalanceConfig, Seen
-from omcore.balance.start_nodes import places
+from omcore.scheduling.decisions import BalanceConfig, Seen
+from omcore.scheduling.decisions.start_nodes import places
 from omcore.types import replace
 
 GIB = 1 << 30

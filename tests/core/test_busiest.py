@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat
-from omcore.sensors import busiest
-from omcore.sensors.busiest import BusySensor
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat
+from omcore.host.sensors import busiest
+from omcore.host.sensors.busiest import BusySensor
 from omcore.types import JobId, PastProgram
 
 JOB = JobId("ab" * 16)
@@ -27,7 +27,7 @@ class Machine:
         monkeypatch.setattr(busiest, "visible_pids", lambda: list(self.now))
         monkeypatch.setattr(busiest, "stat", lambda pid: self.now.get(pid))
         monkeypatch.setattr(busiest, "owner", lambda pid: "ana" if pid < 100 else "ben")
-        monkeypatch.setattr("omcore.sensors.busiest.os.cpu_count", lambda: 4)
+        monkeypatch.setattr("omcore.host.sensors.busiest.os.cpu_count", lambda: 4)
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.sensors.busy_processes import units
-from omcore.sensors.task_meter import _Task
+from omcore.host.sensors.busy_processes import units
+from omcore.host.sensors.task_meter import _Task
 
 
 def tasks(*rows: tuple[int, int, float]) -> dict[int, _Task]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.sensors.session_changes import LOOK_S, SETTLE_S, Comings
+from omcore.host.sensors.session_changes import LOOK_S, SETTLE_S, Comings
 from omcore.types import Connection, ProcKey, SessionView, replace
 
 LINE = Connection("10.0.0.2", 22, "10.0.0.9", 50000)

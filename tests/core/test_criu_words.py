@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import Criu, Stdio, dump_argv, explain, find_criu, last_errors, restore_argv
+from omcore.host.criu import Criu, Stdio, dump_argv, explain, find_criu, last_errors, restore_argv
 
 NOISE = "(00.001) Error (criu/util.c:1534): rlimit: Can't setup RLIMIT_NOFILE for self: Operation not permitted\n"
 CRIU = Criu(("/x/criu",), (4, 2, 1))

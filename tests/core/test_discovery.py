@@ -5,11 +5,11 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.discovery.address_book import MAX_HINTS, MAX_TRIED, AddressBook
-from omcore.discovery.lan import Near, announced, usable
-from omcore.discovery.marks import HASHES_S, HOUR_S, Recogniser, mark
-from omcore.discovery.openmosix import parse_map
-from omcore.transport.addresses import InterfaceEntry
+from omcore.cluster.discovery.address_book import MAX_HINTS, MAX_TRIED, AddressBook
+from omcore.cluster.discovery.lan import Near, announced, usable
+from omcore.cluster.discovery.marks import HASHES_S, HOUR_S, Recogniser, mark
+from omcore.cluster.discovery.openmosix import parse_map
+from omcore.cluster.transport.addresses import InterfaceEntry
 from omcore.types import NodeId, NodeInfo
 
 NOW = 1_800_000_000.0

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.migration.past_times import HALF_LIFE_S, MOST, MOST_PAIRS, NOTHING, Learned, Parts, PastTimes
+from omcore.moves.driver.past_times import HALF_LIFE_S, MOST, MOST_PAIRS, NOTHING, Learned, Parts, PastTimes
 from omcore.types import NodeId
 
 A, B, C = NodeId("aa" * 32), NodeId("bb" * 32), NodeId("cc" * 32)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore import faults
+from omcore.common import faults
 
 TRY = """
 import runpy, sys

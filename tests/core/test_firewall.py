@@ -9,8 +9,8 @@ import pytest
 
 from omcore.config import Config, move_ports, open_ports, parse_config
 from omcore.errors import ConfigError
-from omcore.linux.firewall import PORTS, firewall_here, numbers, opening
-from omcore.transfer.listen import listen_first
+from omcore.host.linux.firewall import PORTS, firewall_here, numbers, opening
+from omcore.moves.transfer.listen import listen_first
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.migration.ahead import BYTES_PER_S
-from omcore.migration.forecast import (
+from omcore.cluster.protocol.messages import Examined
+from omcore.moves.driver.ahead import BYTES_PER_S
+from omcore.moves.driver.forecast import (
     AROUND_S,
     FIXED_S,
     MOST_CROWDED,
@@ -21,8 +22,7 @@ from omcore.migration.forecast import (
     plan_targets,
     share,
 )
-from omcore.migration.past_times import Factors, Learned, Parts
-from omcore.protocol.messages import Examined
+from omcore.moves.driver.past_times import Factors, Learned, Parts
 from omcore.types import LoadSample, Movable, NodeId, NodeInfo, NodeState, NodeView
 
 

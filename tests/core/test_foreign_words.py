@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 
-from omcore.protocol import messages
-from omcore.runtime.foreign_words import marked
+from omcore.cluster.protocol import messages
+from omcore.engine.runtime.foreign_words import marked
 from omcore.types import Check, replace
 from tests import demo
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from omcore import startup
+from omcore.common import startup
 
 
 @pytest.fixture(autouse=True)

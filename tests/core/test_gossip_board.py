@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from omcore.cluster.gossip import Board, GossipConfig, Output, Send, codec, formulas
+from omcore.cluster.gossip.roster import Roster
 from omcore.errors import LocalProtocolError, RemoteProtocolError
-from omcore.gossip import Board, GossipConfig, Output, Send, codec, formulas
-from omcore.gossip.roster import Roster
 from omcore.types import LoadSample
 
 

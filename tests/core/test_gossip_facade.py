@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from omcore.cluster.gossip import Gossip, GossipConfig, NodeJoined, NodeLeft, Output, Send, codec
+from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack, unpack
 from omcore.errors import RemoteProtocolError
-from omcore.gossip import Gossip, GossipConfig, NodeJoined, NodeLeft, Output, Send, codec
-from omcore.gossip.messages import Kind, Message, Record, Status, pack, unpack
 from omcore.types import LoadSample, NodeState
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from omcore.cluster.gossip import GossipConfig, formulas
 from omcore.errors import ConfigError
-from omcore.gossip import GossipConfig, formulas
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.errors import LocalProtocolError, RemoteProtocolError
-from omcore.gossip import (
+from omcore.cluster.gossip import (
     GossipConfig,
     Members,
     NodeBack,
@@ -21,11 +20,12 @@ from omcore.gossip import (
     Send,
     Status,
 )
-from omcore.gossip.clock import BEHIND_MOST_S, STALL_S
-from omcore.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, pack, unpack
-from omcore.gossip.news import News
-from omcore.gossip.roster import Pool
-from omcore.gossip.suspicion import Suspicion, least_s, retransmits
+from omcore.cluster.gossip.clock import BEHIND_MOST_S, STALL_S
+from omcore.cluster.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, pack, unpack
+from omcore.cluster.gossip.news import News
+from omcore.cluster.gossip.roster import Pool
+from omcore.cluster.gossip.suspicion import Suspicion, least_s, retransmits
+from omcore.errors import LocalProtocolError, RemoteProtocolError
 
 CONFIG = GossipConfig()
 

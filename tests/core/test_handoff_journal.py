@@ -6,7 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.handoff.journal import FILE_BYTES, PAYLOAD_LIMIT, SLOT_BYTES, Slots, decode_file, decode_slot, encode_slot
+from omcore.moves.state_machine.journal import (
+    FILE_BYTES,
+    PAYLOAD_LIMIT,
+    SLOT_BYTES,
+    Slots,
+    decode_file,
+    decode_slot,
+    encode_slot,
+)
 
 
 @given(sequence=st.integers(0, (1 << 64) - 1), payload=st.binary(max_size=PAYLOAD_LIMIT))

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from omcore.cluster.protocol.codec import pack
 from omcore.errors import LocalProtocolError
-from omcore.handoff import Home, HomeState, Participant
-from omcore.handoff.inputs import (
+from omcore.moves.state_machine import Home, HomeState, Participant
+from omcore.moves.state_machine.inputs import (
     AllOutputDelivered,
     Attested,
     CancelRequested,
@@ -37,8 +38,8 @@ from omcore.handoff.inputs import (
     StreamSealed,
     TakeOver,
 )  # fmt: skip
-from omcore.handoff.journal import PAYLOAD_LIMIT
-from omcore.handoff.messages import (
+from omcore.moves.state_machine.journal import PAYLOAD_LIMIT
+from omcore.moves.state_machine.messages import (
     TO_HOME,
     TO_PARTICIPANT,
     Abort,
@@ -52,7 +53,7 @@ from omcore.handoff.messages import (
     Undone,
     Voided,
 )  # fmt: skip
-from omcore.handoff.outputs import (
+from omcore.moves.state_machine.outputs import (
     AwaitOutput,
     BecomeHome,
     ClaimHome,
@@ -73,7 +74,7 @@ from omcore.handoff.outputs import (
     UndoFreeze,
     WriteJournal,
 )  # fmt: skip
-from omcore.handoff.records import (
+from omcore.moves.state_machine.records import (
     LEFTOVERS_MOST,
     CopyState,
     Duty,
@@ -87,8 +88,7 @@ from omcore.handoff.records import (
     first_journal,
     first_record,
 )  # fmt: skip
-from omcore.handoff.takeover import heir_journal, may_take
-from omcore.protocol.codec import pack
+from omcore.moves.state_machine.takeover import heir_journal, may_take
 from omcore.types import JobId, NodeId, replace
 
 JOB = JobId("1" * 32)

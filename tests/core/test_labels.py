@@ -4,8 +4,8 @@ import os
 import struct
 from pathlib import Path
 
-from omcore.shim import images
-from omcore.shim.carried import labels
+from omcore.pods.shim import images
+from omcore.pods.shim.carried import labels
 
 
 def core(label: bytes) -> bytes:

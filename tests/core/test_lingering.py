@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.setup.linger import SCOPE, linger
+from omcore.setup.local.linger import SCOPE, linger
 
 LOGINCTL = """#!/bin/sh
 echo "$@" >> {place}/asked

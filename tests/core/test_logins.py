@@ -1,6 +1,6 @@
 """Lines of `who`."""
 
-from omcore.sensors.logins import parse_who
+from omcore.host.sensors.logins import parse_who
 
 DEBIAN_13 = """\
 ana      sshd pts/0   Dec 25 02:51 (10.98.1.2)

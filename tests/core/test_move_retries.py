@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from omcore.cluster.protocol.messages import Examined
 from omcore.errors import IN_A_MOMENT, NotMovable, PeerUnreachable
-from omcore.migration import retry
-from omcore.protocol.messages import Examined
+from omcore.moves.driver import retry
 from omcore.types import Check, Movable, Pace
 
 BUSY, GPU = NotMovable("a caller waits", f"birch says: {IN_A_MOMENT}"), NotMovable("it holds a GPU")

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.cluster.discovery.map_file import find_map
+from omcore.cluster.discovery.openmosix import MapEntry, parse_lines, parse_map
 from omcore.config import Config
-from omcore.discovery.map_file import find_map
-from omcore.discovery.openmosix import MapEntry, parse_lines, parse_map
 from omcore.errors import ConfigError
 
 

@@ -7,8 +7,8 @@ import resource
 
 import pytest
 
-from omcore.checkpoint import priorities
-from omcore.shim.carried import settings
+from omcore.moves.preflight import priorities
+from omcore.pods.shim.carried import settings
 
 HERE = os.sched_getaffinity(0)
 AWAY = max(HERE) + 1000

@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.linux.process_numbers import LOWEST, choose_first, share
+from omcore.host.linux.process_numbers import LOWEST, choose_first, share
 
 
 @given(st.lists(st.integers(1, 2**23), max_size=200), st.integers(0, 99))

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.compatibility import compare
-from omcore.checkpoint.processors import ProcessorUse
-from omcore.processor import rules
-from omcore.processor.cpuid import this_kind
-from omcore.processor.environment import prepare
-from omcore.processor.features import BITS, V3, in_words, named
-from omcore.processor.history import History, history_of
-from omcore.processor.kind import Kind, kind_of
-from omcore.shim.processor.signal_frames import in_layout
+from omcore.host.processor import rules
+from omcore.host.processor.cpuid import this_kind
+from omcore.host.processor.environment import prepare
+from omcore.host.processor.features import BITS, V3, in_words, named
+from omcore.host.processor.history import History, history_of
+from omcore.host.processor.kind import Kind, kind_of
+from omcore.moves.preflight.compatibility import compare
+from omcore.moves.preflight.processors import ProcessorUse
+from omcore.pods.shim.processor.signal_frames import in_layout
 from omcore.types import Machine
 
 WIDE = named("AVX512F AVX512VL AVX512BW AVX512DQ AVX512CD XSAVEC ADX PKU")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from omcore.linux import procfs
+from omcore.host.linux import procfs
 
 RENAMES = (
     "import ctypes, os, sys; ctypes.CDLL(None).prctl(15, os.fsencode(sys.argv[1]), 0, 0, 0); print(flush=True); input()"

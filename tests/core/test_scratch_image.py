@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.shim.scratch.files import Entry
-from omcore.shim.scratch.image import FILE, add, read, write_list
-from omcore.shim.scratch.places import bring
-from omcore.shim.scratch.state import State
+from omcore.pods.shim.scratch.files import Entry
+from omcore.pods.shim.scratch.image import FILE, add, read, write_list
+from omcore.pods.shim.scratch.places import bring
+from omcore.pods.shim.scratch.state import State
 
 OUTSIDE = (
     "/tmp/../etc/passwd",

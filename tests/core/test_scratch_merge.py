@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.protocol import frames
-from omcore.shim.scratch import places as scratch
-from omcore.shim.scratch import spot as scratch_spot
-from omcore.shim.scratch.files import Entry
-from omcore.shim.scratch.image import FILE, add, write_list
-from omcore.shim.scratch.state import BLOCK, checksum
+from omcore.cluster.protocol import frames
+from omcore.pods.shim.scratch import places as scratch
+from omcore.pods.shim.scratch import spot as scratch_spot
+from omcore.pods.shim.scratch.files import Entry
+from omcore.pods.shim.scratch.image import FILE, add, write_list
+from omcore.pods.shim.scratch.state import BLOCK, checksum
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
 OWNER, OTHER = 61240, 61241

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.discovery.address_book import AddressBook
+from omcore.cluster.discovery.openmosix import parse_map
+from omcore.common.ssh import Session, check_host, options, remote_command
 from omcore.config import Config, parse_config
-from omcore.discovery.address_book import AddressBook
-from omcore.discovery.openmosix import parse_map
 from omcore.errors import ConfigError, OmError, UsageError
-from omcore.ssh import Session, check_host, options, remote_command
 from omcore.types import NodeId, NodeInfo
 
 HOSTILE = [
@@ -162,7 +162,7 @@ async def test_why_nobody_came_in_is_said_with_what_to_do(
 
 
 async def test_what_ssh_called_and_left_behind_holds_up_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.ssh.END_S", 0.2)
+    monkeypatch.setattr("omcore.common.ssh.END_S", 0.2)
     script = tmp_path / "ssh"
     script.write_text("#!/bin/sh\nsleep 1003 &\necho $!\nexec sleep 1004\n")
     script.chmod(0o755)

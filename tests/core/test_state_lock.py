@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.membership.copied_state import lock_state, unlock_state
 from omcore.errors import ConfigError
-from omcore.membership.copied_state import lock_state, unlock_state
 
 
 def test_the_lock_is_free_although_a_child_still_has_its_descriptor(tmp_path: Path) -> None:

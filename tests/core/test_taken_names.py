@@ -15,15 +15,15 @@ from pathlib import Path
 
 import pytest
 
+from omcore.checkpoints.recovery import rollback
+from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp, content_of
+from omcore.cluster.protocol.codec import pack
 from omcore.errors import Refused
-from omcore.protocol.codec import pack
-from omcore.recovery import rollback
-from omcore.recovery.file_plan import Restart
-from omcore.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp, content_of
-from omcore.shim.scratch import places
-from omcore.shim.scratch.files import Entry
-from omcore.shim.scratch.image import FILE, add, write_list
-from omcore.users.own_files import write_file
+from omcore.host.users.own_files import write_file
+from omcore.pods.shim.scratch import places
+from omcore.pods.shim.scratch.files import Entry
+from omcore.pods.shim.scratch.image import FILE, add, write_list
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs two users")]
 OWNER, OTHER = 61240, 61241

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.shim import images
-from omcore.shim.carried.tcp_windows import count_as_sent
+from omcore.pods.shim import images
+from omcore.pods.shim.carried.tcp_windows import count_as_sent
 
 QUEUED = 262_144
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.text import NotText, clean, decode, lines_of
+from omcore.common.text import NotText, clean, decode, lines_of
 
 
 def test_ordinary_text_stays_as_it_is() -> None:

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis.strategies import binary, integers, lists, sampled_from, text
 
-from omcore.agentless import parse
-from omcore.agentless.machine import NONSENSE, Gauge, Rows
-from omcore.agentless.parse import Machine, Names, ToldHost
-from omcore.linux.proc import PAGE_BYTES
-from omcore.sensors.sessions import SessionSensor
+from omcore.engine.agentless import parse
+from omcore.engine.agentless.machine import NONSENSE, Gauge, Rows
+from omcore.engine.agentless.parse import Machine, Names, ToldHost
+from omcore.host.linux.proc import PAGE_BYTES
+from omcore.host.sensors.sessions import SessionSensor
 from omcore.types import Connection
 
 FACTS = Machine(2, 4096, "Linux 6.1 x86_64", "little", "10.0.0.7 50000 10.0.0.1 22")

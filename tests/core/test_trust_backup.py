@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.cluster.keys import backup, own_key
+from omcore.cluster.keys.backup import Backup, check_pair, seal, unseal
+from omcore.cluster.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
+from omcore.cluster.keys.state import open_state
+from omcore.common.paths import Paths
 from omcore.errors import NotTrusted, UsageError
-from omcore.handoff.records import first_journal
 from omcore.jobs.rename_node import rename_node
 from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, Meta, new_job_id
-from omcore.paths import Paths
-from omcore.trust import backup, own_key
-from omcore.trust.backup import Backup, check_pair, seal, unseal
-from omcore.trust.keys import ClusterKey, generate_cluster_key, generate_node_key
-from omcore.trust.state import open_state
+from omcore.moves.state_machine.records import first_journal
 
 NOW = 1_800_000_000.0
 WORDS = "correct horse"

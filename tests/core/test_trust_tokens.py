@@ -4,9 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
-from omcore.protocol.codec import PROTO
-from omcore.trust.invites import (
+from omcore.cluster.keys.invites import (
     Invites,
     Join,
     Joined,
@@ -19,11 +17,13 @@ from omcore.trust.invites import (
     handle_join,
     make_join,
 )
-from omcore.trust.keys import generate_node_key
-from omcore.trust.passes import Role
-from omcore.trust.provision import provision
-from omcore.trust.state import State, open_state
-from omcore.trust.tokens import make_token, parse_token, split_address
+from omcore.cluster.keys.keys import generate_node_key
+from omcore.cluster.keys.passes import Role
+from omcore.cluster.keys.provision import provision
+from omcore.cluster.keys.state import State, open_state
+from omcore.cluster.keys.tokens import make_token, parse_token, split_address
+from omcore.cluster.protocol.codec import PROTO
+from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0

@@ -7,9 +7,9 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.cluster.gossip import Gossip, GossipConfig
 from omcore.config import GossipSettings
-from omcore.engine.gossip_settings import gossip_config
-from omcore.gossip import Gossip, GossipConfig
+from omcore.engine.node.gossip_settings import gossip_config
 
 
 def test_without_settings_it_is_the_projects_choice() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.membership.duplicate_key import Twin, Twins
+from omcore.cluster.membership.duplicate_key import Twin, Twins
 from omcore.types import NodeId, NodeInfo
 
 ME, ASH, BIRCH = (NodeId(letter * 64) for letter in "abc")

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from omcore.adoption.unasked import TALKS, why_not_adopted, why_stays, why_worker_stays
-from omcore.checkpoint.surroundings import End, Holder, Standing
 from omcore.config import Config
+from omcore.moves.preflight.surroundings import End, Holder, Standing
 from omcore.types import Check, replace
 
 NULL = End("null")

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.keys.vault import VAULT_KEY, put_away, take_out, vault_key
 from omcore.errors import NotTrusted
-from omcore.trust.vault import VAULT_KEY, put_away, take_out, vault_key
 
 CANARY = b"a secret of the job"
 

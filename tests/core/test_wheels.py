@@ -13,8 +13,8 @@ import pytest
 
 import omcore
 from omcore.errors import OmError
-from omcore.remote import install, installer
-from omcore.remote.wheels import (
+from omcore.setup.remote import install, installer
+from omcore.setup.remote.wheels import (
     Kind,
     Wheel,
     dependencies,
@@ -39,7 +39,12 @@ def test_omviews_own_holds_all_its_files_and_is_the_same_each_time() -> None:
     wheel = own_wheel()
     assert wheel == own_wheel()
     found = members(wheel)
-    for path in ("omcore/engine/node.py", "omview/styles/omview.tcss", "omcore/py.typed", "omcore/remote/installer.py"):
+    for path in (
+        "omcore/engine/node/node.py",
+        "omview/styles/omview.tcss",
+        "omcore/py.typed",
+        "omcore/setup/remote/installer.py",
+    ):
         assert found[path] == (ROOT / path).read_bytes()
     assert not [name for name in found if "__pycache__" in name or name.startswith("tests")]
     record = next(data for name, data in found.items() if name.endswith(".dist-info/RECORD")).decode()

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore import lab
-from omcore.checkpoint.criu import find_criu
 from omcore.errors import LabError
+from omcore.host.criu import find_criu
+from omcore.setup import lab
 from tests.e2e.kit import TICKER, Cluster
 
 

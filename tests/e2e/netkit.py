@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.homenet.requirements import find_passt, tun_checks
-from omcore.lab.cluster import host_address
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.host.criu import find_criu
+from omcore.pods.home_network.requirements import find_passt, tun_checks
+from omcore.setup.lab.cluster import host_address
 from tests.e2e.kit import SECONDS, Cluster, finish
 
 TRAFFIC = (sys.executable, "-I", str(Path(__file__).parents[2] / "tools" / "traffic.py"))

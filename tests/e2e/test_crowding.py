@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore import lab
-from omcore.linux.proc import CROWD_GROUP
+from omcore.host.linux.proc import CROWD_GROUP
+from omcore.setup import lab
 from tests.io.enginekit import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow, pytest.mark.long]

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.files.home_mount import sftp_server
+from omcore.host.criu import find_criu
+from omcore.moves.files.home_mount import sftp_server
 from tests.covering import cover
 from tests.e2e.kit import Cluster, counted, finish
 from tests.e2e.test_refusals import refused

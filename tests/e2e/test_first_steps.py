@@ -22,10 +22,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.paths import find_paths
-from omcore.remote.install import bring, command
-from omcore.ssh import Session
+from omcore.common.paths import find_paths
+from omcore.common.ssh import Session
+from omcore.host.criu import find_criu
+from omcore.setup.remote.install import bring, command
 from tests import covering
 from tests.io.addkit import MARKS, PRIVSEP, SSHD
 from tests.io.sshkit import _wait_for

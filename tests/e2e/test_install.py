@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 
 pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
+from omcore.host.criu import find_criu
 from tests.covering import cover
 from tests.e2e.kit import Cluster, counted, finish
 

@@ -6,7 +6,7 @@ import sys
 import psutil
 import pytest
 
-from omcore import lab
+from omcore.setup import lab
 from tests.e2e.kit import SECONDS, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]

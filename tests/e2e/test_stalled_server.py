@@ -11,9 +11,9 @@ from contextlib import contextmanager
 import psutil
 import pytest
 
-from omcore import lab
-from omcore.file_server import WAIT_S
-from omcore.lab.cluster import HOST_ROOT
+from omcore.common.file_server import WAIT_S
+from omcore.setup import lab
+from omcore.setup.lab.cluster import HOST_ROOT
 from tests.e2e.conftest import lab_of_three
 from tests.e2e.kit import SECONDS, counted, finish
 
@@ -35,7 +35,7 @@ def homes(shared):
 @contextmanager
 def stall(homes):
     children = (one for host in lab.status(homes.name).hosts for one in psutil.Process(host.pid).children())
-    servers = [one for one in children if "omcore.lab.cached_view" in one.cmdline()]
+    servers = [one for one in children if "omcore.setup.lab.cached_view" in one.cmdline()]
     assert len(servers) == 3
     for one in servers:
         one.suspend()

@@ -8,11 +8,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from omcore.engine.deputy_server import SPARE_OF_USER
+from omcore.engine.node.deputy_server import SPARE_OF_USER
+from omcore.host.sensors.job_trees import FEW_JOBS
+from omcore.host.users.helper import WORKER
 from omcore.monitor.metrics import CONNECTIONS_PER_S
-from omcore.pod import limits
-from omcore.sensors.job_trees import FEW_JOBS
-from omcore.users.helper import WORKER
+from omcore.pods.control import limits
 from tests.shared_lab import shared_lab
 from tools.benchlab import wait_for
 

@@ -12,8 +12,8 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import omcore
-from omcore.checkpoint.criu import find_criu
 from omcore.errors import OmError
+from omcore.host.criu import find_criu
 from tests.generated.as_user import run_as
 from tests.generated.campaign import Campaign
 from tests.generated.draw import EVENTS, TOPICS, draw, sharing

@@ -6,7 +6,7 @@ import stat
 import subprocess
 import tempfile
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 from tests import covering
 
 ANY_USER = "games"

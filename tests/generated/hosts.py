@@ -12,11 +12,12 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import omview.cli.run  # noqa: F401  loaded once, for all forks
-from omcore import faults, lab
 from omcore.client import connect
-from omcore.lab.cluster import ENGINE_LOG, engine_socket, host_environment
-from omcore.lab.enter import _join, end_like
-from omcore.lab.power import power_off
+from omcore.common import faults
+from omcore.setup import lab
+from omcore.setup.lab.cluster import ENGINE_LOG, engine_socket, host_environment
+from omcore.setup.lab.enter import _join, end_like
+from omcore.setup.lab.power import power_off
 from omcore.types import NodeState
 from omview.cli.root import run_cli
 from tests.generated.program.paths import remove_tree

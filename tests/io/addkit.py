@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from omcore.client import SocketClient, connect
-from omcore.paths import SHARED_MEMORY, find_paths
+from omcore.common.paths import SHARED_MEMORY, find_paths
 from omview.cli import add
 from tests.io.enginekit import Engine, note_speed
 

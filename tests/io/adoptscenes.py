@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from omcore.adoption import adopt, shared_ports
-from omcore.balance import explain
 from omcore.client import connect
-from omcore.engine.node import Node
-from omcore.linux import freezer
-from omcore.protocol import requests
-from omcore.scheduling import busy_processes
+from omcore.cluster.protocol import requests
+from omcore.engine.node.node import Node
+from omcore.host.linux import freezer
+from omcore.scheduling.decisions import explain
+from omcore.scheduling.driver import busy_processes
 from tests.io.adoptkit import ASKING, Shell, is_deputy, no_group_left, parent_of, pss_bytes
 from tests.io.enginekit import Engine, attached, seen, spec, until
 from tests.io.systemkit import ANA, BOB, as_user, credentials, system_engines

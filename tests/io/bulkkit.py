@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.transfer.frames import HELLO, STREAM, TO_DEST, Frames
-from omcore.transfer.stream import BulkReceiver, Ticket
+from omcore.moves.transfer.frames import HELLO, STREAM, TO_DEST, Frames
+from omcore.moves.transfer.stream import BulkReceiver, Ticket
 
 ROOM = 64 << 20
 

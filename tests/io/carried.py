@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from omcore.pod.spawn import PodForkServer
+from omcore.pods.control.spawn import PodForkServer
 from tests.io.podkit import Job, home
 
 SHARING = """

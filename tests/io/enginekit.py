@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from omcore.audit import Value, read_audit
 from omcore.client import SocketClient, Stream, connect
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.codec import to_json
+from omcore.common.audit import Value, read_audit
+from omcore.common.paths import SHARED_MEMORY, Paths, make_private
 from omcore.config import Config, GossipSettings
-from omcore.engine.node import Node
-from omcore.paths import SHARED_MEMORY, Paths, make_private
-from omcore.protocol import requests
-from omcore.protocol.codec import to_json
-from omcore.sensors import speed
+from omcore.engine.node.node import Node
+from omcore.host.sensors import speed
 from omcore.types import ClusterView, JobId, NodeState, RunSpec
 
 TALKATIVE = GossipSettings(interval_s=0.2)
@@ -76,7 +76,7 @@ class Engine:
     async def end(self) -> None:
         """Close it at the end of a test: nobody is left who would have to hear its goodbye."""
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("omcore.engine.gossip_loop.GOODBYES", 0)
+            patch.setattr("omcore.engine.node.gossip_loop.GOODBYES", 0)
             await self.close()
 
     async def again(self) -> None:

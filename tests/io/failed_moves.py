@@ -15,9 +15,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from omcore.errors import CheckpointFailed
-from omcore.linux import procfs
-from omcore.linux.proc import task_ids, tree
-from omcore.shim.carried import settings
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import task_ids, tree
+from omcore.pods.shim.carried import settings
 from tests.io.podkit import LIMIT_S, Job, Sink, home
 
 PROGRAM = """

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from omcore.client import connect
+from omcore.common.paths import Paths
 from omcore.config import Config
-from omcore.engine.node import Node
+from omcore.engine.node.node import Node
 from omcore.errors import OmError
-from omcore.paths import Paths
 from omcore.types import ClusterView, NodeState
 
 

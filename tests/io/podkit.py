@@ -11,10 +11,14 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from omcore.checkpoint.criu import find_criu
-from omcore.files.home_mount import open_door
-from omcore.files.placement import Places
-from omcore.pod.pod import (
+from omcore.host.criu import find_criu
+from omcore.host.processor.cpuid import this_kind
+from omcore.host.processor.features import BITS
+from omcore.host.processor.history import History
+from omcore.host.processor.kind import Kind
+from omcore.moves.files.home_mount import open_door
+from omcore.moves.files.placement import Places
+from omcore.pods.control.pod import (
     Continued,
     Ended,
     Gone,
@@ -26,11 +30,7 @@ from omcore.pod.pod import (
     Stopped,
     Taken,
 )
-from omcore.pod.spawn import PodForkServer
-from omcore.processor.cpuid import this_kind
-from omcore.processor.features import BITS
-from omcore.processor.history import History
-from omcore.processor.kind import Kind
+from omcore.pods.control.spawn import PodForkServer
 from omcore.types import HomeDoor, JobId, RunSpec
 
 CRIU = find_criu()

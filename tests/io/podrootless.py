@@ -13,11 +13,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from omcore.cluster.protocol import frames
 from omcore.errors import CheckpointFailed, ImageRefused
-from omcore.files.scratch import settle
-from omcore.pod.pod import Scratch
-from omcore.protocol import frames
-from omcore.shim.scratch.files import PLACES
+from omcore.moves.files.scratch import settle
+from omcore.pods.control.pod import Scratch
+from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import RunSpec
 from tests.io.podkit import SYSTEM_V, Job, Sink, home
 

@@ -10,8 +10,8 @@ import sys
 import tempfile
 
 from omcore.errors import CheckpointFailed, CopyDiffers
-from omcore.shim import images as podimages
-from omcore.shim.proof import fingerprint
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.proof import fingerprint
 from tests.io.carried import says
 from tests.io.podkit import home
 

@@ -19,17 +19,17 @@ import msgspec
 import pytest
 
 from omcore.client import SocketClient, Stream, connect
-from omcore.engine.node import Node
+from omcore.cluster.protocol import messages, requests
+from omcore.common.paths import places_in_use
+from omcore.engine.launch import places_of
+from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, EngineUnreachable, OmError
+from omcore.host.linux.procfs import start_of
 from omcore.jobs.store import new_job_id
-from omcore.launch import places_of
-from omcore.linux.procfs import start_of
-from omcore.migration.migrate import Migrator
-from omcore.paths import places_in_use
-from omcore.protocol import messages, requests
-from omcore.setup.doctor_pods import CAPABILITIES
-from omcore.setup.doctor_security import _engine_lines, file_lines
-from omcore.shim.scratch.files import PLACES
+from omcore.moves.driver.migrate import Migrator
+from omcore.pods.shim.scratch.files import PLACES
+from omcore.setup.local.doctor_pods import CAPABILITIES
+from omcore.setup.local.doctor_security import _engine_lines, file_lines
 from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, replace
 from tests.io.enginekit import attached, until
 from tests.io.systemkit import ANA, BOB, ROOT, SHUT, as_child, as_user, credentials, job_spec, system_engines

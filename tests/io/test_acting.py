@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import Criu
-from omcore.checkpoint.needs import Needs
-from omcore.checkpoint.steps import Compare, compare
 from omcore.errors import Refused, UsageError
-from omcore.linux import procfs
+from omcore.host.criu import Criu
+from omcore.host.linux import procfs
+from omcore.host.users import accounts
+from omcore.host.users.permissions import Permissions
+from omcore.host.users.rules import Deed
+from omcore.moves.preflight.needs import Needs
+from omcore.moves.preflight.steps import Compare, compare
 from omcore.types import Account, Actor, Machine
-from omcore.users import accounts
-from omcore.users.permissions import Permissions
-from omcore.users.rules import Deed
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="becomes other users")
 

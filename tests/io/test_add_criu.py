@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.checkpoint.get_criu import MINIMUM, prefix_version
-from omcore.paths import find_paths
-from omcore.remote import bring_criu
-from omcore.remote.bring_criu import Parcel
+from omcore.common.paths import find_paths
+from omcore.host.criu import find_criu
+from omcore.host.get_criu import MINIMUM, prefix_version
+from omcore.setup.remote import bring_criu
+from omcore.setup.remote.bring_criu import Parcel
 from tests.io.addkit import MARKS, OMVIEW, There, admit, begin, mine, there
 from tests.io.enginekit import Engine, ash, root
 

@@ -18,13 +18,13 @@ from typing import Any
 
 import pytest
 
-from omcore import launch
 from omcore.client import SocketClient, connect
+from omcore.common.paths import find_paths
+from omcore.engine import launch
 from omcore.errors import OmError
-from omcore.paths import find_paths
-from omcore.remote import install as talk
-from omcore.remote import installer as away
-from omcore.remote import wheels
+from omcore.setup.remote import install as talk
+from omcore.setup.remote import installer as away
+from omcore.setup.remote import wheels
 from omview import ssh_join
 from omview.app import OmView
 from tests.io.addkit import MARKS, OMVIEW, There, admit, elsewhere, mine, there
@@ -286,7 +286,7 @@ def test_one_apparmor_profile_names_the_python_of_every_release(tmp_path, monkey
     switch.parent.mkdir(parents=True)
     switch.write_text("1\n")
     monkeypatch.setattr(away, "RESTRICTION", switch)
-    asks = f"from omcore.remedies import *; print(user_namespaces(Path({str(tmp_path)!r}))[1])"
+    asks = f"from omcore.common.remedies import *; print(user_namespaces(Path({str(tmp_path)!r}))[1])"
     for name in ("old", "new"):
         python = tmp_path / "omview/releases" / name / "bin/python"
         assert runs(PYTHON, "-m", "venv", "--without-pip", python.parents[1])

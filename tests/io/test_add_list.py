@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from omcore import ssh
 from omcore.client import SocketClient, connect
+from omcore.common import ssh
 from omcore.errors import UsageError
 from omview.cli import add_list as addlist
 from omview.cli.add_list import add_list, read_hosts

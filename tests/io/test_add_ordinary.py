@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.remote.install import bring, command
-from omcore.ssh import Session
+from omcore.common.ssh import Session
+from omcore.setup.remote.install import bring, command
 from tests.io.addkit import MARKS, PRIVSEP, SSHD
 from tests.io.enginekit import root
 from tests.io.test_add_install import _packed_once, fits

@@ -17,9 +17,9 @@ import pytest
 
 from omcore.adoption import adopt, deputy_frames, deputy_registry, image
 from omcore.adoption.deputy_program import Program
+from omcore.cluster.protocol import frames, requests
 from omcore.errors import CheckpointFailed, NotMovable, Refused
-from omcore.linux import procfs, ptrace, seizure, systemd
-from omcore.protocol import frames, requests
+from omcore.host.linux import procfs, ptrace, seizure, systemd
 from omcore.types import JobState
 from tests.io.adoptkit import Shell, asking, is_deputy, maps_of, no_group_left, parent_of, pss_bytes
 from tests.io.enginekit import Engine, ash, birch, pair, root, seen, until
@@ -369,7 +369,7 @@ async def test_a_deputy_outlives_its_engine(root: Path, ash: Engine, shell: Shel
     assert is_deputy(pid)
     shell.type("while away\n")
     from omcore.client import connect
-    from omcore.engine.node import Node
+    from omcore.engine.node.node import Node
 
     ash.node = Node(ash.places, ash.config, "user")
     await ash.node.start()

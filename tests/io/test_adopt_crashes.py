@@ -17,7 +17,7 @@ import pytest
 
 from omcore.client import SocketClient, connect
 from omcore.errors import OmError
-from omcore.linux import freezer
+from omcore.host.linux import freezer
 from omcore.types import JobState
 from tests.io.adoptkit import Shell, asking, is_deputy, no_group_left
 from tests.io.enginekit import root

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.host.linux import freezer
 from omcore.jobs.store import new_job_id
-from omcore.linux import freezer
 from tests.io.podkit import CRIU
 from tests.io.systemkit import in_own_world
 

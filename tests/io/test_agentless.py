@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.agentless import machine
-from omcore.agentless.engine import Onlooker
-from omcore.agentless.login import THERE
 from omcore.client import Elsewhere, SocketClient, connect
+from omcore.engine.agentless import machine
+from omcore.engine.agentless.engine import Onlooker
+from omcore.engine.agentless.login import THERE
 from omcore.errors import Refused
 from omcore.types import ClusterView, NodeState, ProcView
 from omview.cli.root import run_cli

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from omcore.engine.node import Node
+from omcore.common.paths import SHARED_MEMORY
+from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, PeerUnreachable
-from omcore.migration import to_home
-from omcore.paths import SHARED_MEMORY
+from omcore.moves.driver import to_home
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
 
 __all__ = ["ash", "birch", "root"]

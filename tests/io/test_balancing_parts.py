@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.balance import Candidate
-from omcore.linux.proc import tree
-from omcore.protocol import requests
-from omcore.scheduling import busy_processes
-from omcore.scheduling.busy_processes import old_enough
-from omcore.sensors.busy_processes import Unit
+from omcore.cluster.protocol import requests
+from omcore.host.linux.proc import tree
+from omcore.host.sensors.busy_processes import Unit
+from omcore.scheduling.decisions import Candidate
+from omcore.scheduling.driver import busy_processes
+from omcore.scheduling.driver.busy_processes import old_enough
 from omcore.types import replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, root, spec, until
 from tests.io.test_balancing import balanced

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
-from omcore.transfer.frames import READY
-from omcore.transfer.stream import Arrived, BulkReceiver, BulkSender, Sent, Ticket, new_ticket, reserve_bytes
+from omcore.moves.transfer.frames import READY
+from omcore.moves.transfer.stream import Arrived, BulkReceiver, BulkSender, Sent, Ticket, new_ticket, reserve_bytes
 from omcore.types import Account
 from tests.io.bulkkit import FILES, ROOM, Peer, dest, names, proc, receiving, source, until
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
-from omcore.transfer.memory import SMALL
-from omcore.transfer.stream import BulkReceiver, BulkSender, new_ticket
-from omcore.transfer.workers import ForkServer
+from omcore.moves.transfer.memory import SMALL
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.moves.transfer.workers import ForkServer
 from tests.io.bulkkit import FILES, ROOM, append, dest, names, proc, receiving, sizes, source, until
 
 __all__ = ["dest", "source"]

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from omcore.transfer.compression import NAME, Packer, Unpacker
-from omcore.transfer.frames import CHUNK, MAX_DATA, TransferError
-from omcore.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.moves.transfer.compression import NAME, Packer, Unpacker
+from omcore.moves.transfer.frames import CHUNK, MAX_DATA, TransferError
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, new_ticket
 from tests.io.bulkkit import FILES, ROOM, dest, source
 
 __all__ = ["dest", "source"]

@@ -9,11 +9,11 @@ import sys
 
 import pytest
 
-from omcore.checkpoint import steps
-from omcore.checkpoint.criu import find_criu
+from omcore.cluster.protocol import requests
 from omcore.errors import OmError, UsageError
-from omcore.migration import forecast
-from omcore.protocol import requests
+from omcore.host.criu import find_criu
+from omcore.moves.driver import forecast
+from omcore.moves.preflight import steps
 from omcore.types import JobId, Movable, MovePlan, Verdict, verdict
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
 

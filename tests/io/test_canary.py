@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from omcore.errors import CheckpointFailed, MigrationError, PodError, TransportError
-from omcore.pod.pod import Pod
-from omcore.transfer.stream import BulkReceiver, BulkSender
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender
+from omcore.pods.control.pod import Pod
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.podkit import CRIU
 from tests.trees import files_below

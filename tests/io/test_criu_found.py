@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.engine import node as engine
-from omcore.membership import greeting
-from omcore.paths import SHARED_MEMORY
+from omcore.cluster.membership import greeting
+from omcore.common.paths import SHARED_MEMORY
+from omcore.engine.node import node as engine
+from omcore.host.criu import find_criu
 from omcore.types import Movable, RunSpec
 from tests.io.enginekit import Engine, attached, meet, root
 

@@ -17,15 +17,15 @@ from pathlib import Path
 import pytest
 
 from omcore.client import connect
+from omcore.cluster.discovery import names
+from omcore.cluster.discovery.address_book import AddressBook
+from omcore.cluster.discovery.lan import AGAIN_S, Lan, Situation
+from omcore.cluster.keys.keys import generate_node_key
+from omcore.cluster.keys.provision import provision
+from omcore.common.paths import SHARED_MEMORY, Paths
 from omcore.config import Config
-from omcore.discovery import names
-from omcore.discovery.address_book import AddressBook
-from omcore.discovery.lan import AGAIN_S, Lan, Situation
-from omcore.engine.node import Node
+from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, PeerUnreachable
-from omcore.paths import SHARED_MEMORY, Paths
-from omcore.trust.keys import generate_node_key
-from omcore.trust.provision import provision
 from omcore.types import ClusterView, NodeId, NodeState
 
 pytestmark = pytest.mark.slow
@@ -160,8 +160,8 @@ async def test_who_is_alone_says_nothing_and_loads_nothing() -> None:
 import asyncio, sys, tempfile
 from pathlib import Path
 from omcore.config import Config
-from omcore.engine.node import Node
-from omcore.paths import Paths
+from omcore.engine.node.node import Node
+from omcore.common.paths import Paths
 async def main():
     with tempfile.TemporaryDirectory(dir="/dev/shm") as root:
         home = Path(root)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import Criu
-from omcore.paths import SHARED_MEMORY, Paths
-from omcore.setup import doctor_pods as doctor
-from omcore.setup.doctor_security import security_lines
+from omcore.common.paths import SHARED_MEMORY, Paths
+from omcore.host.criu import Criu
+from omcore.setup.local import doctor_pods as doctor
+from omcore.setup.local.doctor_security import security_lines
 from omcore.types import DoctorLine
 from tests.io.enginekit import Engine, ash, attached, root, spec
 

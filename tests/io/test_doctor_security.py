@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import zmq
 
-from omcore.paths import SHARED_MEMORY, Paths, filesystem
-from omcore.setup import doctor_security as doctor
-from omcore.setup.doctor_security import security_lines
-from omcore.trust.guard import Verdict
+from omcore.cluster.keys.guard import Verdict
+from omcore.common.paths import SHARED_MEMORY, Paths, filesystem
+from omcore.setup.local import doctor_security as doctor
+from omcore.setup.local.doctor_security import security_lines
 from omcore.types import DoctorLine, Dropped, Keyholder, KeysView, NodeId, SecurityView, replace
 from tests.io.enginekit import Engine, ash, birch, root
 
@@ -178,7 +178,7 @@ def test_an_old_libzmq_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:  # SECUR
 def test_the_doctor_tries_whether_libzmq_refuses_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
     """SECURITY case 3."""
     assert [line.level for line in doctor.library_lines()] == ["ok"]
-    monkeypatch.setattr("omcore.transport.sockets.ZAP_ENFORCE_DOMAIN", zmq.IPV6)  # an option that is set anyway
+    monkeypatch.setattr("omcore.cluster.transport.sockets.ZAP_ENFORCE_DOMAIN", zmq.IPV6)  # an option that is set anyway
     assert worst(list(doctor.library_lines())) == {("warn", "libzmq")}
 
 

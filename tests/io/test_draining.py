@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from omcore.cluster.protocol.messages import AskMove
 from omcore.errors import PeerUnreachable, Refused
-from omcore.handoff.inputs import Received
-from omcore.handoff.records import CopyState
-from omcore.migration.migrate import Migrator
-from omcore.protocol.messages import AskMove
-from omcore.scheduling import drain_plan
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.state_machine.inputs import Received
+from omcore.moves.state_machine.records import CopyState
+from omcore.scheduling.driver import drain_plan
 from omcore.types import DrainView, JobId, Leaving, MoveResult, NodeId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 

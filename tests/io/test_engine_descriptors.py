@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.engine.deputy_server import SPARE_CONNECTIONS
-from omcore.parts.doors import UNANSWERED
-from omcore.parts.tunnel import PAUSE_S, Tunnels
-from omcore.shim.scratch.files import DOOR
+from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
+from omcore.moves.parts.doors import UNANSWERED
+from omcore.moves.parts.tunnel import PAUSE_S, Tunnels
+from omcore.pods.shim.scratch.files import DOOR
 from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
 from tests.io.test_parts import job
 

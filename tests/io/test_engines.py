@@ -10,13 +10,13 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.client import connect
-from omcore.engine.gossip_loop import GossipLoop
-from omcore.engine.node import Node
+from omcore.cluster.gossip import Output
+from omcore.cluster.protocol import messages
+from omcore.cluster.transport.memory import MemoryNetwork, MemoryTransport
+from omcore.common.paths import SHARED_MEMORY
+from omcore.engine.node.gossip_loop import GossipLoop
+from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, OmError, PeerUnreachable, UsageError
-from omcore.gossip import Output
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import messages
-from omcore.transport.memory import MemoryNetwork, MemoryTransport
 from omcore.types import NodeId, NodeState
 from tests.io.enginekit import Engine, ash, birch, root
 

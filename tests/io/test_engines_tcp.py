@@ -7,11 +7,11 @@ import socket
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
 from omcore.client import Stream
+from omcore.cluster.protocol import requests
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotMovable, UsageError
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import requests
+from omcore.host.criu import find_criu
 from omcore.types import replace
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
 from tests.io.podkit import PYTHON

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from omcore import file_server
-from omcore.file_server import Stalled, bounded, deferred
+from omcore.common import file_server
+from omcore.common.file_server import Stalled, bounded, deferred
 from omcore.jobs.home.terminal import Terminal
 
 

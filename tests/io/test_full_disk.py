@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
 
 pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.lab]
 UNSHARE = ("unshare", "--user", "--map-root-user", "--mount", "--propagation", "private")

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
+from omcore.host.sensors.containers import container_in
+from omcore.host.sensors.disks import full_in, local_mounts
+from omcore.host.sensors.gpus import GpuSensor
+from omcore.host.sensors.process_io import TrafficSensor, drm_counters
 from omcore.monitor.history import Figures, Past
-from omcore.sensors.containers import container_in
-from omcore.sensors.disks import full_in, local_mounts
-from omcore.sensors.gpus import GpuSensor
-from omcore.sensors.process_io import TrafficSensor, drm_counters
 from omcore.types import GpuView
 
 AMD = {
@@ -73,7 +73,7 @@ def test_nvidia_tells_what_it_can_although_calls_fail(tmp_path: Path) -> None:
     subprocess.run(
         ["gcc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "libnvidia-ml.so.1"], input=NVML.encode(), check=True
     )
-    script = "from omcore.sensors.gpus import GpuSensor as S; s = S('.'); print(*s.read(0), s.nvidia_processes)"
+    script = "from omcore.host.sensors.gpus import GpuSensor as S; s = S('.'); print(*s.read(0), s.nvidia_processes)"
     told = subprocess.check_output(
         [sys.executable, "-c", script], cwd=tmp_path, env={"LD_LIBRARY_PATH": str(tmp_path)}, text=True
     )

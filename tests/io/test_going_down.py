@@ -13,8 +13,8 @@ import pytest
 
 from omcore.errors import PeerUnreachable
 from omcore.jobs import end_all
-from omcore.migration.migrate import Migrator
-from omcore.scheduling import shutdown
+from omcore.moves.driver.migrate import Migrator
+from omcore.scheduling.driver import shutdown
 from omcore.types import JobId, JobState, Leaving, MoveResult, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 from tests.io.test_draining import drained, owner, started, states

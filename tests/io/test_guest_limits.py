@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError, PodError
-from omcore.handoff.records import FIRST
-from omcore.paths import SHARED_MEMORY
-from omcore.pod import limits
+from omcore.moves.state_machine.records import FIRST
+from omcore.pods.control import limits
 from omcore.types import JobId
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.test_doubts import Reader

@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
 from omcore.client import Stream
+from omcore.cluster.protocol import requests
+from omcore.common.paths import Paths
 from omcore.config import Config
-from omcore.paths import Paths
-from omcore.protocol import requests
+from omcore.host.criu import find_criu
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
 
 __all__ = ["ash", "birch", "root"]

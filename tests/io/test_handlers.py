@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.handoff import messages as handoff
-from omcore.protocol import messages, requests
+from omcore.cluster.protocol import messages, requests
+from omcore.moves.state_machine import messages as handoff
 from tests.io.enginekit import Engine, ash, root
 
 __all__ = ["ash", "root"]

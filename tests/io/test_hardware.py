@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import RemoteProtocolError, UsageError
+from omcore.host.sensors.hardware import CoreSensor, DiskSensor, HardwareSensor
+from omcore.host.sensors.limits import Limits
 from omcore.monitor.hardware import PAST_STEP_S, PAST_STEPS, Hardware, checked
-from omcore.paths import SHARED_MEMORY
-from omcore.sensors.hardware import CoreSensor, DiskSensor, HardwareSensor
-from omcore.sensors.limits import Limits
 from omcore.types import HardwareView, LoadSample, PastFigures, replace
 from tests.io.enginekit import Engine, ash, birch, pair, root
 

@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol.requests import Failed, Hello
-from omcore.runtime.control_socket import frame
+from omcore.cluster.protocol.requests import Failed, Hello
+from omcore.common.paths import SHARED_MEMORY
+from omcore.engine.runtime.control_socket import frame
 
 OMVIEW = str(Path(sys.executable).parent / "omview")
 SSH = """#!/bin/sh

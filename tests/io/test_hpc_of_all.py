@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.setup.systemd_unit import system_unit
+from omcore.setup.local.systemd_unit import system_unit
 from tests.io.systemkit import ANA, LIMITED, as_child, credentials, in_own_world
 
 

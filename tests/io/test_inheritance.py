@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol import messages
 from omcore.errors import NotMovable
-from omcore.protocol import messages
 from tests.io.enginekit import WAIT_S, ash, birch, pair, root, until
 from tests.io.systemkit import ANA, in_own_world, omview, system_engines
 from tests.io.userkit import as_nobody
@@ -203,7 +203,7 @@ async def test_a_job_ends_although_nobody_takes_its_output(ash, shell, tmp_path,
 @pytest.mark.long
 @pytest.mark.criu
 async def test_a_child_that_alone_holds_a_served_pipe_stays(ash, birch, shell, tmp_path, monkeypatch):
-    monkeypatch.setattr("omcore.parts.runner.MACHINE", "one where no call can be forwarded")
+    monkeypatch.setattr("omcore.moves.parts.runner.MACHINE", "one where no call can be forwarded")
     await pair(ash, birch)
     os.mkfifo(tmp_path / "go")
     child = await shell("omview run -- sh -c '(read x <go; echo kept >&3) & exec 3>&-; echo $!; wait' 3>out")

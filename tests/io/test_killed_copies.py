@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol import requests
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import CheckpointFailed, MigrationError, OmError
-from omcore.handoff import messages
-from omcore.handoff.records import CopyState, How
+from omcore.host.linux.proc import stat
 from omcore.jobs.home.home_job import HomeJob
-from omcore.linux.proc import stat
-from omcore.paths import SHARED_MEMORY
-from omcore.pod.pod import Pod
-from omcore.protocol import requests
-from omcore.shim import images as podimages
-from omcore.transfer.stream import BulkSender
+from omcore.moves.state_machine import messages
+from omcore.moves.state_machine.records import CopyState, How
+from omcore.moves.transfer.stream import BulkSender
+from omcore.pods.control.pod import Pod
+from omcore.pods.shim import images as podimages
 from omcore.types import JobId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.proof import change_umask

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import CheckpointFailed
-from omcore.pod.pod import Pod
+from omcore.pods.control.pod import Pod
 from tests.io.podkit import CRIU, PYTHON, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]

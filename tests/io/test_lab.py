@@ -22,10 +22,10 @@ import click
 import pytest
 
 import omcore
-from omcore import lab
 from omcore.errors import LabError
-from omcore.lab import LabStatus, cgroups, record
-from omcore.linux.proc import TICKS_PER_S, stat, visible_pids
+from omcore.host.linux.proc import TICKS_PER_S, stat, visible_pids
+from omcore.setup import lab
+from omcore.setup.lab import LabStatus, cgroups, record
 
 pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.slow]
 

@@ -7,14 +7,14 @@ from contextlib import contextmanager
 
 import pytest
 
-from omcore.checkpoint.findings import examine
-from omcore.checkpoint.surroundings import has_ended
+from omcore.checkpoints.recovery import rollback, saved_files
+from omcore.checkpoints.recovery.closed_logs import Candidates
+from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles
 from omcore.errors import Refused
-from omcore.files import checksum_worker
-from omcore.recovery import rollback, saved_files
-from omcore.recovery.closed_logs import Candidates
-from omcore.recovery.file_plan import Restart
-from omcore.recovery.saved_files import Saved, SavedFiles
+from omcore.moves.files import checksum_worker
+from omcore.moves.preflight.findings import examine
+from omcore.moves.preflight.surroundings import has_ended
 
 HOLDER = """
 import ctypes, fcntl, os, sys

@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from omcore.handoff.records import Duty, Epoch
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
+from omcore.moves.state_machine.records import Duty, Epoch
 from omcore.types import NodeId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
 

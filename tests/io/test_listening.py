@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
 from tools import bench_net
 
 pytestmark = [

@@ -7,9 +7,9 @@ import time
 
 import pytest
 
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import RemoteProtocolError
 from omcore.monitor.busiest import checked
-from omcore.paths import SHARED_MEMORY
 from omcore.types import NodeThen, PastProgram, replace
 from tests.io.enginekit import Engine, ash, birch, pair, root
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from omcore.errors import CopyDiffers
-from omcore.linux import procfs
+from omcore.host.linux import procfs
 from tests.io.podkit import CRIU, home
 from tests.io.test_pod_rootless import ROOT
 from tests.io.userkit import as_nobody

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import OTHER_FILES, MigrationError
-from omcore.pod.pod import Pod
+from omcore.pods.control.pod import Pod
 from omcore.types import Files
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.podkit import CRIU

@@ -15,11 +15,11 @@ import psutil
 import pytest
 
 from omcore.client import SocketClient
+from omcore.cluster.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
+from omcore.common.paths import find_paths
 from omcore.errors import OmError
-from omcore.homenet import line
-from omcore.homenet.requirements import find_passt, tun_checks
-from omcore.paths import find_paths
-from omcore.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
+from omcore.pods.home_network import line
+from omcore.pods.home_network.requirements import find_passt, tun_checks
 from omcore.types import HomeDoor, JobId, RunSpec, replace
 from tests.io.enginekit import WAIT_S, Engine, ash, attached, birch, pair, root, spec
 from tests.io.podkit import CRIU
@@ -88,7 +88,7 @@ def test_an_installed_passt_counts_if_it_is_new_enough(
 ) -> None:
     (tmp_path / "passt").write_text(f"#!/bin/sh\n[ -t 1 ] && echo 'passt {version}'\n")
     (tmp_path / "passt").chmod(0o755)
-    monkeypatch.setattr("omcore.homenet.requirements._PATH", str(tmp_path))
+    monkeypatch.setattr("omcore.pods.home_network.requirements._PATH", str(tmp_path))
     found = find_passt(tmp_path)
     assert (found and found.version) == date
 

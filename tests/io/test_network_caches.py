@@ -7,15 +7,15 @@ import time
 
 import pytest
 
-from omcore.checkpoint import script_logs
-from omcore.files import shares, volumes
-from omcore.linux import procfs, syscalls
-from omcore.paths import find_paths
-from omcore.recovery.directories import Directories, is_shared
-from omcore.setup.doctor_site import account_lines, site_lines
-from omcore.shim.caches import image, network_mounts, used
-from omcore.shim.caches.network_mounts import NetworkMounts
-from omcore.shim.caches.watch import SKEW_S, Watch
+from omcore.checkpoints.recovery.directories import Directories, is_shared
+from omcore.common.paths import find_paths
+from omcore.host.linux import procfs, syscalls
+from omcore.moves.files import shares, volumes
+from omcore.moves.preflight import script_logs
+from omcore.pods.shim.caches import image, network_mounts, used
+from omcore.pods.shim.caches.network_mounts import NetworkMounts
+from omcore.pods.shim.caches.watch import SKEW_S, Watch
+from omcore.setup.local.doctor_site import account_lines, site_lines
 from omcore.types import replace
 
 

@@ -9,9 +9,9 @@ from io import FileIO
 
 import pytest
 
-from omcore.checkpoint.findings import examine
-from omcore.linux.proc import lock_rows
-from omcore.shim.proof import descriptors
+from omcore.host.linux.proc import lock_rows
+from omcore.moves.preflight.findings import examine
+from omcore.pods.shim.proof import descriptors
 from tests.io.podkit import CRIU, home
 from tools.benchlab import wait_for
 

@@ -10,9 +10,7 @@ from typing import Any
 
 import pytest
 
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, TransportError, UsageError
-from omcore.migration.file_transfer import COMING_MOST, REMEMBERED
-from omcore.protocol.messages import (
+from omcore.cluster.protocol.messages import (
     Examine,
     Examined,
     FilesDoor,
@@ -24,7 +22,9 @@ from omcore.protocol.messages import (
     SumFiles,
     TakeFiles,
 )
-from omcore.transfer.stream import BulkReceiver, BulkSender, Ticket
+from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, TransportError, UsageError
+from omcore.moves.driver.file_transfer import COMING_MOST, REMEMBERED
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket
 from omcore.types import HomeDoor, JobId, ShippedFile, replace
 from tests.io.enginekit import Engine, ash, birch, cedar, meet, pair, root, spec, until
 
@@ -128,7 +128,7 @@ async def test_a_wrong_key_another_name_and_a_sender_that_never_comes(
     with pytest.raises(TransportError):
         await door(ash, birch, TOOL)
     assert kept(birch) == []
-    monkeypatch.setattr("omcore.migration.file_transfer.BulkReceiver", functools.partial(BulkReceiver, wait_s=1.0))
+    monkeypatch.setattr("omcore.moves.driver.file_transfer.BulkReceiver", functools.partial(BulkReceiver, wait_s=1.0))
     await door(ash, birch, TOOL)  # and nobody calls: after that time, as a rule ten seconds, it is shut
     with pytest.raises(TransportError, match="nobody called"):
         await until_shut(ash, birch)

@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol.messages import ParkDoor, ParkImages
+from omcore.cluster.protocol.requests import Attach
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import EngineUnreachable, MigrationError, NotMovable, Refused, UsageError
-from omcore.handoff import messages
-from omcore.handoff.records import CopyState, How
 from omcore.jobs.home.home_job import HomeJob
-from omcore.migration import parked_images as parking
-from omcore.migration.parked_images import ParkedImages
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol.messages import ParkDoor, ParkImages
-from omcore.protocol.requests import Attach
+from omcore.moves.driver import parked_images as parking
+from omcore.moves.driver.parked_images import ParkedImages
+from omcore.moves.state_machine import messages
+from omcore.moves.state_machine.records import CopyState, How
 from omcore.types import JobId
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 from tests.io.test_doubts import Reader, deaf_to, state_at

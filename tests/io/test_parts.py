@@ -16,15 +16,15 @@ from typing import Any
 
 import pytest
 
-from omcore.checkpoint.preflight import DEPUTY
+from omcore.cluster.protocol import requests
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
 from omcore.jobs.home.home_job import HomeJob
-from omcore.linux import procfs
-from omcore.linux.proc import tree
-from omcore.parts.tunnel import Tunnels
-from omcore.pod.part import Departure, inner_pid
-from omcore.pod.pod import Pod
-from omcore.protocol import requests
+from omcore.moves.parts.tunnel import Tunnels
+from omcore.moves.preflight.preflight import DEPUTY
+from omcore.pods.control.part import Departure, inner_pid
+from omcore.pods.control.pod import Pod
 from omcore.types import JobId
 from tests.io.adoptkit import parent_of, pss_bytes
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
@@ -252,7 +252,7 @@ async def test_lost_pieces_lose_no_line_and_no_signal(root: Path, ash: Engine, b
     await pair(ash, birch)
     dice, received = Random(1), Tunnels.received
     monkeypatch.setattr(Tunnels, "received", lambda *all: dice.random() < 0.1 or received(*all))
-    monkeypatch.setattr("omcore.parts.tunnel.ALIVE_S", 0.0)
+    monkeypatch.setattr("omcore.moves.parts.tunnel.ALIVE_S", 0.0)
     async with job(ash, root) as made:
         pid = await made.works("bb")
         await made.send("bb", "birch")
@@ -291,7 +291,7 @@ async def test_its_end_is_that_of_the_part_and_the_other_way_round(root: Path, a
 
 
 async def test_what_is_shared_stays_where_nothing_can_be_forwarded(root, ash, birch, monkeypatch) -> None:
-    monkeypatch.setattr("omcore.parts.runner.MACHINE", "another")
+    monkeypatch.setattr("omcore.moves.parts.runner.MACHINE", "another")
     await pair(ash, birch)
     async with job(ash, root, f"cd $1; {sys.executable} pool.py") as made:
         await until(lambda: len(tree(ash.node.jobs.held[made.id].root_pid())) > 3)

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol import requests
+from omcore.common.paths import SHARED_MEMORY
 from omcore.jobs import context
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import requests
 from tests.io.enginekit import Engine, ash, attached, ended, root, spec
 
 __all__ = ["ash", "root"]

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import PodError
-from omcore.pod.pod import Pod
-from omcore.pod.spawn import PodForkServer
+from omcore.pods.control.pod import Pod
+from omcore.pods.control.spawn import PodForkServer
 from omcore.types import RunSpec
 from tests.io.podkit import CRIU, LIMIT_S, Sink, home
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from omcore.linux import freezer
-from omcore.pod.pod import Pod
-from omcore.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.host.linux import freezer
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.pods.control.pod import Pod
 from omcore.types import JobId
 from tests.io.podkit import CRIU, PYTHON, Home, Job, home
 from tests.pipes import wide_pipes

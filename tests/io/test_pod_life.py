@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol.frames import WINDOW
 from omcore.errors import CheckpointFailed, CommandNotExecutable, CommandNotFound, PodError
-from omcore.pod.pod import Pod, read_stdio
-from omcore.protocol.frames import WINDOW
+from omcore.pods.control.pod import Pod, read_stdio
 from omcore.types import RunSpec
 from tests.io.podkit import PYTHON, WAIT_FOR_SIGNALS, Home, Job, Sink, count_output, home
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.files.home_mount import sftp_server
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.host.criu import find_criu
+from omcore.moves.files.home_mount import sftp_server
 from tests.tiers import long_except
 
 ROOT = Path(__file__).parents[2]

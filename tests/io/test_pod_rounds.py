@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.linux import written_pages
-from omcore.shim.ahead import line
+from omcore.host.linux import written_pages
+from omcore.pods.shim.ahead import line
 from tests.io.podkit import PYTHON, home
 
 pytestmark = pytest.mark.skipif(not written_pages.available(), reason="this kernel cannot watch writes")

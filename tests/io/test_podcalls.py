@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.linux import procfs
-from omcore.shim import images
-from omcore.shim.carried import interrupted_calls
-from omcore.shim.carried.clocks import Clock
+from omcore.host.linux import procfs
+from omcore.pods.shim import images
+from omcore.pods.shim.carried import interrupted_calls
+from omcore.pods.shim.carried.clocks import Clock
 
 EINTR, PAUSE, POLL, FORK, FOREVER = 2**64 - 4, 34, 7, 57, 2**32 - 1
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
 from tests.io.enginekit import Engine, ash, root
 from tests.io.podkit import CRIU
 from tests.io.podrootless import numbered

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from omcore.pod import limits
+from omcore.pods.control import limits
 from tests.io.podkit import CRIU
 from tests.io.systemkit import in_own_world
 

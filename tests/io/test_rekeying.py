@@ -9,15 +9,15 @@ from dataclasses import dataclass
 import pytest
 
 from omcore.client import Stream, connect
-from omcore.engine.node import Node
+from omcore.cluster.gossip.outputs import NodeLost, NodeSuspected
+from omcore.cluster.keys import own_key
+from omcore.cluster.keys.keys import load_node_key
+from omcore.cluster.membership import node_key, peers
+from omcore.cluster.protocol import messages, requests
+from omcore.cluster.transport.join_request import ask_once
+from omcore.common.paths import SHARED_MEMORY
+from omcore.engine.node.node import Node
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
-from omcore.gossip.outputs import NodeLost, NodeSuspected
-from omcore.membership import node_key, peers
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import messages, requests
-from omcore.transport.join_request import ask_once
-from omcore.trust import own_key
-from omcore.trust.keys import load_node_key
 from omcore.types import NodeId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, ended, meet, root, seen, spec
 

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from omcore.client import SocketClient, connect
+from omcore.common.paths import find_paths
 from omcore.errors import EngineUnreachable, OmError, UsageError
-from omcore.paths import find_paths
 from omcore.types import JobState
 from omview.cli import remove
 from tests.io.addkit import MARKS, OMVIEW, There, admit, begin, mine, there

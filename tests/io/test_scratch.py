@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint import unopened_paths
-from omcore.checkpoint.preflight import examine, judge
 from omcore.errors import CheckpointFailed
-from omcore.pod.pod import Scratch
-from omcore.shim.carried import inotify
-from omcore.shim.scratch.files import PLACES
+from omcore.moves.preflight import unopened_paths
+from omcore.moves.preflight.preflight import examine, judge
+from omcore.pods.control.pod import Scratch
+from omcore.pods.shim.carried import inotify
+from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import Movable
 from tests.io.podkit import CRIU, Home, Job, home
 

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from omcore.errors import OmError
-from omcore.pod.pod import Pod
+from omcore.pods.control.pod import Pod
 from tests.io.enginekit import ash, birch, pair, root, until
 from tests.io.podkit import CRIU
 from tests.recovery.kit import Job, only_when_asked, work

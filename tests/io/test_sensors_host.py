@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.linux.proc import children, parse_stat, stat, tree
-from omcore.sensors.host import HostSensor
-from omcore.sensors.limits import _cpu_limit, _Group, _memory_limit, _own_dir, detect
-from omcore.sensors.task_meter import TaskMeter
+from omcore.host.linux.proc import children, parse_stat, stat, tree
+from omcore.host.sensors.host import HostSensor
+from omcore.host.sensors.limits import _cpu_limit, _Group, _memory_limit, _own_dir, detect
+from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import replace
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -115,7 +115,7 @@ def test_load_falls_at_once_and_rises_slowly(sensor: HostSensor) -> None:
 
 def test_it_works_when_no_descriptor_is_left(sensor: HostSensor) -> None:
     code = (
-        "import resource, os\nfrom omcore.sensors.host import HostSensor\ns = HostSensor(); s.sample(1.0)\n"
+        "import resource, os\nfrom omcore.host.sensors.host import HostSensor\ns = HostSensor(); s.sample(1.0)\n"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))\nx = s.sample(2.0)\n"
         "print(x.uptime_s > 0 < x.mem_used_bytes)"
     )
@@ -213,7 +213,7 @@ import json, os, sys, time
 for d in sys.argv[1:]:
     open(d + '/cgroup.procs', 'w').write(str(os.getpid()))
 from msgspec.structs import asdict
-from omcore.sensors.host import HostSensor
+from omcore.host.sensors.host import HostSensor
 pid = os.fork()
 if pid == 0:
     while True: pass

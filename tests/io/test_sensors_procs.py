@@ -12,9 +12,9 @@ from contextlib import suppress
 
 import pytest
 
-from omcore.linux.proc import children, read_bytes, stat, tree
-from omcore.sensors.job_usage import JobMeter, tree_figures
-from omcore.sensors.processes import ProcessSensor
+from omcore.host.linux.proc import children, read_bytes, stat, tree
+from omcore.host.sensors.job_usage import JobMeter, tree_figures
+from omcore.host.sensors.processes import ProcessSensor
 from omcore.types import JobId, ProcKey, ProcView
 
 JOB = JobId("ab" * 16)

@@ -6,11 +6,11 @@ import os
 
 import pytest
 
+from omcore.cluster.keys.keys import CLUSTER_KEY, NODE_KEY
+from omcore.cluster.keys.passes import Role
+from omcore.cluster.protocol import messages
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import messages
-from omcore.trust.keys import CLUSTER_KEY, NODE_KEY
-from omcore.trust.passes import Role
 from omcore.types import ClusterView, NodeId
 from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
 from tests.trees import contents_below

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.shim.carried import clocks, interrupted_calls
+from omcore.pods.shim.carried import clocks, interrupted_calls
 from tests.io.enginekit import until
 
 

@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from omcore.engine import job_manager, node
-from omcore.sensors import job_trees
+from omcore.engine.node import job_manager, node
+from omcore.host.sensors import job_trees
 from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")

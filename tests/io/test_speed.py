@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.protocol.codec import from_json, to_json
-from omcore.sensors import speed
-from omcore.sensors.speed import FILE, Measured, known_speed, measure
+from omcore.cluster.protocol.codec import from_json, to_json
+from omcore.host.sensors import speed
+from omcore.host.sensors.speed import FILE, Measured, known_speed, measure
 from omcore.types import replace
 
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from omcore.client import connect
+from omcore.cluster.protocol import messages
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import PeerUnreachable
-from omcore.handoff import messages as handoff
 from omcore.jobs import start as starting
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import messages
+from omcore.moves.state_machine import messages as handoff
 from omcore.types import JobState
 from tests.io.enginekit import Engine, ash, attached, birch, heard, pair, root, spec, until
 

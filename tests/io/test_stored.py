@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore import stored
+from omcore.common import stored
 from omcore.errors import ConfigError, OmError, UsageError
 from omcore.monitor.history import FILE, Figures, Past
 from omcore.types import JobId, JobState, replace
@@ -57,7 +57,7 @@ async def test_a_job_whose_record_cannot_be_read_is_listed(ash: Engine) -> None:
 
 
 async def test_a_batch_does_not_push_other_output_out(ash: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.engine.job_manager.KEEP_ENDED", 1)
+    monkeypatch.setattr("omcore.engine.node.job_manager.KEEP_ENDED", 1)
     jobs = [await finished(ash, batch) for batch in (False, True, True)]
     await ash.again()
     assert set(ash.node.jobs.homes) == {jobs[0], jobs[2]}

@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 
 from omcore.adoption.steps import stand
-from omcore.checkpoint import table
-from omcore.checkpoint.inventory import inventory
-from omcore.checkpoint.preflight import examine, judge
-from omcore.checkpoint.steps import Look
+from omcore.cluster.protocol import messages
 from omcore.errors import NotMovable
-from omcore.linux.proc import tree
-from omcore.protocol import messages
+from omcore.host.linux.proc import tree
+from omcore.moves.preflight import table
+from omcore.moves.preflight.inventory import inventory
+from omcore.moves.preflight.preflight import examine, judge
+from omcore.moves.preflight.steps import Look
 from omcore.types import Movable
 from tests.io import holdings
 from tests.io.enginekit import ash, attached, birch, pair, root, spec, until

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
+from omcore.cluster.protocol import requests
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError
-from omcore.handoff.records import CopyState
+from omcore.host.linux.user_name import user_name
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
 from omcore.jobs.runner.destination import Destination
-from omcore.linux.user_name import user_name
-from omcore.paths import SHARED_MEMORY
-from omcore.protocol import requests
-from omcore.transfer.stream import BulkSender
+from omcore.moves.state_machine.records import CopyState
+from omcore.moves.transfer.stream import BulkSender
 from omcore.types import JobId, Step
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
 from tests.io.podkit import CRIU

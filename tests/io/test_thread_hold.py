@@ -9,9 +9,9 @@ import threading
 
 import pytest
 
-from omcore.linux import procfs, ptrace
-from omcore.linux.ptrace import SeizeError
-from omcore.linux.thread_hold import ThreadHold
+from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.ptrace import SeizeError
+from omcore.host.linux.thread_hold import ThreadHold
 
 COUNTS = """
 import os, select, signal, sys

@@ -12,16 +12,16 @@ import pytest
 import zmq
 from zmq.utils import z85
 
+from omcore.cluster.keys.invites import decode_join, encode, handle_join
+from omcore.cluster.keys.keys import NodeKey, generate_node_key
+from omcore.cluster.keys.state import State, open_state
+from omcore.cluster.keys.tokens import parse_token, split_address
+from omcore.cluster.transport import dials
+from omcore.cluster.transport.addresses import default_listen, interface_addresses, is_private
+from omcore.cluster.transport.base import Failure, Packet
+from omcore.cluster.transport.join_request import ask_once, join
+from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import NotTrusted, PeerUnreachable, TransportError
-from omcore.transport import dials
-from omcore.transport.addresses import default_listen, interface_addresses, is_private
-from omcore.transport.base import Failure, Packet
-from omcore.transport.join_request import ask_once, join
-from omcore.transport.zmq_transport import ZmqTransport
-from omcore.trust.invites import decode_join, encode, handle_join
-from omcore.trust.keys import NodeKey, generate_node_key
-from omcore.trust.state import State, open_state
-from omcore.trust.tokens import parse_token, split_address
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0
@@ -404,7 +404,7 @@ async def test_taken_port_gives_the_next_and_a_bad_address_a_sentence() -> None:
 
 def test_default_addresses_are_private_and_not_of_containers(monkeypatch: pytest.MonkeyPatch) -> None:
     # SECURITY case 39
-    from omcore.transport import addresses
+    from omcore.cluster.transport import addresses
 
     assert ("lo", "127.0.0.1") in interface_addresses()
     seen = [

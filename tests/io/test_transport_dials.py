@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from omcore.transport.base import Failure
-from omcore.transport.zmq_transport import ZmqTransport
-from omcore.trust.keys import generate_node_key
+from omcore.cluster.keys.keys import generate_node_key
+from omcore.cluster.transport.base import Failure
+from omcore.cluster.transport.zmq_transport import ZmqTransport
 
 
 async def test_a_peer_that_takes_back_its_addresses_while_it_is_dialled() -> None:

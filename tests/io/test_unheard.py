@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from omcore.common.paths import SHARED_MEMORY
 from omcore.config import GossipSettings
 from omcore.errors import PeerUnreachable, Refused, UsageError
-from omcore.handoff import HomeState, messages
-from omcore.handoff.records import CopyState, How
 from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import HomeJob
-from omcore.paths import SHARED_MEMORY
+from omcore.moves.state_machine import HomeState, messages
+from omcore.moves.state_machine.records import CopyState, How
 from omcore.types import JobState, JobView
 from tests.io import enginekit
 from tests.io.enginekit import Engine, ash, birch, cedar, meet, pair, root, until
@@ -34,7 +34,7 @@ pytestmark = [
 def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node is called lost after a second, not after seven; it says no goodbye."""
     monkeypatch.setattr(enginekit, "TALKATIVE", GossipSettings(interval_s=0.2, stale_s=1.0, probe_s=0.25))
-    monkeypatch.setattr("omcore.engine.gossip_loop.GOODBYES", 0)
+    monkeypatch.setattr("omcore.engine.node.gossip_loop.GOODBYES", 0)
 
 
 async def cut(engine: Engine, seen_by: Engine) -> None:

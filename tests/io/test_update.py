@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore import ssh
-from omcore.linux.memory import available_bytes
-from omcore.protocol.messages import NeedsChecked
-from omcore.runtime.foreign_words import marked
+from omcore.cluster.protocol.messages import NeedsChecked
+from omcore.common import ssh
+from omcore.engine.runtime.foreign_words import marked
+from omcore.host.linux.memory import available_bytes
 from omcore.types import Check
 from tests.io.test_host import OMVIEW, There, cedar, there  # noqa: F401
 
@@ -26,12 +26,12 @@ def omview(there: There, *words: str, **env: str) -> str:
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.protocol.codec.PROTO = 4"])
+@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.cluster.protocol.codec.PROTO = 4"])
 def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(cedar: There, change: str) -> None:
     omview(cedar, "run", "-d", "--", "sleep", "100")
     (before,) = json.loads(omview(cedar, "jobs", "--json"))
     omview(cedar, "serve", "--stop")
-    code = f"import omcore.protocol.codec; {change}; from omview.__main__ import main; main()"
+    code = f"import omcore.cluster.protocol.codec; {change}; from omview.__main__ import main; main()"
     with subprocess.Popen([sys.executable, "-c", code, "serve", "--name=elm"], env=cedar.env) as old:
         try:
             while "No engine" in (said := omview(cedar, "nodes")):

@@ -18,8 +18,8 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
+from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import Refused
-from omcore.paths import SHARED_MEMORY
 from omcore.types import Account
 from omview.theme import THEMES
 from omview.web import ADDRESS, Door, WebView, _free_port, command, make

@@ -8,11 +8,11 @@ import stat
 import subprocess
 from pathlib import Path
 
-from omcore.checkpoint.criu import Criu, find_criu
-from omcore.paths import find_paths
-from omcore.pod.pod import PodSpec
+from omcore.common.paths import find_paths
+from omcore.host.criu import Criu, find_criu
+from omcore.host.users.helper import Helper
+from omcore.pods.control.pod import PodSpec
 from omcore.types import Account, replace
-from omcore.users.helper import Helper
 from tests import covering
 from tests.io.podkit import Home
 

@@ -12,8 +12,8 @@ import sys
 from importlib import metadata
 from pathlib import Path
 
-from omcore.checkpoint.get_criu import NoCriu, find_mirror
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.host.get_criu import NoCriu, find_mirror
 
 SUITES = ("trixie", "bookworm")
 PACKAGES = ("python3", "sshfs")

@@ -12,9 +12,9 @@ import mmap
 import sys
 from pathlib import Path
 
+from omcore.common.paths import Paths
 from omcore.config import Config
-from omcore.engine.node import Node
-from omcore.paths import Paths
+from omcore.engine.node.node import Node
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

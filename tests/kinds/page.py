@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from pathlib import Path
 
-from omcore.checkpoint.criu import find_criu
+from omcore.host.criu import find_criu
 from tests.kinds import distribution, programs
 from tests.kinds.judge import promised, root_is_weak
 from tests.kinds.programs import Program

@@ -21,8 +21,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Literal
 
-from omcore.checkpoint.criu import find_criu
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.host.criu import find_criu
 from omcore.types import Files
 from tests.kinds import distribution
 from tests.kinds.drive import Outcome

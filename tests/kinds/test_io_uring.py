@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from omcore.checkpoint.preflight import check_needs, examine, needs_of
 from omcore.errors import CheckpointFailed
-from omcore.linux import io_uring, procfs
+from omcore.host.linux import io_uring, procfs
+from omcore.moves.preflight.preflight import check_needs, examine, needs_of
 from omcore.types import replace
 from tests.io.podkit import CRIU, home
 

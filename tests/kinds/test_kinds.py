@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
+from omcore.host.criu import find_criu
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Pair, Unable, Who, pair
 from tests.kinds.table import IMPOSSIBLE, KINDS, LIGHT

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
-from omcore.paths import SHARED_MEMORY
+from omcore.common.paths import SHARED_MEMORY
+from omcore.host.criu import find_criu
 from tests.kinds.programs import PROGRAMS, Program
 from tests.kinds.results import judge
 from tests.kinds.trial import End, Hosts, Trial, difference, try_out

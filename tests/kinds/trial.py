@@ -23,12 +23,12 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import lab
 from omcore.client import SocketClient, connect
+from omcore.cluster.protocol.requests import Save
 from omcore.errors import LabError, NotMovable, OmError, Refused
-from omcore.lab.cluster import engine_socket, host_environment
-from omcore.migration.retry import momentary
-from omcore.protocol.requests import Save
+from omcore.moves.driver.retry import momentary
+from omcore.setup import lab
+from omcore.setup.lab.cluster import engine_socket, host_environment
 from omcore.types import JobView, MovePlan, Verdict, verdict
 from tests.kinds.programs import PROGRAMS, Program
 

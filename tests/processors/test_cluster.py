@@ -2,13 +2,13 @@
 
 import pytest
 
-from omcore.engine import node
+from omcore.engine.node import node
 from omcore.errors import NotMovable, OmError
-from omcore.linux import procfs
-from omcore.linux.proc import tree
-from omcore.processor.features import AVX512, BITS
-from omcore.processor.history import History
-from omcore.processor.kind import Kind
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
+from omcore.host.processor.features import AVX512, BITS
+from omcore.host.processor.history import History
+from omcore.host.processor.kind import Kind
 from omcore.types import BY_PROCESSOR, Step, replace
 from omview.cli.decisions import _ordered
 from omview.cli.matrix import matrix_lines

@@ -6,10 +6,10 @@ import sys
 import pytest
 
 from omcore.errors import CheckpointFailed, WrongProcessor
-from omcore.linux import procfs
-from omcore.processor.features import BITS
-from omcore.processor.kind import Kind
-from omcore.shim import processes
+from omcore.host.linux import procfs
+from omcore.host.processor.features import BITS
+from omcore.host.processor.kind import Kind
+from omcore.pods.shim import processes
 from tests.io import carried
 from tests.io.enginekit import until
 from tests.io.podkit import HERE, RICHER, home, traced_history

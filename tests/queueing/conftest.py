@@ -1,6 +1,6 @@
 import pytest
 
-from omcore.sensors import host
+from omcore.host.sensors import host
 from omcore.types import replace
 from tests.io.enginekit import ash, birch, root
 from tests.recovery.kit import work
@@ -12,4 +12,4 @@ __all__ = ["_without_files_of_other_tests", "ash", "birch", "root", "work"]
 @pytest.fixture(autouse=True)
 def _two_cores(monkeypatch):
     monkeypatch.setattr(host, "detect", lambda real=host.detect: replace(real(), cores=2.0))
-    monkeypatch.setattr("omcore.queueing.eviction.MOVE_AFTER_S", 0.0)
+    monkeypatch.setattr("omcore.scheduling.queue.eviction.MOVE_AFTER_S", 0.0)

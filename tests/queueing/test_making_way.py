@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from omcore.linux import procfs
-from omcore.linux.proc import tree
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
 from omcore.types import Resources, replace
 from tests.io.enginekit import pair, spec, until
 from tests.queueing.kit import GATE, lines, nothing_is_reserved, output, queue, row, runs, submit, tasks, wait, waits
@@ -84,7 +84,7 @@ async def test_a_locked_job_does_not_make_way(ash):
 
 @long
 async def test_guests_move_or_are_suspended_for_the_owner_and_return(ash, birch, work, monkeypatch):
-    monkeypatch.setattr("omcore.queueing.lending.LEAVE_AFTER_S", 1.0)
+    monkeypatch.setattr("omcore.scheduling.queue.lending.LEAVE_AFTER_S", 1.0)
     await pair(ash, birch)
     await runs(ash, await queue(ash, "own", on="ash"))
     job = await submit(ash, work, [COUNT] * 2, on="birch")
@@ -155,7 +155,7 @@ async def test_a_frozen_guest_takes_signals_and_a_stopped_one_stays_stopped(ash,
 
 
 async def test_workers_are_frozen_and_go_home(ash, birch, work, monkeypatch):
-    monkeypatch.setattr("omcore.queueing.lending.LEAVE_AFTER_S", 3.0)
+    monkeypatch.setattr("omcore.scheduling.queue.lending.LEAVE_AFTER_S", 3.0)
     await pair(ash, birch)
     async with workers.job(ash, work, "pools.py", "pool", "fork") as made:
         for pid in await made.workers(2):

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
+from omcore.checkpoints.recovery.protected import Protected
 from omcore.client import Stream
+from omcore.cluster.protocol import requests
 from omcore.jobs.home.home_job import HomeJob
-from omcore.protocol import requests
-from omcore.recovery.protected import Protected
 from omcore.types import CheckpointPolicy, JobId, Restart, RestorePlan, replace
 from tests.io.enginekit import Engine, attached, spec, until
 
@@ -39,7 +39,7 @@ def work() -> Iterator[Path]:
 @pytest.fixture(autouse=True)
 def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("protected", "supervisor"):
-        monkeypatch.setattr(f"omcore.recovery.{module}.FIRST_S", 3600.0)
+        monkeypatch.setattr(f"omcore.checkpoints.recovery.{module}.FIRST_S", 3600.0)
 
 
 async def power_off(engine: Engine) -> None:

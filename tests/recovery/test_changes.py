@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.checkpoints.recovery import changes
+from omcore.checkpoints.recovery.archive import ARCHIVE, BASE
 from omcore.errors import NotTrusted
-from omcore.recovery import changes
-from omcore.recovery.archive import ARCHIVE, BASE
 from omcore.types import replace
 from tests.io.enginekit import Engine, meet
 from tests.recovery.kit import Job, found

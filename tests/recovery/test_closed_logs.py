@@ -9,13 +9,13 @@ import subprocess
 import msgspec
 import pytest
 
+from omcore.checkpoints.recovery import closed_logs, mentions, rollback
+from omcore.checkpoints.recovery.closed_logs import Candidates
+from omcore.checkpoints.recovery.directories import Directories
+from omcore.checkpoints.recovery.file_plan import Planner, Restart
+from omcore.checkpoints.recovery.saved_files import LIST, Saved, SavedFiles
+from omcore.cluster.protocol.codec import pack, unpack
 from omcore.errors import Refused
-from omcore.protocol.codec import pack, unpack
-from omcore.recovery import closed_logs, mentions, rollback
-from omcore.recovery.closed_logs import Candidates
-from omcore.recovery.directories import Directories
-from omcore.recovery.file_plan import Planner, Restart
-from omcore.recovery.saved_files import LIST, Saved, SavedFiles
 from omcore.types import CheckpointPolicy, replace
 from tests.io.enginekit import attached, spec, until
 from tests.recovery.kit import Job

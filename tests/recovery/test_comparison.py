@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
+from omcore.checkpoints.recovery.restoring import Restorer
 from omcore.errors import CheckpointFailed
-from omcore.recovery.restoring import Restorer
 from tests.io import proof
 from tests.recovery.kit import Job
 from tests.recovery.test_files_put_back import power_failure

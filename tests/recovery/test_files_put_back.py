@@ -114,7 +114,7 @@ async def test_a_restart_waits_for_a_mount(ash: Engine, root: Path, monkeypatch:
     await job.checkpoint()
     with monkeypatch.context() as patch:
         patch.setattr("os.path.ismount", lambda path: str(path) == "/")
-        patch.setattr("omcore.recovery.supervisor.RETRY_MOST_S", 0)
+        patch.setattr("omcore.checkpoints.recovery.supervisor.RETRY_MOST_S", 0)
         await ash.reboot()
         await until(lambda: "/dev/shm is not mounted" in job.home.view().note)
     await job.back()
@@ -147,7 +147,7 @@ async def test_a_namesake_on_another_disk_is_never_touched(
 ) -> None:
     await meet(ash, birch)
     for module in ("open_files", "directories"):
-        monkeypatch.setattr(f"omcore.recovery.{module}.identity", lambda _: f"{os.urandom(8).hex()} 1")
+        monkeypatch.setattr(f"omcore.checkpoints.recovery.{module}.identity", lambda _: f"{os.urandom(8).hex()} 1")
     job = await Job.start(ash, work, "out = open('out', 'wb', 0)", on="birch", restart="ask")
     assert f"its files in {work} are on a disk of birch" in await job.checkpoint()
     await birch.reboot()

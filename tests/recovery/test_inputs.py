@@ -158,7 +158,7 @@ async def test_inputs_that_are_too_large_to_copy(frugal, work):
 
 @pytest.mark.long
 async def test_a_directory_that_is_gone_with_closed_files_needs_a_word(ash, work, monkeypatch):
-    monkeypatch.setattr("omcore.recovery.saving.AGE_SLACK_S", -60)
+    monkeypatch.setattr("omcore.checkpoints.recovery.saving.AGE_SLACK_S", -60)
     (place := work / "older").mkdir()
     (place / "secret").write_text("never opened")
     job = await Job.start(ash, place, restart="ask")

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from omcore.recovery.store import NOTE, Note
+from omcore.checkpoints.recovery.store import NOTE, Note
 from tests.io.enginekit import ash, root
 
 __all__ = ["ash", "root"]

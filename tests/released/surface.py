@@ -17,7 +17,7 @@ from typing import Any
 
 import click
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 
 Lines = Iterator[str]
 ROOT = Path(__file__).parents[2]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoint.criu import find_criu
+from omcore.host.criu import find_criu
 from tests.released import surface
 from tests.tiers import long_except
 

@@ -2,8 +2,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.saved import tmp_files
-from omcore.shim.scratch.files import PLACES
+from omcore.checkpoints.saved import tmp_files
+from omcore.pods.shim.scratch.files import PLACES
 from tests.io.enginekit import ash, birch, root
 from tests.recovery.kit import work
 

@@ -4,7 +4,7 @@ import lzma
 from contextlib import closing
 from pathlib import Path
 
-from omcore.saved.file_format import SavedFile, view_of
+from omcore.checkpoints.saved.file_format import SavedFile, view_of
 
 
 def test_version_1_is_read(tmp_path):

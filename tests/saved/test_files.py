@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol.requests import ResumeFile
 from omcore.errors import CheckpointFailed, CopyDiffers, ImageRefused, NotMovable, Refused
-from omcore.protocol.requests import ResumeFile
 from tests.io.enginekit import ended, pair
 from tests.recovery.kit import Job
 from tests.saved.kit import contents, kill, resume, save, start
@@ -184,8 +184,8 @@ async def test_of_two_engines_only_one_resumes_a_file(ash, birch, work):
 @pytest.mark.parametrize(
     ("step", "error"),
     [
-        ("omcore.saved.file_format.copy", OSError(errno.ENOSPC, "No space left on device")),
-        ("omcore.pod.pod.Pod.rehearse", CopyDiffers("the copy would not be the same")),
+        ("omcore.checkpoints.saved.file_format.copy", OSError(errno.ENOSPC, "No space left on device")),
+        ("omcore.pods.control.pod.Pod.rehearse", CopyDiffers("the copy would not be the same")),
     ],
 )
 async def test_a_failed_save_leaves_the_job_running_and_the_older_file_whole(ash, work, monkeypatch, step, error):
@@ -211,7 +211,7 @@ async def test_a_failed_resume_leaves_the_files_and_can_be_tried_again(ash, work
     await job.do("log.write(b'later')")
     await kill(job)
     with monkeypatch.context() as patch:
-        patch.setattr("omcore.pod.pod.Pod.restore", fail)
+        patch.setattr("omcore.pods.control.pod.Pod.restore", fail)
         with pytest.raises(CheckpointFailed):
             await resume(ash, work / "job")
     assert (work / "log").read_text() == "later"
@@ -250,11 +250,13 @@ async def test_connections_are_closed_only_when_asked(ash, work):
 async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monkeypatch):
     job = await Job.start(ash, work, "import zlib; data = os.urandom(40 << 20)", restart="ask")
     before = await job.do("zlib.crc32(data)")
-    monkeypatch.setattr("omcore.sensors.host.HostSensor.swap_free", lambda _: 0)
+    monkeypatch.setattr("omcore.host.sensors.host.HostSensor.swap_free", lambda _: 0)
     monkeypatch.setattr("omcore.jobs.context.JobContext.room", lambda _: 10 << 20)
     with pytest.raises(NotMovable, match="memory"):
         await job.checkpoint()
-    monkeypatch.setattr("omcore.recovery.owners.is_tmpfs", lambda _: False)  # the tests keep the state in memory
+    monkeypatch.setattr(
+        "omcore.checkpoints.recovery.owners.is_tmpfs", lambda _: False
+    )  # the tests keep the state in memory
     await job.checkpoint()
     assert contents(ash.places.state / "checkpoint-images") == {}
     monkeypatch.setattr("omcore.jobs.context.JobContext.room", lambda _: 70 << 20)
@@ -266,7 +268,7 @@ async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monke
 
 async def test_the_jobs_files_count_for_the_room_in_memory(ash, work, monkeypatch):
     job = await start(ash, work, "file = open('large', 'wb'); file.truncate(200 << 30)")
-    monkeypatch.setattr("omcore.saved.saving.is_tmpfs", lambda _: True)
+    monkeypatch.setattr("omcore.checkpoints.saved.saving.is_tmpfs", lambda _: True)
     with pytest.raises(Refused, match=r"it needs|is in memory"):
         await save(job, work / "job")
     assert await job.do("1 + 1") == "2"

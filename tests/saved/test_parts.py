@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
+from omcore.checkpoints.saved import parts
+from omcore.checkpoints.saved.saving import FileSaver
+from omcore.cluster.protocol.requests import Resume, Save, Suspend
 from omcore.errors import CheckpointFailed, OmError
-from omcore.protocol.requests import Resume, Save, Suspend
-from omcore.saved import parts
-from omcore.saved.saving import FileSaver
 from omview.cli.drain_to_disk import DrainToDisk
 from tests.io.enginekit import meet, until
 from tests.saved.kit import kill, resume, save, start

@@ -6,8 +6,8 @@ import signal
 import psutil
 import pytest
 
+from omcore.cluster.protocol.requests import Resume, SendSignal, Suspend
 from omcore.errors import NotMovable, OmError, Refused
-from omcore.protocol.requests import Resume, SendSignal, Suspend
 from omcore.types import replace
 from tests.io.enginekit import ended, pair, until
 from tests.recovery.kit import Job
@@ -113,8 +113,10 @@ async def test_a_power_failure_while_it_resumes_leaves_its_file(ash, work, monke
 
 async def test_lack_of_memory_suspends_the_least_urgent_job_until_it_fits(ash, work, monkeypatch):
     for name in ("SHORT_S", "AMPLE_S", "WORTHWHILE"):
-        monkeypatch.setattr(f"omcore.saved.memory_guard.{name}", 0)
-    monkeypatch.setattr("omcore.saved.saving.is_tmpfs", lambda _: False)  # the tests keep the state in memory
+        monkeypatch.setattr(f"omcore.checkpoints.saved.memory_guard.{name}", 0)
+    monkeypatch.setattr(
+        "omcore.checkpoints.saved.saving.is_tmpfs", lambda _: False
+    )  # the tests keep the state in memory
     ash.config = replace(ash.config, suspend_for_memory=True)
     await ash.again()
     urgent = await start(ash, work, "data = os.urandom(20 << 20)", "urgent", wishes=("priority", "1"))

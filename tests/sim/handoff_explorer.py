@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from omcore.handoff import Home, HomeState, Participant, Timer
-from omcore.handoff.inputs import (
+from omcore.moves.state_machine import Home, HomeState, Participant, Timer
+from omcore.moves.state_machine.inputs import (
     AllOutputDelivered,
     Attested,
     CancelRequested,
@@ -45,9 +45,9 @@ from omcore.handoff.inputs import (
     StreamSealed,
     TakeOver,
 )  # fmt: skip
-from omcore.handoff.machine import Machine, Timing
-from omcore.handoff.messages import FROM_AUTHORITY, TO_HOME, TO_PARTICIPANT, Message
-from omcore.handoff.outputs import (
+from omcore.moves.state_machine.machine import Machine, Timing
+from omcore.moves.state_machine.messages import FROM_AUTHORITY, TO_HOME, TO_PARTICIPANT, Message
+from omcore.moves.state_machine.outputs import (
     BecomeHome,
     ClaimHome,
     DeleteImages,
@@ -61,7 +61,7 @@ from omcore.handoff.outputs import (
     WriteJournal,
     WriteRecord,
 )  # fmt: skip
-from omcore.handoff.records import (
+from omcore.moves.state_machine.records import (
     FIRST,
     CopyState,
     End,
@@ -73,7 +73,7 @@ from omcore.handoff.records import (
     first_journal,
     first_record,
 )  # fmt: skip
-from omcore.handoff.takeover import may_take, receivers
+from omcore.moves.state_machine.takeover import may_take, receivers
 from omcore.types import JobId, NodeId, replace
 
 JOB = JobId("0" * 32)

@@ -7,11 +7,11 @@ from statistics import fmean
 
 import pytest
 
-from omcore.balance import BalanceConfig
 from omcore.errors import OmError
-from omcore.sim import BalancePlan, Policy, simulate_balance
-from omcore.sim.balancing_cluster import BalanceSim, Machine, Outcome
-from omcore.sim.workload import Job, arriving, lengths, together
+from omcore.scheduling.decisions import BalanceConfig
+from omcore.scheduling.sim import BalancePlan, Policy, simulate_balance
+from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome
+from omcore.scheduling.sim.workload import Job, arriving, lengths, together
 from omcore.types import Rule
 
 GIB = 1 << 30

@@ -8,11 +8,11 @@ from statistics import fmean
 
 import pytest
 
-from omcore.gossip import Board, formulas
-from omcore.sim import clusters
-from omcore.sim.ages import measure
-from omcore.sim.net import SimNet
-from omcore.sim.trials import spread
+from omcore.cluster.gossip import Board, formulas
+from omcore.scheduling.sim import clusters
+from omcore.scheduling.sim.ages import measure
+from omcore.scheduling.sim.net import SimNet
+from omcore.scheduling.sim.trials import spread
 
 
 def board(net: SimNet, number: int) -> Board:

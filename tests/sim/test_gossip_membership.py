@@ -8,10 +8,10 @@ from statistics import fmean
 
 import pytest
 
-from omcore.gossip import Gossip, GossipConfig, Members, NodeBack, NodeJoined, NodeLeft, NodeSuspected
-from omcore.gossip.suspicion import least_s
-from omcore.sim import clusters
-from omcore.sim.net import SimNet
+from omcore.cluster.gossip import Gossip, GossipConfig, Members, NodeBack, NodeJoined, NodeLeft, NodeSuspected
+from omcore.cluster.gossip.suspicion import least_s
+from omcore.scheduling.sim import clusters
+from omcore.scheduling.sim.net import SimNet
 from omcore.types import NodeState
 
 CONFIG = GossipConfig()

@@ -7,13 +7,23 @@ from typing import Any
 
 import pytest
 
-from omcore.handoff import Participant, answers, dest, home_end, home_move, source, source_restart, table, takeover
-from omcore.handoff.home import Home
-from omcore.handoff.home_state import HomeState as H
-from omcore.handoff.home_state import Sync
-from omcore.handoff.inputs import HomeClaimed, RestoreDone, ShipDone, StreamSealed
-from omcore.handoff.machine import Timer
-from omcore.handoff.messages import (
+from omcore.moves.state_machine import (
+    Participant,
+    answers,
+    dest,
+    home_end,
+    home_move,
+    source,
+    source_restart,
+    table,
+    takeover,
+)
+from omcore.moves.state_machine.home import Home
+from omcore.moves.state_machine.home_state import HomeState as H
+from omcore.moves.state_machine.home_state import Sync
+from omcore.moves.state_machine.inputs import HomeClaimed, RestoreDone, ShipDone, StreamSealed
+from omcore.moves.state_machine.machine import Timer
+from omcore.moves.state_machine.messages import (
     TO_HOME,
     TO_PARTICIPANT,
     Abort,
@@ -27,9 +37,17 @@ from omcore.handoff.messages import (
     Resumed,
     Undone,
 )  # fmt: skip
-from omcore.handoff.outputs import ClaimHome, DeleteImages, KillPod, Resume, SendSeal, StartRestore, UndoFreeze
-from omcore.handoff.records import CopyState as C
-from omcore.handoff.records import Duty, End, Fate, How, Phase
+from omcore.moves.state_machine.outputs import (
+    ClaimHome,
+    DeleteImages,
+    KillPod,
+    Resume,
+    SendSeal,
+    StartRestore,
+    UndoFreeze,
+)
+from omcore.moves.state_machine.records import CopyState as C
+from omcore.moves.state_machine.records import Duty, End, Fate, How, Phase
 from omcore.types import replace
 from tests.sim import handoff_explorer
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, Violation

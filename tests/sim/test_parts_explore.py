@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from omcore.handoff.inputs import CopyDied, ShipDone, ShipFailed
-from omcore.handoff.records import FIRST, CopyState, Epoch, Record
-from omcore.handoff.source_restart import part_record
+from omcore.moves.state_machine.inputs import CopyDied, ShipDone, ShipFailed
+from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Record
+from omcore.moves.state_machine.source_restart import part_record
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, Violation, World
 from tests.sim.test_handoff_explore import name
 from tests.tiers import long_except
@@ -19,7 +19,7 @@ Steps = Iterator[tuple[str, Any, World]]
 
 
 class PartExplorer(Explorer):
-    """The real machines, around a model of `omcore/parts/leaver.py`: the first pod is a process of another job."""
+    """The real machines, around a model of `omcore/moves/parts/leaver.py`: the first pod is a process of another job."""
 
     deletes_images = rebuilds = True
 

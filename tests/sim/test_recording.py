@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.errors import ConfigError, UsageError
-from omcore.protocol.codec import from_json, to_json
-from omcore.sim import Policy, Recorder, Recording, replay
-from omcore.sim.recording import RecordedJob, RecordedNode
+from omcore.scheduling.sim import Policy, Recorder, Recording, replay
+from omcore.scheduling.sim.recording import RecordedJob, RecordedNode
 from omcore.types import (
     ClusterView,
     JobId,

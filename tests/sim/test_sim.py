@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from omcore.cluster.gossip import GossipConfig, Status, formulas
+from omcore.cluster.gossip.member_numbers import Cast, cast_with
+from omcore.cluster.gossip.suspicion import least_s
 from omcore.errors import UsageError
-from omcore.gossip import GossipConfig, Status, formulas
-from omcore.gossip.member_numbers import Cast, cast_with
-from omcore.gossip.suspicion import least_s
-from omcore.sim import Plan, clusters, simulate
-from omcore.sim.clusters import AllBut
-from omcore.sim.gossip import predicted, published
-from omcore.sim.steady_ages import AgeLaw
-from omcore.sim.trials import crash, first_probes, members_of, spread
+from omcore.scheduling.sim import Plan, clusters, simulate
+from omcore.scheduling.sim.clusters import AllBut
+from omcore.scheduling.sim.gossip import predicted, published
+from omcore.scheduling.sim.steady_ages import AgeLaw
+from omcore.scheduling.sim.trials import crash, first_probes, members_of, spread
 
 
 @settings(deadline=None)

@@ -14,8 +14,8 @@ import tempfile
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from omcore import lab
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
+from omcore.setup import lab
 from tests import covering
 from tests.io.systemkit import GROUP, PASSWD
 from tools.benchlab import Hosts, wait_for

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from omcore import launch
 from omcore.client import Elsewhere
+from omcore.engine import launch
 from omcore.errors import OmError
 from omcore.types import VIEW_ONLY, ClusterView, NodeId, replace
 from omview import ssh_join

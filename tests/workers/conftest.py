@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.shim.scratch.files import place_of
+from omcore.pods.shim.scratch.files import place_of
 from tests.io.enginekit import ash, birch, cedar, root
 from tests.workers.kit import PROGRAMS
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import omcore
+from omcore.cluster.protocol import requests
 from omcore.errors import IN_A_MOMENT, OmError
-from omcore.protocol import requests
-from omcore.shim.forwarding import fuse
+from omcore.pods.shim.forwarding import fuse
 from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
 from tests.io.enginekit import attached, spec, until
 
@@ -101,8 +101,8 @@ def build_in(root, monkeypatch, name, right, wrong):
         shutil.copytree(Path(omcore.__file__).parent, source)
     assert right in (text := (source / name).read_text())
     (source / name).write_text(text.replace(right, wrong))
-    monkeypatch.setattr("omcore.pod.spawn.STANDALONE", source / "standalone.py")
-    monkeypatch.setattr("omcore.pod.spawn.SHIM", ("-I", "-S", str(source / "standalone.py"), "shim.main"))
+    monkeypatch.setattr("omcore.pods.control.spawn.STANDALONE", source / "standalone.py")
+    monkeypatch.setattr("omcore.pods.control.spawn.SHIM", ("-I", "-S", str(source / "standalone.py"), "shim.main"))
 
 
 def plainly(scenes):

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from omcore.adoption import unasked
-from omcore.scheduling import busy_processes, talking_workers
+from omcore.scheduling.driver import busy_processes, talking_workers
 from tests.io.enginekit import meet, until
 from tests.io.test_balancing_parts import balanced
 from tests.workers.kit import MARKS, again_in_a_moment, job

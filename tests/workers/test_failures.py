@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from omcore.errors import CheckpointFailed, OmError
-from omcore.linux import procfs
-from omcore.linux.proc import tree
-from omcore.pod.part import Departure
-from omcore.pod.pod import Pod
-from omcore.transfer.ways import Way
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
+from omcore.moves.transfer.ways import Way
+from omcore.pods.control.part import Departure
+from omcore.pods.control.pod import Pod
 from omcore.types import JobState, Leaving, Pace
 from tests.io.enginekit import meet, seen, until
 from tests.workers.kit import MARKS, again_in_a_moment, job, lines, pod_of

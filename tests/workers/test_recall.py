@@ -7,7 +7,7 @@ import os
 import pytest
 
 from omcore.errors import OmError
-from omcore.linux import ptrace
+from omcore.host.linux import ptrace
 from tests.io.enginekit import meet, until
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, again_in_a_moment, job, plainly

@@ -8,11 +8,11 @@ from random import Random
 import pytest
 
 from omcore.errors import CheckpointFailed, OmError
-from omcore.linux import procfs
-from omcore.linux.proc import tree
-from omcore.pod.part import Departure
-from omcore.pod.pod import Pod
-from omcore.shim.forwarding.memory import job_memory, regions
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
+from omcore.pods.control.part import Departure
+from omcore.pods.control.pod import Pod
+from omcore.pods.shim.forwarding.memory import job_memory, regions
 from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, again_in_a_moment, lines, pod_of, sharing_job
 

@@ -11,7 +11,7 @@ import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 from tools.machines.qemu import PLACE, SUITE, Failed, Machine
 
 PYTHON = "3.13"  # of Debian 13

@@ -9,7 +9,7 @@ import json
 import os
 import sys
 
-from omcore import startup
+from omcore.common import startup
 
 VERBS = ("jobs", "logs", "nodes", "node", "migrate", "can-move", "checkpoint", "kill", "audit")
 

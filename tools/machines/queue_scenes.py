@@ -49,7 +49,7 @@ def desktop(first: Machine, second: Machine) -> None:
     """another user's graphical session counts as use of the machine until logind calls it idle"""
 
     def used() -> bool:
-        program = "from omcore.sensors.owner import desktop_is_used; print(desktop_is_used())"
+        program = "from omcore.host.sensors.owner import desktop_is_used; print(desktop_is_used())"
         return first.run(f"{FOLDER}/bin/python -c '{program}'").strip() == "True"
 
     assert not used()

@@ -280,7 +280,7 @@ def rings(first: Machine, second: Machine) -> None:
 def apparmor(first: Machine, second: Machine) -> None:
     """jobs run under the AppArmor profile that doctor recommends on Ubuntu, and move to a machine without it"""
     first.run("mkdir -p ubuntu/sys/kernel; echo 1 >ubuntu/sys/kernel/apparmor_restrict_unprivileged_userns")
-    ask = "from omcore.remedies import *; print(user_namespaces(Path('ubuntu'))[1])"
+    ask = "from omcore.common.remedies import *; print(user_namespaces(Path('ubuntu'))[1])"
     own, _then, roots = first.run(f'{FOLDER}/bin/python -c "{ask}"').partition("; then as root: ")
     first.run(own)
     first.run(roots, "root")

@@ -9,7 +9,7 @@ import sys
 import tomllib
 from collections.abc import Iterable
 
-from omcore.paths import find_paths
+from omcore.common.paths import find_paths
 from tools.machines import installed, qemu
 from tools.machines.installed import PROJECT
 

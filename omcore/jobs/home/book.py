@@ -9,17 +9,17 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Protocol
 
-from omcore.file_server import bounded, deferred
-from omcore.handoff import outputs
-from omcore.handoff.home import Home
-from omcore.handoff.home_state import HomeState
-from omcore.handoff.inputs import Input
-from omcore.handoff.records import End, Epoch, How, Journal
+from omcore.cluster.keys.vault import NEW
+from omcore.common.file_server import bounded, deferred
 from omcore.jobs.context import JobContext
 from omcore.jobs.home.progress import Track
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
-from omcore.trust.vault import NEW
+from omcore.moves.state_machine import outputs
+from omcore.moves.state_machine.home import Home
+from omcore.moves.state_machine.home_state import HomeState
+from omcore.moves.state_machine.inputs import Input
+from omcore.moves.state_machine.records import End, Epoch, How, Journal
 from omcore.types import SAVED_STATUS, SUSPENDED, JobId, NodeId, Protection, replace
 
 log = logging.getLogger(__name__)
@@ -109,7 +109,7 @@ class HomeBook(ABC):
 
     @property
     def suspended(self) -> str:
-        """Why the job is suspended, or ""; see `omcore.saved.suspension`."""
+        """Why the job is suspended, or ""; see `omcore.checkpoints.saved.suspension`."""
         if self.end is None or (self.end.how, self.end.status) != (How.EXITED, SAVED_STATUS):
             return ""
         word, _, reason = self.end.text.partition(" ")

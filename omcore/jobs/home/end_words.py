@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import signal
 
-from omcore.handoff.home_end import ITS_NODE
-from omcore.handoff.records import End, How
+from omcore.moves.state_machine.home_end import ITS_NODE
+from omcore.moves.state_machine.records import End, How
 from omcore.types import SAVED_STATUS
 
 

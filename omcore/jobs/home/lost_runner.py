@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+from omcore.cluster.protocol import requests
+from omcore.engine.runtime.context import Context
 from omcore.jobs.home.book import HomeBook
 from omcore.jobs.home.doubts import unheard_view
 from omcore.jobs.home.streams import HomeStreams
-from omcore.protocol import requests
-from omcore.runtime.context import Context
 from omcore.types import DoubtView, NodeState
 
 TAKES_S = 2.0

@@ -8,9 +8,9 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from omcore.file_server import Stalled, bounded, deferred, patiently
+from omcore.cluster.protocol.frames import ALONE
+from omcore.common.file_server import Stalled, bounded, deferred, patiently
 from omcore.jobs.held_file import HeldFile
-from omcore.protocol.frames import ALONE
 
 MOST_SIGNALS = 256
 """Signals that may wait for the owner."""

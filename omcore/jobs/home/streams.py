@@ -5,15 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from omcore.file_server import Stalled, stalled
-from omcore.handoff import inputs
-from omcore.handoff.records import End, Epoch
-from omcore.jobs.home.book import HomeBook
-from omcore.jobs.home.descriptors import DescriptorRelay
-from omcore.jobs.home.terminal import Terminal
-from omcore.protocol import requests
-from omcore.protocol.frames import ALONE, STREAMS
-from omcore.protocol.messages import (
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.frames import ALONE, STREAMS
+from omcore.cluster.protocol.messages import (
     AskOwner,
     Owner,
     PieceIn,
@@ -26,7 +20,13 @@ from omcore.protocol.messages import (
     StreamSignal,
     Welcome,
 )
-from omcore.text import clean
+from omcore.common.file_server import Stalled, stalled
+from omcore.common.text import clean
+from omcore.jobs.home.book import HomeBook
+from omcore.jobs.home.descriptors import DescriptorRelay
+from omcore.jobs.home.terminal import Terminal
+from omcore.moves.state_machine import inputs
+from omcore.moves.state_machine.records import End, Epoch
 from omcore.types import NodeId, replace
 
 SYNC_S = 0.2

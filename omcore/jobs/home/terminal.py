@@ -21,11 +21,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from omcore.file_server import Stalled
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.codec import CHUNK
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.common.file_server import Stalled
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile, SignalFile
-from omcore.protocol import requests
-from omcore.protocol.codec import CHUNK
-from omcore.protocol.frames import STREAMS
 
 WINDOW = 256 * 1024
 """Bytes of a stream that may be under way between two parties."""
@@ -40,7 +40,7 @@ class Viewer(Protocol):
     """A connected deputy, as the terminal sees it."""
 
     def write(self, message: object) -> None:
-        """Queue one message of omcore.protocol.requests for it."""
+        """Queue one message of omcore.cluster.protocol.requests for it."""
         ...
 
 

@@ -8,21 +8,21 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Protocol
 
-from omcore.checkpoint.steps import Seen
-from omcore.handoff import inputs
-from omcore.handoff.participant import Participant
-from omcore.handoff.records import CopyState, Epoch, Record
+from omcore.cluster.protocol.messages import Progressed
+from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.jobs.runner.second_look import SecondLook
-from omcore.linux import freezer
-from omcore.pod import limits
-from omcore.pod.pod import DumpReport, Pod, PodEvent, Scratch
-from omcore.pod.spawn import PodForkServer, is_alive
-from omcore.protocol.messages import Progressed
+from omcore.moves.preflight.steps import Seen
+from omcore.moves.state_machine import inputs
+from omcore.moves.state_machine.participant import Participant
+from omcore.moves.state_machine.records import CopyState, Epoch, Record
+from omcore.pods.control import limits
+from omcore.pods.control.pod import DumpReport, Pod, PodEvent, Scratch
+from omcore.pods.control.spawn import PodForkServer, is_alive
 from omcore.types import JobId, NodeId, Step
 
 

@@ -9,17 +9,17 @@ import asyncio
 import logging
 import time
 
-from omcore.checkpoint.criu import code_of
+from omcore.cluster.keys.tokens import join_address
 from omcore.config import move_ports
 from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError, Refused
-from omcore.handoff import inputs, outputs
+from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.source import holds_what_others_wait_for, words_of
 from omcore.jobs.store import PodFiles
-from omcore.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
-from omcore.trust.tokens import join_address
+from omcore.moves.state_machine import inputs, outputs
+from omcore.moves.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
 from omcore.types import Account, Actor, Step, replace
 
 log = logging.getLogger(__name__)

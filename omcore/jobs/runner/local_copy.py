@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from omcore import faults
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.cluster.protocol.messages import AskOwner, PieceOut, Wished
+from omcore.common import faults
 from omcore.errors import OmError, PodError
-from omcore.handoff import inputs, outputs
-from omcore.handoff.messages import Drop
-from omcore.handoff.records import CopyState, End, Epoch, How, Record, first_record
+from omcore.host.linux import freezer
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
@@ -22,9 +22,11 @@ from omcore.jobs.runner.copy_pods import CopyPods, Part
 from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
-from omcore.linux import freezer
-from omcore.pod.events import MissesInstruction
-from omcore.pod.pod import (
+from omcore.moves.state_machine import inputs, outputs
+from omcore.moves.state_machine.messages import Drop
+from omcore.moves.state_machine.records import CopyState, End, Epoch, How, Record, first_record
+from omcore.pods.control.events import MissesInstruction
+from omcore.pods.control.pod import (
     Continued,
     Ended,
     Gone,
@@ -38,9 +40,7 @@ from omcore.pod.pod import (
     Taken,
     Whole,
 )
-from omcore.pod.spawn import certainly_held
-from omcore.protocol.frames import STREAMS
-from omcore.protocol.messages import AskOwner, PieceOut, Wished
+from omcore.pods.control.spawn import certainly_held
 from omcore.types import Account, JobId, NodeId, RunSpec, Step
 
 log = logging.getLogger(__name__)

@@ -12,15 +12,15 @@ import os
 from collections.abc import Sequence
 from functools import partial
 
+from omcore.cluster.protocol.messages import AskNetwork, Network
 from omcore.errors import OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError
-from omcore.homenet import names, orders
-from omcore.homenet.relays import uid_of
-from omcore.homenet.requirements import tun_checks
 from omcore.jobs.context import JobContext
-from omcore.pod.pod import Pod
-from omcore.pod.spawn import TapSpec
-from omcore.protocol.messages import AskNetwork, Network
-from omcore.transfer.ways import Way
+from omcore.moves.transfer.ways import Way
+from omcore.pods.control.pod import Pod
+from omcore.pods.control.spawn import TapSpec
+from omcore.pods.home_network import names, orders
+from omcore.pods.home_network.relays import uid_of
+from omcore.pods.home_network.requirements import tun_checks
 from omcore.types import HomeDoor, JobId, NodeId
 
 log = logging.getLogger(__name__)

@@ -7,12 +7,12 @@ import contextlib
 from pathlib import Path
 
 from omcore.errors import PodError
-from omcore.files.home_mount import CALLS
-from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
-from omcore.pod import limits
-from omcore.pod.pod import Pod, PodSpec
-from omcore.pod.spawn import TapSpec
+from omcore.moves.files.home_mount import CALLS
+from omcore.moves.state_machine.records import Epoch
+from omcore.pods.control import limits
+from omcore.pods.control.pod import Pod, PodSpec
+from omcore.pods.control.spawn import TapSpec
 from omcore.types import Account, JobId, NodeId
 
 

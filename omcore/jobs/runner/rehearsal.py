@@ -1,16 +1,16 @@
-"""Restores a job's images on its source, only to compare the copy: see `omcore/shim/proof/rehearsal.py`."""
+"""Restores a job's images on its source, only to compare the copy: see `omcore/pods/shim/proof/rehearsal.py`."""
 
 from __future__ import annotations
 
 import logging
 from pathlib import Path
 
-from omcore.checkpoint.criu import failed_at_network
 from omcore.errors import CheckpointFailed, CopyDiffers, OmError, WrongProcessor
-from omcore.handoff.records import Epoch
+from omcore.host.criu import failed_at_network
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.pod.pod import Pod
+from omcore.moves.state_machine.records import Epoch
+from omcore.pods.control.pod import Pod
 from omcore.types import replace
 
 log = logging.getLogger(__name__)

@@ -9,11 +9,11 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 
-from omcore.checkpoint.obstacles import first_obstacle
-from omcore.checkpoint.steps import Look, look
 from omcore.errors import CheckpointFailed
+from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
-from omcore.linux import proc, procfs
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.steps import Look, look
 from omcore.types import Check, JobId
 
 _UNNOTICED = ("mapped_lock", "shared_memory", "shared_process", "thread_apart", "secret_memory", "chroot", "unknown")

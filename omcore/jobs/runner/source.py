@@ -10,20 +10,20 @@ import asyncio
 import logging
 from pathlib import Path
 
-from omcore import faults
-from omcore.checkpoint.findings import read_sockets
-from omcore.checkpoint.preflight import fate_of_connections
+from omcore.common import faults
 from omcore.errors import CheckpointFailed, OmError
-from omcore.handoff import inputs, outputs
-from omcore.handoff.records import CopyState, Epoch
+from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.rehearsal import rehearse
-from omcore.linux import freezer
-from omcore.pod.pod import DumpReport, Pod
-from omcore.transfer.stream import BulkSender, Ticket
+from omcore.moves.preflight.findings import read_sockets
+from omcore.moves.preflight.preflight import fate_of_connections
+from omcore.moves.state_machine import inputs, outputs
+from omcore.moves.state_machine.records import CopyState, Epoch
+from omcore.moves.transfer.stream import BulkSender, Ticket
+from omcore.pods.control.pod import DumpReport, Pod
 from omcore.types import Step, replace
 
 log = logging.getLogger(__name__)
@@ -178,7 +178,7 @@ class Source:
         return record is not None and record.move == move and record.state is CopyState.FROZEN
 
     async def _tcp(self, pod: Pod, wanted: str) -> str:
-        """What the dump does with TCP connections (`omcore.checkpoint.criu.TCP`); the job still runs."""
+        """What the dump does with TCP connections (`omcore.host.criu.TCP`); the job still runs."""
         if self._jobs.records.ties(self._held.id).own_net:
             return "keep"
         return fate_of_connections(*await asyncio.to_thread(read_sockets, pod.root_pid), wanted)

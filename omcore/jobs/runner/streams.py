@@ -10,13 +10,8 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
-from omcore.handoff.records import CopyState
-from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.jobs.runner.output_relay import OutRelay
-from omcore.linux import procfs
-from omcore.pod.pod import Output, OutputEof, Pod
-from omcore.protocol.frames import STREAMS
-from omcore.protocol.messages import (
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.cluster.protocol.messages import (
     Owner,
     PieceIn,
     Stranded,
@@ -28,7 +23,12 @@ from omcore.protocol.messages import (
     StreamSignal,
     Welcome,
 )
-from omcore.runtime.context import Context
+from omcore.engine.runtime.context import Context
+from omcore.host.linux import procfs
+from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.output_relay import OutRelay
+from omcore.moves.state_machine.records import CopyState
+from omcore.pods.control.pod import Output, OutputEof, Pod
 
 FLUSH_S = 0.005
 """Least pause between two messages of a stream: a program that prints line by line fills few messages."""

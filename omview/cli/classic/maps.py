@@ -6,10 +6,10 @@ import asyncio
 import sys
 from pathlib import Path
 
+from omcore.common.text import clean
+from omcore.engine.launch import connect_or_start
 from omcore.errors import EngineUnreachable, OmError
-from omcore.launch import connect_or_start
-from omcore.setup import node_map
-from omcore.text import clean
+from omcore.setup.local import node_map
 from omcore.types import ClusterView
 from omview.cli.classic.words import Misuse, hosts, local, node_of, note, number, omview, options
 from omview.cli.connect import with_client

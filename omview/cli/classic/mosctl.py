@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.language.node_settings import SPEED_LEAST, SPEED_MOST
-from omcore.text import clean
 from omcore.types import NodeView
 from omview.cli.classic.figures import FLAGS, YARDSTICK, figure, is_up
 from omview.cli.classic.words import Misuse, hosts, is_number, local, node_of, number, omview

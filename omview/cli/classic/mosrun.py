@@ -11,7 +11,7 @@ from typing import NoReturn
 import msgspec
 
 from omcore.errors import CommandNotExecutable, CommandNotFound, EngineUnreachable, Refused
-from omcore.linux.proc import inside_job
+from omcore.host.linux.proc import inside_job
 from omcore.types import ClusterView, NodeView
 from omview.cli.classic.figures import figure, is_up
 from omview.cli.classic.words import Misuse, local, node_of, note, number, omview

@@ -52,7 +52,7 @@ def run_old(name: str, words: list[str]) -> int:
     """Run an old command and return its exit code; wrong usage is 1, as it was."""
     from getopt import GetoptError
 
-    from omcore import startup
+    from omcore.common import startup
     from omcore.errors import UsageError
 
     old = COMMANDS[name]

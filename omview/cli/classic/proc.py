@@ -16,12 +16,12 @@ from typing import NoReturn
 
 import click
 
-from omcore import paths, remedies
 from omcore.client import connect
+from omcore.common import paths, remedies
+from omcore.engine.launch import START_MOST_S, START_S, places_of
 from omcore.errors import EngineUnreachable, OmError, UsageError
-from omcore.launch import START_MOST_S, START_S, places_of
-from omcore.linux import namespaces
-from omcore.linux.proc import stat
+from omcore.host.linux import namespaces
+from omcore.host.linux.proc import stat
 from omview.cli.classic.hpc_fuse import HpcFileSystem
 
 KIND = "omview"

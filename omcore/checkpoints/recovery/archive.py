@@ -1,0 +1,207 @@
+"""The images of a checkpoint in one file: compressed and encrypted once, by the runner, for all keepers.  Blocking.
+
+A whole archive holds the digests of all blocks, and then the images.  One with a base holds a plan, and then the blocks
+that the base lacks: see `changes.py`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import zlib
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from importlib import import_module
+from itertools import chain, takewhile
+from pathlib import Path
+
+import msgspec
+
+from omcore.checkpoints.recovery import changes
+from omcore.cluster.keys import vault
+from omcore.cluster.keys.vault import CHUNK
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import Base, Manifest
+from omcore.common.file_server import bounded
+from omcore.errors import NotTrusted, Refused, RemoteProtocolError
+from omcore.host.linux import syscalls
+from omcore.moves.transfer import compression
+from omcore.pods.shim.images import RELAY
+from omcore.types import replace
+
+ARCHIVE, BASE = "archive.img", "base.img"
+SPARE_BYTES = 64 << 20
+"""A checkpoint leaves so much of a disk free, for journals and for the job's own files."""
+_NICE = 10
+_FREED = 4 * CHUNK  # whole huge pages
+_DIGESTS, _PLAN, _BLOCKS = "block-digests.img", "block-plan.img", "blocks.img"
+
+
+class Packing(msgspec.Struct, frozen=True):
+    """A checkpoint, and the most that its archive may take."""
+
+    manifest: Manifest
+    room_bytes: int
+
+
+class Unpacking(msgspec.Struct, frozen=True):
+    """A checkpoint, and the directory for its images."""
+
+    images: str
+    manifest: Manifest
+
+
+def load_libraries() -> None:
+    """Load what archives need, before this process becomes a user who may not be able to read it."""
+    vault.unseal(vault.seal(b"", bytes(32)), bytes(32))
+    if compression.known():
+        import_module("zstandard")
+
+
+def prepare_to_write() -> None:
+    """The same for a process that only writes one archive, which should not slow the job down."""
+    load_libraries()
+    os.nice(_NICE)
+
+
+def path_of(directory: int) -> Path:
+    """Return a path for an open directory, which may have no other."""
+    return Path(f"/proc/self/fd/{directory}")
+
+
+@bounded
+def free_bytes(disk: Path | int) -> int:
+    """Return how much checkpoints may take of the disk that has this directory or descriptor."""
+    info = os.statvfs(disk)
+    return info.f_bavail * info.f_frsize - SPARE_BYTES
+
+
+def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
+    """Raise OSError unless the disk can spare so many bytes, and `Refused` unless their owner has the room."""
+    if size > free_bytes(disk):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    if size > room_bytes:
+        text = "Your checkpoints would take more than one user's share of the disk."
+        own = "End a job that has some, or delete what restarts have set aside (see omview doctor)"
+        raise Refused(text, f"{own}; or root raises user_share in config.toml.")
+
+
+def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest:
+    """Write the archive, synced, and use the images up.  Raises OSError.
+
+    The manifest keeps its base only if that has most of the blocks.
+    """
+    images, manifest = path_of(directory), packing.manifest
+    sizes, known = vault.sizes_of(images), b""
+    if manifest.base is not None:
+        with contextlib.suppress(NotTrusted):
+            known = _first(_DIGESTS, _chunks(base, manifest.job, manifest.base))
+    digests = changes.digests(vault.chunks_of(images, sizes), known)
+    manifest = replace(manifest, image_bytes=len(digests) + sum(size for _, size in sizes))
+    plan, body = changes.compare(sizes, digests, known), _used_up(images, sizes)
+    if 2 * plan.new * changes.BLOCK < manifest.image_bytes:
+        head, body = pack(plan), changes.changed(plan, body)
+        sizes = [(_PLAN, len(head)), (_BLOCKS, plan.new * changes.BLOCK)]
+    else:
+        head, manifest, sizes = digests, replace(manifest, base=None), [(_DIGESTS, len(digests)), *sizes]
+    chunks = chain((head[at : at + CHUNK] for at in range(0, len(head), CHUNK)), body)
+    packed = _fitting(map(_compressor(manifest.zstd), chunks), to, packing.room_bytes)
+    with open(to, "wb", closefd=False) as file:
+        return replace(manifest, size_bytes=vault.encrypt(file, sizes, packed, manifest.key, manifest.job))
+
+
+def _used_up(images: Path, sizes: vault.Sizes) -> Iterator[bytes]:
+    """Read the images and free them meanwhile, so that the archive's page cache takes no further memory."""
+    for name, size in sizes:
+        with open(images / name, "r+b", buffering=0) as image:
+            done = 0
+            for chunk in vault.chunks_of(images, [(name, size)]):
+                if (done := done + len(chunk)) % _FREED == 0:
+                    with contextlib.suppress(OSError):  # not every disk can
+                        syscalls.punch(image.fileno(), done - _FREED, _FREED)
+                yield chunk
+
+
+def _fitting(chunks: Iterable[bytes], disk: int, room_bytes: int) -> Iterator[bytes]:
+    for chunk in chunks:
+        need_room(disk, len(chunk), room_bytes)
+        room_bytes -= len(chunk)
+        yield chunk
+
+
+def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
+    """Unpack the images; returns the name of the file that is damaged, or "".  Raises OSError."""
+    images, manifest, suspect = Path(unpacking.images), unpacking.manifest, ARCHIVE
+    own = _chunks(archive, manifest.job, manifest)
+
+    def both(of: Base) -> Iterator[bytes]:
+        nonlocal suspect
+        suspect = BASE
+        yield from (chunk for name, chunk in _chunks(base, manifest.job, of) if name != _DIGESTS)
+        suspect = ARCHIVE
+        yield from (chunk for _, chunk in own)
+
+    try:
+        if manifest.base is None:
+            vault.lay_out(own, images)
+        else:
+            plan = unpack(_first(_PLAN, own), changes.Plan)
+            changes.assemble(plan, both(manifest.base), images, manifest.image_bytes)
+    except (NotTrusted, RemoteProtocolError):
+        return suspect
+    (images / RELAY).chmod(0o640)  # an engine of all users reads it by root's group
+    return ""
+
+
+def is_whole(fd: int, job: str, of: Manifest | Base) -> bool:
+    """Read an archive to its end, and test if it is as it was written.  Raises OSError."""
+    try:
+        deque(_chunks(fd, job, of), maxlen=0)
+    except NotTrusted:
+        return False
+    return True
+
+
+def _first(name: str, chunks: Iterator[tuple[str, bytes]]) -> bytes:
+    """Take the first image off the chunks; empty if it has another name."""
+    return b"".join(chunk for _, chunk in takewhile(lambda one: one[0] == name, chunks))
+
+
+def _chunks(fd: int, job: str, of: Manifest | Base) -> Iterator[tuple[str, bytes]]:
+    left = of.image_bytes
+    with open(fd, "rb", closefd=False) as file:
+        for name, chunk in vault.decrypt(file, of.key, job, _unzstd if of.zstd else _unzlib):
+            if (left := left - len(chunk)) < 0:
+                raise NotTrusted("the archive holds more than it announces")
+            yield name, chunk
+
+
+def _compressor(zstd: bool) -> Callable[[bytes], bytes]:
+    if not zstd:
+        return _zlib
+    import zstandard
+
+    return zstandard.ZstdCompressor(level=1).compress
+
+
+def _zlib(chunk: bytes) -> bytes:
+    # zlib is slowest on what it cannot shrink, so a sample decides.
+    sample = chunk[:2048]
+    return zlib.compress(chunk, 1 if len(zlib.compress(sample, 1)) < 0.7 * len(sample) else 0)
+
+
+def _unzlib(packed: bytes) -> bytes:
+    try:
+        return zlib.decompressobj().decompress(packed, CHUNK)
+    except zlib.error as error:
+        raise NotTrusted("the archive cannot be unpacked") from error
+
+
+def _unzstd(packed: bytes) -> bytes:
+    import zstandard
+
+    try:
+        return zstandard.ZstdDecompressor(max_window_size=2 * CHUNK).stream_reader(packed).read(CHUNK)
+    except zstandard.ZstdError as error:
+        raise NotTrusted("the archive cannot be unpacked") from error

@@ -1,0 +1,92 @@
+"""Finds the blocks of a checkpoint that its base, the last whole one, has already; and puts both together again.
+
+Blocks are compared by digest, wherever they lie.  The kernel's soft-dirty bits could tell of memory only, and a process
+has one set of them: whoever else clears it would spoil the checkpoint unseen.
+
+The blocks of all images are numbered end to end, and the new ones are numbered on after those of the base.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import accumulate, groupby
+from pathlib import Path
+
+import msgspec
+
+from omcore.cluster.keys.vault import Sizes, keyed_digest, new_image
+from omcore.errors import NotTrusted
+
+BLOCK = 4096
+_DIGEST, _KEY = 16, 32
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """How images are made of blocks."""
+
+    sizes: Sizes
+    old: int  # blocks of the base
+    new: int
+    sources: list[int]  # for each block of the images, the number of the one that has its content
+
+
+def blocks(chunks: Iterable[bytes]) -> Iterator[memoryview]:
+    """Cut chunks into blocks; the last block of a file is filled with zeros."""
+    for chunk in chunks:
+        view = memoryview(chunk + bytes(-len(chunk) % BLOCK))
+        for start in range(0, len(view), BLOCK):
+            yield view[start : start + BLOCK]
+
+
+def digests(chunks: Iterable[bytes], base: bytes = b"") -> bytes:
+    """Return a key, and the digests of all blocks under it.  The key is that of the base's digests, or a new one."""
+    key = base[:_KEY] if len(base) >= _KEY else secrets.token_bytes(_KEY)
+    digest = keyed_digest(key)
+    return key + b"".join(b"".join(map(digest, blocks([chunk]))) for chunk in chunks)
+
+
+def compare(sizes: Sizes, now: bytes, base: bytes) -> Plan:
+    """Plan images that have the digests `now`."""
+    now, base = now[_KEY:], base[_KEY:]
+    known = {base[at : at + _DIGEST]: at // _DIGEST for at in range(0, len(base), _DIGEST)}
+    old, new, sources = len(base) // _DIGEST, 0, []
+    for at in range(0, len(now), _DIGEST):
+        sources.append(known.get(now[at : at + _DIGEST], old + new))
+        new += sources[-1] >= old
+    return Plan(sizes, old, new, sources)
+
+
+def changed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield what is new in each chunk of the images."""
+    sources = iter(plan.sources)
+    for chunk in chunks:
+        if new := [block for block in blocks([chunk]) if next(sources) >= plan.old]:
+            yield b"".join(new)
+
+
+def assemble(plan: Plan, chunks: Iterable[bytes], images: Path, most_bytes: int) -> None:
+    """Make the images from the chunks of the base and the new ones.  Raises OSError or NotTrusted."""
+    starts = [0, *accumulate(-(-size // BLOCK) for _, size in plan.sizes)]
+    if starts[-1] != len(plan.sources) or sum(size for _, size in plan.sizes) > most_bytes:
+        raise NotTrusted("the archive holds more than it announces")
+    for name, _ in plan.sizes:
+        new_image(images, name).close()
+    for index, placed in groupby(_placed(plan, chunks), lambda one: bisect_right(starts, one[0]) - 1):
+        name, size = plan.sizes[index]
+        with open(images / name, "r+b", buffering=0) as image:
+            for place, block in placed:
+                offset = (place - starts[index]) * BLOCK
+                os.pwrite(image.fileno(), block[: size - offset], offset)
+
+
+def _placed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[tuple[int, memoryview]]:
+    """Yield each block with each of its places in the images."""
+    waiting = sorted(range(len(plan.sources)), key=plan.sources.__getitem__, reverse=True)
+    for number, block in enumerate(blocks(chunks)):
+        while waiting and plan.sources[waiting[-1]] == number:
+            yield waiting.pop(), block
+    if waiting:
+        raise NotTrusted("the archive lacks blocks")

@@ -1,0 +1,165 @@
+"""Notices the files that a job writes and closes again, as `echo >> log` does.  Blocking.
+
+In the freeze `record` notes those that it may have written.  Afterwards `of_the_job` keeps those whose names it knows.
+At a restart `closed_changes.py` tells which of them are in the way.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import stat
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from pathlib import Path
+
+from omcore.checkpoints.recovery.inodes import stamp_of
+from omcore.checkpoints.recovery.mentions import mentioned
+from omcore.checkpoints.recovery.saved_files import Saved, open_unnoticed, tail_of
+from omcore.checkpoints.recovery.spares import SYSTEM
+from omcore.host.linux import proc, procfs
+
+MOST_WORDS, MOST_ENTRIES, MOST_LOGS = 200, 2000, 200
+LOOK_S = 0.25
+"""For looking, and again for reading: on a network file system those numbers alone would allow seconds."""
+_LEAST_LOOKED_AT, _LEAST_READ = 300, 20  # whatever the clock says, or a busy machine would miss a log by chance
+TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job is frozen
+_WORD = re.compile(r"""[^\0\s"'<>|&;()=]+""")
+
+
+class Candidates:
+    """The closed files of the job's user that have changed since it began, while the job is frozen."""
+
+    def __init__(self, root: str, pids: Sequence[int], since_ns: int, local: bool) -> None:
+        """`root` leads to the files as the job sees them; `local`: see `stamp_of`."""
+        self._root = root
+        self._pids = pids
+        self._since_ns = since_ns
+        self._local = local
+        self.sizes: dict[str, int | None] = {}
+        """After `record`: of each file that is older than the job; -1 for a name without a file; None for others."""
+
+    def record(self, directories: Sequence[str], skip: Callable[[str], bool]) -> list[Saved]:
+        """Return those in and below the directories, and those that command lines name; the latest first."""
+        paths = chain(islice(self._named(), MOST_WORDS), islice(in_and_below(self._root, directories), MOST_ENTRIES))
+        users, changed, until = self._users(), {}, time.monotonic() + LOOK_S
+        for count, path in enumerate(paths, 1):
+            if path and not skip(path) and (mtime_ns := self._look(path, users)) is not None:
+                changed[path] = mtime_ns
+            if count >= _LEAST_LOOKED_AT and time.monotonic() > until:
+                break
+        found, until = [], time.monotonic() + LOOK_S
+        for path in sorted(changed, key=changed.__getitem__, reverse=True)[:MOST_LOGS]:
+            with contextlib.suppress(OSError):
+                found.append(self._saved(path))
+            if len(found) >= _LEAST_READ and time.monotonic() > until:
+                break
+        return found
+
+    def programs(self) -> tuple[str, ...]:
+        """Return the job's own programs: a name that is compiled in is in no image."""
+        found = set()
+        for pid in self._pids:
+            with contextlib.suppress(OSError):  # a zombie
+                found.add(os.readlink(f"/proc/{pid}/exe"))
+        return tuple(sorted(path for path in found if not path.startswith(SYSTEM)))
+
+    def _look(self, path: str, users: set[int]) -> int | None:
+        """Note a file in `sizes`; return its time if it is a candidate."""
+        try:
+            info = os.lstat(self._root + path)
+        except OSError as error:
+            if isinstance(error, FileNotFoundError):
+                self.sizes[path] = -1
+            return None
+        ours = info.st_uid in users or not self._local  # home's files have made-up owners
+        if not (stat.S_ISREG(info.st_mode) and ours):
+            return None
+        changed = info.st_mtime_ns >= self._since_ns
+        self.sizes[path] = None if changed else info.st_size
+        return info.st_mtime_ns if changed else None
+
+    def _users(self) -> set[int]:
+        users = {os.geteuid()}
+        for pid in self._pids:
+            with contextlib.suppress(OSError):
+                users.add(os.stat(f"/proc/{pid}").st_uid)
+        return users
+
+    def _named(self) -> Iterator[str]:
+        """Yield a path for each word, also of a script after `sh -c`; "" where it can be none."""
+        seen = set()
+        for pid in self._pids:
+            with contextlib.suppress(OSError):
+                cwd, line = os.readlink(f"/proc/{pid}/cwd"), os.fsdecode(proc.read_bytes(f"/proc/{pid}/cmdline") or b"")
+                for word in (*_WORD.findall(line), *line.split("\0")):
+                    if (path := os.path.join(cwd, word)) not in seen:
+                        seen.add(path)
+                        yield self._resolved(path)
+
+    def _resolved(self, path: str) -> str:
+        """Return a path without links or dots above its last name; `os.path.realpath` would leave the job's root."""
+        directory, name = os.path.split(path)
+        try:
+            fd = os.open(self._root + directory, os.O_PATH | os.O_DIRECTORY)
+        except OSError:
+            return ""
+        try:
+            return os.path.join(os.readlink(f"/proc/self/fd/{fd}"), name)
+        finally:
+            os.close(fd)
+
+    def _saved(self, path: str) -> Saved:
+        with open_unnoticed(self._root + path) as file:
+            info = os.fstat(file.fileno())
+            tail = tail_of(file.fileno(), info.st_size, TAIL_BYTES)
+        stamp = stamp_of(self._root + path, info, self._local)
+        return Saved(path, "writes", info.st_size, info.st_mode & 0o777, tail=tail, stamp=stamp)
+
+
+def in_and_below(root: str, directories: Sequence[str]) -> Iterator[str]:
+    """Yield the paths level by level.  Hidden directories and mounts are not entered, nor those of the system."""
+    waiting, left_out = deque(directories), {*directories, *(mount.point for mount in procfs.mounts())}
+    while waiting:
+        with contextlib.suppress(OSError), os.scandir(root + (directory := waiting.popleft())) as listing:
+            for entry in listing:
+                yield (path := os.path.join(directory, entry.name))
+                wanted = directory != "/" and entry.name[0] != "." and path not in left_out
+                if wanted and entry.is_dir(follow_symlinks=False):
+                    waiting.append(path)
+
+
+def of_the_job(
+    candidates: Sequence[Saved], pid: int, images: Path, programs: Iterable[str], searched: Collection[str]
+) -> tuple[Saved, ...]:
+    """Return those whose names are in the job's memory or programs; the others are logs of its neighbours."""
+    sources = [*sorted(images.rglob("pages-*.img")), *(Path(f"/proc/{pid}/root{path}") for path in programs)]
+    return named_in(sources, candidates, searched, _given(pid))
+
+
+def named_in(
+    sources: Sequence[Path], files: Sequence[Saved], searched: Collection[str], given: Collection[bytes] | None
+) -> tuple[Saved, ...]:
+    """Return the files whose names occur in `sources`, as do those of the directories that lead to them."""
+    ways = {file.path: _way_to(file.path, searched) for file in files}
+    known = mentioned([name for way in ways.values() for name in way], sources, given)
+    files = [file for file in files if known.issuperset(ways[file.path])]
+    known = mentioned([os.path.basename(file.path) for file in files], sources, given)
+    return tuple(file for file in files if os.path.basename(file.path) in known)
+
+
+def _way_to(path: str, searched: Collection[str]) -> tuple[str, ...]:
+    top = next((one for one in Path(path).parents if str(one) in searched), None)
+    return Path(path).parent.relative_to(top).parts if top else ()
+
+
+def _given(pid: int) -> set[bytes]:
+    """Return the arguments and the environment of the job's first process; those of `sleep 1` would mislead."""
+    try:
+        arguments, environment = (procfs.read(pid, name).split(b"\0") for name in ("cmdline", "environ"))
+    except OSError:  # it has ended
+        return set()
+    return {*arguments, *(word.rpartition(b"=")[2] for word in arguments), *environment}

@@ -1,0 +1,161 @@
+"""Does one step of `file_plan.py` to a file, or undoes it.  Blocking; all raise OSError.
+
+Another user may have taken a name since the plan was made, so each step reaches its file through a `Spot`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+
+from omcore.checkpoints.recovery.file_plan import Step
+from omcore.checkpoints.recovery.saved_files import Node, Stamp, content_of, copy
+from omcore.cluster.keys.private_files import sync_path
+from omcore.pods.shim.scratch.spot import Handle, Spot
+
+
+def rename(step: Step, old: str, new: str) -> None:
+    """Give a file or directory its other name."""
+    with _spot(step, old) as source, _spot(step, new) as target:
+        os.rename(source.name, target.name, src_dir_fd=source.directory, dst_dir_fd=target.directory)
+
+
+def set_mode(step: Step, mode: int) -> None:
+    """Change the mode alone."""
+    with _spot(step) as spot, spot.trusted() as handle:
+        os.chmod(handle.path, mode)
+
+
+def make(step: Step, node: Node) -> None:
+    """Make a directory, named pipe or link, which is private until `finish`."""
+    with _spot(step, make=True) as spot:
+        if stat.S_ISDIR(node.stamp.mode):
+            os.mkdir(spot.name, 0o700, dir_fd=spot.directory)
+        elif stat.S_ISFIFO(node.stamp.mode):
+            os.mkfifo(spot.name, 0o600, dir_fd=spot.directory)
+        else:
+            os.symlink(node.target, spot.name, dir_fd=spot.directory)
+
+
+def finish(step: Step, stamp: Stamp) -> None:
+    """Give what `make` made its owner, mode and time."""
+    with _spot(step) as spot, spot.trusted() as handle:
+        handle.insist(stat.S_IFMT(stamp.mode))
+        _stamp(handle.path, stamp)
+
+
+def change(step: Step, images: Path) -> None:
+    """Create, cut, replace or remove a file."""
+    file = step.file
+    with _spot(step, make=step.deed == "create") as spot:
+        if step.deed == "remove":
+            with spot.trusted() as handle:
+                handle.insist(stat.S_IFREG)
+            spot.remove()  # NFS keeps a file that is still open
+            return
+        number = file.spare if file.content is None else file.content
+        with _written(spot, step, None if step.deed == "cut" or number is None else content_of(images, number)) as path:
+            if step.deed == "create" and file.stamp:
+                _stamp(path, file.stamp)
+            elif step.deed == "create":
+                os.chmod(path, file.mode & 0o777)
+
+
+def undo(step: Step, kept: str) -> None:
+    """Leave the file as it was found; `kept` is its copy aside."""
+    if step.deed == "rename":
+        rename(step, step.file.path, step.source)
+    elif step.deed == "chmod":
+        set_mode(step, step.modes[0])
+    elif step.deed in ("create", "make"):
+        with contextlib.suppress(OSError), _spot(step) as spot:  # never made, or somebody has put something into it
+            spot.trusted().close()
+            spot.remove()
+    else:
+        with _spot(step) as spot, _written(spot, step, Path(kept)) as path:
+            if step.deed == "remove":
+                shutil.copystat(kept, path)
+        os.unlink(kept)
+        with contextlib.suppress(OSError):  # others lie there still
+            os.removedirs(os.path.dirname(kept))
+
+
+def set_aside(step: Step, kept: Path, aside: Path) -> None:
+    """Copy what the step would destroy to `kept`, below `aside`, and sync it."""
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    with _spot(step) as spot, _plain(spot) as handle:
+        with open(handle.path, "rb") as source, open(kept, "xb") as to:
+            copy(source.fileno(), to.fileno(), step.start, os.fstat(source.fileno()).st_size)
+        shutil.copystat(handle.path, kept)
+    for path in (kept, *kept.parents):
+        if path.is_relative_to(aside.parent):
+            sync_path(path)
+
+
+def renew(step: Step) -> None:
+    """Replace a file by a copy of itself, unless it would lose another name, or its owner."""
+    with _spot(step) as spot, contextlib.suppress(PermissionError), contextlib.ExitStack() as unless_done:
+        with _plain(spot) as old:
+            if old.info.st_nlink > 1:
+                return
+            with open(old.path, "rb") as source, open(spot.create(name := spot.free("omview")), "wb") as new:
+                unless_done.callback(spot.remove, name)
+                os.fchown(new.fileno(), old.info.st_uid, old.info.st_gid)
+                shutil.copyfileobj(source, new)
+                new.flush()
+                shutil.copystat(old.path, f"/proc/self/fd/{new.fileno()}")
+                os.fsync(new.fileno())
+        spot.rename(name, spot.name)
+        unless_done.pop_all()
+
+
+@contextlib.contextmanager
+def _spot(step: Step, path: str = "", make: bool = False) -> Iterator[Spot]:
+    """Errors name the whole path, which the calls by descriptor do not know."""
+    try:
+        with Spot(path or step.file.path, make=make, top="/", trusts=step.trusts) as spot:
+            yield spot
+    except OSError as error:
+        if not str(error.filename).startswith("/") or str(error.filename).startswith("/proc/"):
+            error.filename = path or step.file.path
+        raise
+
+
+@contextlib.contextmanager
+def _plain(spot: Spot) -> Iterator[Handle]:
+    with spot.trusted() as handle:
+        handle.insist(stat.S_IFREG)
+        yield handle
+
+
+@contextlib.contextmanager
+def _written(spot: Spot, step: Step, content: Path | None) -> Iterator[str]:
+    """Make `content` all that the file has from the step's start on; yields a path that leads to this very file."""
+    if spot.info() is None:
+        fd = spot.create()
+    else:
+        with _plain(spot) as handle:
+            if step.deed == "create" and handle.info.st_nlink > 1:
+                raise OSError(errno.EEXIST, "somebody has just linked another file there")
+            fd = os.open(handle.path, os.O_WRONLY)
+    with open(fd, "wb", buffering=0) as file:
+        file.seek(step.start)
+        if content is not None:
+            with open(content, "rb") as source:
+                copy(source.fileno(), fd, 0, content.stat().st_size)
+        file.truncate()
+        os.fsync(fd)
+        yield f"/proc/self/fd/{fd}"
+
+
+def _stamp(path: str, stamp: Stamp) -> None:
+    with contextlib.suppress(OSError, OverflowError):  # only root gives files away
+        os.chown(path, stamp.uid, stamp.gid)
+    if not stat.S_ISLNK(stamp.mode):
+        os.chmod(path, stamp.mode & 0o7777)
+    os.utime(path, ns=(stamp.mtime_ns, stamp.mtime_ns))

@@ -1,0 +1,129 @@
+"""A keeper becomes the home of a job that was lost together with its home, on a person's word."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable
+
+from omcore.checkpoints.recovery import verdict
+from omcore.checkpoints.recovery.calls import ASK_S
+from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
+from omcore.checkpoints.recovery.owners import about_of
+from omcore.checkpoints.recovery.protected import LEDGER, Counted, Ledger
+from omcore.checkpoints.recovery.restart import choose, risk_of
+from omcore.checkpoints.recovery.store import Entry, Note, write_synced
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import AskStandings, Standing, Standings
+from omcore.cluster.protocol.requests import Restore
+from omcore.errors import PeerUnreachable, Refused, UsageError
+from omcore.jobs.checkpoint_options import check_checkpoints
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import Meta
+from omcore.moves.driver.takeover import meta_of
+from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal, Leftover
+from omcore.types import NodeId, RestorePlan, replace
+
+LEAP = 16
+"""Generations that an heir skips: the old home may have used some of which no keeper heard.
+
+The heir adds its own number, so that of two heirs that could not hear each other one rules.
+"""
+
+
+class Heir:
+    """Takes over jobs of which this node keeps a checkpoint."""
+
+    def __init__(self, jobs: Jobs, settings: JobSettings, keeper: Keeper) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._settings = settings
+        self._keeper = keeper
+
+    async def inherit(self, wish: Restore) -> RestorePlan:
+        """Become the home of the job, which is lost then; with `dry` only tell.  Raises `OmError` or OSError."""
+        if wish.job in self._keeper.claiming:
+            raise Refused("It is being restored already.", "See: omview jobs")
+        # Before anybody is asked: of two nodes that both want it, at least one hears of the other.
+        self._keeper.claiming.add(wish.job)
+        try:
+            return await self._inherit(wish)
+        finally:
+            self._keeper.claiming.discard(wish.job)
+
+    async def _inherit(self, wish: Restore) -> RestorePlan:
+        context, job = self._context, wish.job
+        if not wish.dry and (note := self._keeper.known(job)) and context.is_lost(note.home):
+            with contextlib.suppress(PeerUnreachable):  # it may be back before the gossip says so
+                await context.ask(note.home, AskStandings(job), Standings, ASK_S / 2)
+                raise Refused(f"Its home {context.cluster.name(note.home)} is back.", "See: omview jobs")
+        survey = await self._keeper.survey(job, self._keeper.workers())
+        entries, note, ours = self._keeper.store.of(job), self._keeper.known(job), survey.get(context.me)
+        if not entries or note is None or ours is None:
+            raise Refused(f"{context.info.name} keeps no checkpoint of that job.", "See: omview checkpoints")
+        survey[context.me] = replace(ours, holds=holds_copy(self._jobs.held.get(job)))
+        last = verdict.latest(survey) or ours
+        silent = self._judge(survey, last, ours.name)
+        choice = choose(verdict.keepers(survey), wish.number)
+        if not wish.on and all(kept.why_not for kept in choice.keepers.values()):
+            why = next(iter(choice.keepers.values())).why_not
+            raise Refused(f"No keeper can run {ours.name}: {why}.", "It resumes when its home is back.")
+        ages = (context.gossip.board.age(context.cluster.number(node), context.now()) or 0.0 for node in silent)
+        idle_s = min(ages, default=0.0)
+        text = f"{context.info.name} becomes the home of {ours.name}, which resumes from {choice.cost(idle_s)}."
+        plan = RestorePlan(f"{text} Its earlier output stays at its old home.", risk_of(context, silent))
+        if not wish.dry:
+            if not wish.sure:
+                raise Refused(f"The home of {ours.name} does not answer.", f"If it is off: omview restore {ours.name}")
+            meta = self._meta(entries.get(choice.serial) or entries[min(entries)])
+            self._become(meta, note.token, last, replace(ledger_of(survey, silent), suspects=frozenset(silent)))
+        return plan
+
+    def _judge(self, survey: verdict.Survey, last: Standing, name: str) -> tuple[NodeId, ...]:
+        """Return the nodes for which a person must vouch: the job may have moved to any since its checkpoint."""
+        context = self._context
+        found = verdict.judge(survey, last.generation, (last.home, *self._keeper.workers()))
+        if found.status is not None:
+            raise UsageError(f"{name} has ended, and is not begun again.", "See: omview jobs --all")
+        if found.holder is not None:
+            text = f"{name} is not lost: {context.cluster.name(found.holder)} has it."
+            raise Refused(text, f"If its home is permanently gone: omview resolve {name} takeover")
+        if last.home in survey and last.home != context.me:
+            raise Refused(f"Its home {context.cluster.name(last.home)} answers.", "See: omview jobs")
+        return found.silent
+
+    def _meta(self, entry: Entry) -> Meta:
+        about, ties = about_of(entry.manifest), checked(unpack(entry.manifest.ties, Ties))
+        if about.checkpoints is None:
+            raise Refused("That checkpoint is of no job that has any.")
+        check_checkpoints(self._jobs, about.checkpoints, ties)
+        meta = meta_of(entry.manifest.job, replace(about, noted=entry.at), ties, self._settings)
+        return replace(meta, began=entry.manifest.acked, uid=about.uid if self._jobs.permissions.system else meta.uid)
+
+    def _become(self, meta: Meta, token: bytes, last: Standing, ledger: Ledger) -> None:
+        context, jobs = self._context, self._jobs
+        generation = last.generation + LEAP + context.info.number % 1024
+        before = () if last.home == context.me else (last.home,)
+        depose = tuple(Leftover(Epoch(generation, 0), node, Duty.DEPOSE) for node in before)
+        end = End(How.LOST, text=f"a person says that {context.cluster.name(last.home)} is off")
+        journal = Journal(meta.id, generation, context.me, Epoch(generation, 1), 0, token, None, depose)
+        self._keeper.write(meta.id, Note(token, generation, context.me))
+        if (old := jobs.homes.pop(meta.id, None)) is not None:  # this node was its home once
+            old.close()
+        write_synced(jobs.homes_store.directory(meta.id) / LEDGER, pack(ledger))
+        jobs.homes_store.save(meta)
+        jobs.homes[meta.id] = HomeJob(jobs, meta, replace(journal, end=end, before=before), new=False)
+        context.audit.note("taken over", job=meta.id, home=context.cluster.name(last.home), generation=generation)
+
+
+def ledger_of(survey: verdict.Survey, silent: Iterable[NodeId]) -> Ledger:
+    """Return the first ledger of a new home, from what the keepers say.  Any `silent` node may be one, too."""
+    counted = tuple(
+        Counted(serial, time.time() - min(kept.age_s for kept in keepers.values()), tuple(keepers))
+        for serial, keepers in verdict.keepers(survey).items()
+    )
+    keepers = frozenset(node for one in counted for node in one.keepers) | set(silent)
+    return Ledger(max((one.serial[1] for one in counted), default=0), counted, keepers)

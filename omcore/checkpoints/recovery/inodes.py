@@ -1,0 +1,94 @@
+"""Recognises a file or directory later, also under another name.  Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import stat
+import struct
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from omcore.checkpoints.recovery.saved_files import Stamp, above
+
+MOST_SEARCHED = 20_000
+_AT_FDCWD, _NOFOLLOW, _BTIME, _BTIME_AT = -100, 0x100, 0x800, 80
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def born_ns(path: str) -> int:
+    """Return when an inode was made; 0 where the file system or the C library does not tell."""
+    found = ctypes.create_string_buffer(256)
+    if not hasattr(_libc, "statx") or _libc.statx(_AT_FDCWD, os.fsencode(path), _NOFOLLOW, _BTIME, found):
+        return 0
+    seconds, nanoseconds = struct.unpack_from("qI", found, _BTIME_AT)
+    return int(seconds * 10**9 + nanoseconds) if struct.unpack_from("I", found)[0] & _BTIME else 0
+
+
+def stamp_of(path: str, info: os.stat_result, local: bool) -> Stamp:
+    """`local` is False for home's files as a guest sees them: their inodes and change times are made up."""
+    if not local:
+        return Stamp(info.st_mode, info.st_mtime_ns)
+    born = born_ns(path) if stat.S_ISDIR(info.st_mode) or info.st_nlink == 1 else 0
+    return Stamp(info.st_mode, info.st_mtime_ns, info.st_ctime_ns, info.st_ino, born, info.st_uid, info.st_gid)
+
+
+def untouched(info: os.stat_result, stamp: Stamp, renamed: bool = False) -> bool:
+    """Test if the inode says that nobody has written to the file.  Only the kernel sets its change time."""
+    if not stamp.ctime_ns:
+        return info.st_mtime_ns // 10**9 == stamp.mtime_ns // 10**9
+    if not stamp.inode:  # then `ctime_ns` is the time of the cut
+        return info.st_mtime_ns == stamp.mtime_ns and info.st_ctime_ns <= stamp.ctime_ns
+    same = (info.st_ino, info.st_mtime_ns) == (stamp.inode, stamp.mtime_ns)
+    return same and (renamed or info.st_ctime_ns == stamp.ctime_ns)
+
+
+def entries(roots: Iterable[str], most: int = MOST_SEARCHED) -> Iterator[os.DirEntry[str]]:
+    """Yield what is below each root on its file system, the nearest first, and at most so many."""
+
+    def walk() -> Iterator[os.DirEntry[str]]:
+        seen: set[str] = set()
+        for root in roots:
+            waiting, device = deque([root]), -1
+            while waiting:
+                with contextlib.suppress(OSError):
+                    here = os.lstat(path := waiting.popleft()).st_dev
+                    device = here if path == root else device
+                    if path in seen or here != device:
+                        continue
+                    seen.add(path)
+                    with os.scandir(path) as listing:
+                        for entry in listing:
+                            yield entry
+                            if entry.is_dir(follow_symlinks=False):
+                                waiting.append(entry.path)
+
+    return islice(walk(), most)
+
+
+class Renamed:
+    """Finds what was renamed, near the place where it was."""
+
+    def __init__(self) -> None:
+        self._near: dict[tuple[str, ...], dict[int, str]] = {}
+
+    def find(self, path: str, stamp: Stamp) -> str:
+        """Return the present name of what was at `path`, or ""."""
+        if not stamp.born_ns:
+            return ""
+        roots = tuple(one for one in above(path) if os.path.isdir(one))[:3]
+        if roots not in self._near:
+            self._near[roots] = {entry.inode(): entry.path for entry in entries(roots)}
+        found = self._near[roots].get(stamp.inode, "")
+        return found if found and born_ns(found) == stamp.born_ns else ""
+
+
+def bytes_below(top: str) -> int:
+    """Return the room that the `entries` below a directory take on the disk."""
+    blocks = 0
+    for entry in entries([top]):
+        with contextlib.suppress(OSError):
+            blocks += entry.stat(follow_symlinks=False).st_blocks
+    return blocks * 512

@@ -1,0 +1,55 @@
+"""The input that a job has taken since its last checkpoint, to be given again.  In memory only: it may be secret."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from omcore.cluster.protocol.codec import CHUNK
+from omcore.cluster.protocol.frames import WINDOW
+
+PRESSING_BYTES = 64 << 20
+MOST_BYTES = 4 * PRESSING_BYTES
+
+
+class InputLog:
+    """The bytes of one job's input from `start` to `end`."""
+
+    def __init__(self) -> None:
+        self.start = 0
+        self.sharing = 1  # with an engine for all users, so many jobs of one user share those limits
+        self._data = bytearray()
+        self._sent = 0
+
+    @property
+    def end(self) -> int:
+        return self.start + len(self._data)
+
+    @property
+    def pressing(self) -> bool:
+        """Whether a checkpoint should be taken before its time."""
+        return len(self._data) > PRESSING_BYTES // self.sharing
+
+    def add(self, offset: int, data: bytes) -> None:
+        if offset != self.end:
+            self.start, self._data = offset, bytearray()
+        self._data += data
+        self.share(self.sharing)
+
+    def share(self, jobs: int) -> None:
+        self.sharing = max(1, jobs)
+        self.forget(self.end - MOST_BYTES // self.sharing)
+
+    def forget(self, before: int) -> None:
+        count = max(0, min(before, self.end) - self.start)
+        del self._data[:count]
+        self.start += count
+
+    def covers(self, start: int, end: int) -> bool:
+        return start >= end or (self.start <= start and end <= self.end)
+
+    def after(self, taken: int, again: bool) -> Iterator[tuple[int, bytes]]:
+        """Yield the pieces that fit the window of a job that has taken so much; `again`: those sent before, too."""
+        end = min(self.end, taken + WINDOW)
+        for offset in range(max(self.start, taken, 0 if again else self._sent), end, CHUNK):
+            yield offset, bytes(self._data[offset - self.start : min(offset + CHUNK, end) - self.start])
+        self._sent = end

@@ -1,0 +1,357 @@
+"""This node as a keeper: it fetches checkpoints, hands them out, and tells what it knows of their jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hmac
+import shutil
+import sys
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+
+from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
+from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, in_words
+from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
+from omcore.checkpoints.recovery.prospects import Prospects
+from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
+from omcore.cluster.keys.passes import Role
+from omcore.cluster.keys.tokens import join_address
+from omcore.cluster.protocol import messages
+from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
+from omcore.cluster.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
+from omcore.common import faults
+from omcore.common.file_server import bounded
+from omcore.config import move_ports
+from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.user_shares import room_for
+from omcore.errors import OmError, Refused
+from omcore.host.users.run_as import Owner
+from omcore.jobs.guests import refuse_guest
+from omcore.jobs.info import About
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.state_machine.records import CopyState, How
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
+from omcore.types import JobId, NodeId, replace
+from omcore.types.checkpoints import MOST_KEPT
+
+DAMAGED, LATE = "the checkpoint is damaged", "the node did not answer in time"
+LOOK_S = 20.0  # a keeper may have to read the files of the job
+
+
+class Keeper:
+    """The checkpoints that this node keeps, for its own jobs and for those of others."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self.store = Store(jobs.context.paths.state)
+        self.prospects = Prospects(jobs, examining, self.store)
+        self._once = Once(jobs.context)
+        self.claiming: set[JobId] = set()  # this node is about to become their home
+        self._coming: Counter[int] = Counter()  # bytes of each user that are being fetched
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                messages.AskStandings: self._asked,
+                messages.KeepCheckpoint: self.keep,
+                messages.SendCheckpoint: lambda sender, order: self._once(order, lambda: self._send(sender, order)),
+                messages.CheckpointNews: lambda sender, news: self._once(news, lambda: self._hear(sender, news)),
+            }
+        )
+
+    # -- who is a job's home
+
+    def known(self, job: JobId) -> Note | None:
+        """Return the latest that note, record and journal here say of a job."""
+        found = [note] if (note := self.store.note(job)) else []
+        if (held := self._jobs.held.get(job)) and (record := held.record):
+            found.append(Note(record.token, record.generation, record.authority))
+        if home := self._jobs.homes.get(job):
+            book = home.machine.book
+            status = book.end.status if book.end and book.end.how not in (How.LOST, How.SUPERSEDED) else None
+            found.append(Note(book.token, book.generation, self._context.me, status))
+        return max(found, key=lambda one: (one.generation, one.status is not None), default=None)
+
+    def obey(self, sender: NodeId, by: Authority) -> None:
+        """Note that the sender is the home of a job that has not ended.  Raises `Refused` or OSError."""
+        known = self.known(by.job)
+        if known is not None and (not _rules(sender, by, known) or _ended(by, known)):
+            text = f"{self._context.info.name} knows that the job has ended, or has another home."
+            raise Refused(text, "See: omview jobs --all")
+        self.write(by.job, Note(by.token, by.generation, sender))
+
+    def write(self, job: JobId, note: Note) -> None:
+        """Raises OSError."""
+        if note != self.store.note(job):
+            self.store.write_note(job, note)
+
+    async def _asked(self, asker: NodeId, asked: messages.AskStandings) -> Standings:
+        job, user, found = asked.job, asked.user, {}
+        wanted = [job] if job else [one for one in self.store.entries if user in ("", self._about(one).user)]
+        for one in wanted:
+            with in_words(self._context):
+                note = self.known(one) if asked.look else None
+            if asked.look and note:
+                look = replace(asked.look, running=asked.look.running and one not in asked.lost)
+                found[one] = await self._once((one, look), partial(self._look, one, note.home, look))
+        return self._standings(asker, wanted, found)
+
+    async def _look(self, job: JobId, home: NodeId, look: messages.Look) -> dict[Serial, str]:
+        """Return for each checkpoint why the job could not go on here now."""
+        found = {}
+        for serial, entry in tuple(self.store.of(job).items()):
+            try:
+                if home != self._context.me and not look.running:
+                    refuse_guest(self._jobs, job, about_of(entry.manifest).user)
+                owner = owner_of(self._jobs, home, entry.manifest)
+            except OmError as no:
+                found[serial] = no.text.rstrip(".")
+            else:
+                damaged = await asyncio.to_thread(self.store.is_damaged, entry.manifest)
+                why_not = DAMAGED if damaged else await self.prospects.now(entry, home, owner, look)
+                found[serial] = why_not
+        return found
+
+    def _standings(
+        self, asker: NodeId, wanted: Iterable[JobId], why_not: Mapping[JobId, dict[Serial, str]] = {}
+    ) -> Standings:
+        found, room = [], MAX_PEER_BYTES * 3 // 4
+        with in_words(self._context):
+            for one in filter(None, (self._standing(asker, each, why_not.get(each, {})) for each in wanted)):
+                if (room := room - len(pack(one))) > 0:
+                    found.append(one)
+        return Standings(tuple(found))
+
+    def _about(self, job: JobId) -> About:
+        entries = self.store.of(job)
+        return about_of(entries[max(entries)].manifest) if entries else About()
+
+    def _standing(self, asker: NodeId, job: JobId, why_not: dict[Serial, str]) -> Standing | None:
+        if (note := self.known(job)) is None:
+            return None
+        about = self._about(job)
+        kept = tuple(
+            Kept(serial, one.age_s, one.manifest.size_bytes, one.manifest.freeze_s, why_not.get(serial, one.why_not))
+            for serial, one in self.store.of(job).items()
+        )
+        if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
+            kept = tuple(replace(one, why_not=one.why_not and "its home is told why not") for one in kept)
+        holds = job in self.claiming or holds_copy(self._jobs.held.get(job))
+        return Standing(job, note.generation, note.home, about.name, kept, note.status, holds)
+
+    def workers(self) -> list[NodeId]:
+        """Return the nodes that could run a job, this one first."""
+        context = self._context
+        return [context.me, *(node for node in context.others() if context.role(node) is not Role.LOOK)]
+
+    async def survey(self, job: JobId, nodes: Iterable[NodeId]) -> dict[NodeId, Standing | None]:
+        """Return what those of the nodes say that answer; None: it knows nothing of the job."""
+        answers = await self._context.ask_all(nodes, messages.AskStandings(job), Standings, ASK_S)
+        return {node: next(iter(told.jobs), None) for node, told in answers.told.items()}
+
+    async def look(self, told: Mapping[NodeId, Standings], question: messages.AskStandings) -> dict[NodeId, Standings]:
+        """Ask again those that keep something, with a `Look`: that takes longer than a silent node is waited for."""
+        keepers = [node for node, one in told.items() if any(standing.kept for standing in one.jobs)]
+        answers = await self._context.ask_all(keepers, question, Standings, LOOK_S)
+        late = {node: Standings(tuple(map(_unchecked, told[node].jobs))) for node in keepers}
+        return {**told, **late, **answers.told}
+
+    async def _hear(self, sender: NodeId, news: messages.CheckpointNews) -> Standings:
+        by, job = news.by, news.by.job
+        known = self.known(job)
+        if known is None or not _rules(sender, by, known):
+            return self._standings(sender, [job])
+        status = known.status if _ended(by, known) else news.status
+        try:
+            self.write(job, Note(by.token, by.generation, sender, status))
+        finally:  # a full disk neither lets an old copy run on, nor stays full
+            await self._end_older(by)
+            old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
+            await self.delete(job, old if status is None else self.store.of(job))
+        return self._standings(sender, [job])
+
+    async def _end_older(self, by: Authority) -> None:
+        held = self._jobs.held.get(by.job)
+        if held is None or not holds_copy(held):
+            return
+        if held.record is None:
+            raise Refused("It is not known yet which copy of the job is here.")
+        if held.record.generation < by.generation:
+            name = self._jobs.records.about(by.job).name or by.job[:8]
+            self._context.cluster.event("ended", name, "an old copy here: the job was restored from a checkpoint")
+            await self.discard(held)
+
+    async def discard(self, held: LocalCopy) -> None:
+        """Kill what is here of a job, and forget it.  Its home hears of no end."""
+        held.beginning, held.machine.record = True, None  # it says nothing, not even "no copy", until it is dead
+        for epoch in tuple(held.pods):
+            held.kill(epoch)
+        await held.buried()
+        await held.close()
+        self._jobs.events.dropped(held.id)
+        for images in tuple(self._jobs.images.glob(f"{held.id}-*")):
+            await asyncio.to_thread(shutil.rmtree, images, True)
+
+    async def sweep(self) -> None:
+        """Delete the checkpoints of jobs that ended while this node was away, and expired notes."""
+        for job in await asyncio.to_thread(self.store.old_notes):
+            self.store.forget_if_old(job)
+        for job in tuple(self.store.entries):
+            with contextlib.suppress(OSError, OmError):
+                if (note := self.known(job)) is None:
+                    continue
+                told = (await self.survey(job, [note.home])).get(note.home)
+                if told is not None and told.status is not None and told.generation >= note.generation:
+                    await self.delete(job, self.store.of(job))
+                    self.write(job, replace(note, generation=told.generation, status=told.status))
+
+    # -- checkpoints
+
+    async def room(self, owner: Owner) -> int:
+        """Return how many more bytes of checkpoints this owner's share of the disk takes."""
+        if owner.account is None:
+            return sys.maxsize
+        own = await aside_bytes(self._jobs, owner)
+        uid, free = owner.account.uid, free_bytes(self._context.paths.state)
+        own += sum(self.store.size_of(job) for job in self.store.entries if self._about(job).uid == uid)
+        return room_for(own, free, self._context.config.user_share) - self._coming[uid]
+
+    @contextlib.asynccontextmanager
+    async def filling(self, job: JobId, serial: Serial) -> AsyncIterator[Path]:
+        """The directory of a new checkpoint; it is deleted unless `finish` is called meanwhile."""
+        if len(self.store.of(job)) >= 2 * MOST_KEPT:
+            raise Refused(f"{self._context.info.name} keeps too many checkpoints of that job.")
+        place = self.store.place(job, serial)
+        bounded(place.mkdir)(mode=0o700)
+        try:
+            yield place
+        finally:
+            if serial not in self.store.of(job):
+                await asyncio.to_thread(shutil.rmtree, place, True)
+
+    async def finish(self, home: NodeId, by: Authority, entry: Entry) -> None:
+        """Keep a checkpoint whose archive is in its place, unless the job has ended meanwhile."""
+        await asyncio.to_thread(self.store.finish, entry)
+        self.obey(home, by)
+        self.store.add(entry)
+
+    async def delete(self, job: JobId, serials: Iterable[Serial]) -> None:
+        for serial in (serials := tuple(serials)):
+            self.prospects.failed.pop((job, serial), None)
+        for place in [self.store.remove(job, serial) for serial in serials]:
+            await asyncio.to_thread(shutil.rmtree, place, True)
+
+    async def keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
+        """Fetch a checkpoint.  Home takes any; others only one from which they could run the job."""
+        await self._once((home, order.by, order.manifest.serial), lambda: self._keep(home, order))
+
+    async def _keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
+        context, at = self._context, time.time() - order.age_s
+        manifest = replace(order.manifest, job=order.by.job)
+        owner, uid = owner_of(self._jobs, home, manifest), about_of(manifest).uid
+        self.obey(home, order.by)
+        if manifest.serial in self.store.of(manifest.job):
+            return
+        why_not = await self.prospects.ever(Entry(manifest, at), home, owner)
+        if home != context.me and (why := why_not or context.settings.guests_why_not):
+            raise Refused(f"It cannot be restored on {context.info.name}: {why}.", "See: omview checkpoints")
+        async with self.filling(manifest.job, manifest.serial) as place:
+            has_base = manifest.base is None or self.store.link_base(manifest.job, manifest.base, place)
+            size = manifest.size_bytes + (0 if has_base else manifest.whole.size_bytes)
+            need_room(place, size, await self.room(owner))
+            self._coming[uid] += size
+            try:
+                await self._fetch(order, place, size, has_base)
+                faults.point("checkpoint.fetched")
+                await self.finish(home, order.by, Entry(manifest, at, why_not))
+            finally:
+                self._coming[uid] -= size
+
+    async def _fetch(self, order: messages.KeepCheckpoint, place: Path, size: int, has_base: bool) -> None:
+        context, source = self._context, order.source
+        ticket, host = new_ticket(), context.cluster.host_towards(source)
+        receiver = BulkReceiver(
+            place,
+            ticket,
+            size,
+            host,
+            move_ports(context.config),
+            fork_server=self._jobs.fork_server,
+            patience=context.patience(source),
+        )
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(receiver.close)
+            door = join_address(host, await receiver.start())
+            send = messages.SendCheckpoint(
+                order.by, order.manifest.serial, door, ticket.transfer + ticket.key, has_base
+            )
+            sending = context.spawn(self._have_sent(source, send, receiver))
+            stack.callback(sending.cancel)
+            await receiver.connected()
+            faults.point("checkpoint.fetching")
+            await receiver.sealed()
+
+    async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint, receiver: BulkReceiver) -> None:
+        with contextlib.suppress(OmError):  # the stream tells how it went
+            try:
+                await ask_long(self._context, source, order, Manifest)
+            except Refused:  # no stream will come
+                await receiver.close()
+
+    def entry(self, by: Authority, serial: Serial) -> Entry:
+        """Return a checkpoint to one who knows the job's token; raises `Refused`."""
+        entry, note = self.store.of(by.job).get(serial), self.known(by.job)
+        if entry is None or note is None or not hmac.compare_digest(note.token, by.token):
+            raise Refused(f"{self._context.info.name} does not keep that checkpoint.", "See: omview checkpoints")
+        return entry
+
+    async def _send(self, sender: NodeId, order: messages.SendCheckpoint) -> Manifest:
+        manifest = self.entry(order.by, order.serial).manifest
+        if not trusted(self._jobs, sender, about_of(manifest).uid):  # each node that ever ran the job has its token
+            text = f"{self._context.info.name} gives no checkpoints to {self._context.cluster.name(sender)}."
+            raise Refused(text, "root there can add it to homes or may_host in config.toml.")
+        if not order.address:
+            return manifest
+        stream = BulkSender(
+            self.store.place(order.by.job, order.serial),
+            order.address,
+            Ticket(order.key[:16], order.key[16:]),
+            rate=self._context.config.move_rate,
+            fork_server=self._jobs.fork_server,
+            way=self._jobs.ways.to(sender),
+            patience=self._context.patience(sender),
+        )
+        try:
+            await stream.start()
+            await stream.go([ARCHIVE] if order.has_base else files_of(manifest))
+            await stream.seal()
+            await stream.delivered()
+        finally:
+            await stream.close()
+        return manifest
+
+
+def holds_copy(held: LocalCopy | None) -> bool:
+    """Test if a copy of the job is here, or may be."""
+    return held is not None and not held.empty and (held.record is None or held.record.state is not CopyState.GONE)
+
+
+def _unchecked(standing: Standing) -> Standing:
+    return replace(standing, kept=tuple(replace(one, why_not=LATE) for one in standing.kept))
+
+
+def _rules(sender: NodeId, by: Authority, known: Note) -> bool:
+    same = (by.generation, sender) == (known.generation, known.home)
+    return hmac.compare_digest(by.token, known.token) and (same or by.generation > known.generation)
+
+
+def _ended(by: Authority, known: Note) -> bool:
+    """The end of a copy of an earlier generation is not the job's."""
+    return known.status is not None and known.generation >= by.generation

@@ -1,0 +1,321 @@
+"""Saves the files that a stopped job has open, so that `rollback.py` can make them fit its image again.  Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import stat
+from collections.abc import Container, Iterable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from omcore.checkpoints.recovery.archive import path_of
+from omcore.checkpoints.recovery.closed_logs import Candidates, of_the_job
+from omcore.checkpoints.recovery.directories import Directories, is_shared
+from omcore.checkpoints.recovery.inodes import stamp_of
+from omcore.checkpoints.recovery.saved_files import (
+    LIST,
+    Node,
+    Saved,
+    SavedFiles,
+    Use,
+    content_of,
+    copy,
+    summary,
+    tail_of,
+)
+from omcore.checkpoints.recovery.spares import SYSTEM, Spares, is_installed, with_digest
+from omcore.cluster.protocol.codec import pack
+from omcore.common.text import clean, mib
+from omcore.errors import CheckpointFailed
+from omcore.host.linux import proc, procfs
+from omcore.moves.files.volumes import identity
+from omcore.moves.preflight.elf import build_id
+from omcore.moves.preflight.file_positions import position
+from omcore.moves.preflight.findings import read_sockets
+from omcore.moves.preflight.preflight import fate_of_connections
+from omcore.pods.shim.images import read_relay
+from omcore.pods.shim.scratch.files import PLACES, RUN, leased_by, place_of
+from omcore.types import replace
+
+COMPANIONS = ("-journal", "-wal", "-shm")
+"""SQLite applies these to the database beside them, so they must be of the same moment."""
+FROZEN_BYTES, FROZEN_FILES = 4 << 20, 200
+"""So much of the spare copies is taken in the freeze: a small file may be gone a moment later."""
+_INSTALLED_BYTES = 16 << 20  # a larger file of a package is compared by its size alone
+_KERNEL = ("/proc/", "/sys/")
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class Saving(msgspec.Struct, frozen=True):
+    """A job whose files are saved."""
+
+    pid: int
+    apart: tuple[str, ...]  # places that are in its image
+    most_bytes: int
+    own_root: bool  # it sees the files of this node, not those of its home
+    since_ns: int = 1 << 62  # when it began, by this node's clock
+    unlimited: bool = False  # `most_bytes` bounds only the spare copies
+    parts: dict[int, tuple[str, ...]] = {}  # the roots of its parts, each with the places that it does not share
+
+
+class Found(msgspec.Struct, frozen=True):
+    """What it had open at the cut."""
+
+    job: Saving
+    saved: list[Saved] = []
+    modes: dict[str, int] = {}  # see `SavedFiles.directories`
+    read: set[str] = set()  # paths that must stay as they are
+    volumes: dict[str, str] = {}  # these two: see `Manifest`
+    working: dict[str, str] = {}
+    inputs: list[Saved] = []  # these three: see `SavedFiles`
+    nodes: dict[str, Node] = {}
+    closed: list[Saved] = []
+    number: int = 0  # of the next copy
+    room: int = 0  # bytes that further copies may take
+    logs: list[Saved] = []  # these four: see `Candidates`
+    programs: tuple[str, ...] = ()
+    searched: tuple[str, ...] = ()
+    sizes: dict[str, int | None] = {}
+    sockets: tuple[str, ...] = ()
+
+
+class Volumes(msgspec.Struct, frozen=True):
+    """Directories that must be the very ones that the job saw."""
+
+    identities: dict[str, str]
+    nodes: dict[str, Node]
+
+
+def connections(pid: int) -> str:
+    """Return what the dump does with TCP; "close" leaves it whole, and only a restarted copy finds it closed."""
+    return fate_of_connections(*read_sockets(pid), "close")
+
+
+def elsewhere(volumes: Volumes) -> str:
+    """Return one of these directories that is another one here, or ""."""
+    others = (path for path, words in volumes.identities.items() if not words or identity(path) != words)
+    return next((path for path in others if not is_shared(path, volumes.nodes)), "")
+
+
+def save(job: Saving, images: int) -> Found:
+    """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
+    files = OpenFiles(job, path_of(images))
+    files.save()
+    files.note_sockets(read_relay(images).get("socket_names", ()))
+    return files.found
+
+
+def finish(found: Found, images: int) -> bytes:
+    """While the job runs again: write the list, and wait until the disks have what it wrote, closed files too.
+
+    Returns the summary of the list.
+    """
+    job, directories = found.job, (*found.volumes, *found.working)
+    appended = (one for one in found.saved if one.use == "appends")
+    common = writers((one.path for one in (*appended, *found.logs)), beside=(job.pid, *job.parts))
+    files = [replace(one, common=one.path in common) for one in found.saved]
+    spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
+    inputs, written, closed = (
+        tuple(with_digest(one, path_of(images)) for one in spares.take(kind))
+        for kind in (found.inputs, files, found.closed)
+    )
+    mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
+    logs = _own_logs(found, common, path_of(images))
+    saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed, logs)
+    saved = replace(saved, searched=found.searched, sizes=found.sizes, programs=found.programs, sockets=found.sockets)
+    (path_of(images) / LIST).write_bytes(pack(saved))
+    synced: set[int] = set()
+    for directory in (*directories, *{os.path.dirname(one.path) for one in logs}):
+        path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
+        # The job may have removed the directory by now.
+        fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
+        try:
+            if (device := os.fstat(fd).st_dev) not in synced and _libc.syncfs(fd):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            synced.add(device)
+        finally:
+            os.close(fd)
+    return summary(saved)
+
+
+def _own_logs(found: Found, common: Container[str], images: Path) -> tuple[Saved, ...]:
+    """Keep the closed files that are probably the job's.  The copies of the others must not reach a keeper."""
+    alone = [one for one in found.logs if one.path not in common]
+    logs = of_the_job(alone, found.job.pid, images, found.programs, found.searched)
+    for other in set(found.logs).difference(logs):
+        if other.spare is not None:
+            content_of(images, other.spare).unlink()
+    return tuple(with_digest(one, images) for one in logs)
+
+
+class OpenFiles:
+    """Collects the files of one checkpoint."""
+
+    def __init__(self, job: Saving, images: Path) -> None:
+        self._pid = job.pid
+        self._root = f"/proc/{job.pid}/root"
+        self._in_image = (*job.apart, RUN)
+        self._images = images
+        self._most_bytes = self._room = job.most_bytes
+        self._leased: Container[tuple[int, int]] = ()
+        self.found = Found(job)
+        self._saved = self.found.saved
+
+    def save(self) -> None:
+        own = {pid: places for root, places in self.found.job.parts.items() for pid in proc.tree(root)}
+        pids = [*proc.tree(self._pid), *own]
+
+        def shared(pid: int, path: str) -> bool:
+            return pid not in own or place_of(path) not in own[pid]
+
+        self._leased = leased_by(pids)
+        uses: dict[str, Use] = {}
+        for path, use in {one for pid in pids for one in (*_descriptors(pid), *_maps(pid)) if shared(pid, one[0])}:
+            if self._counts(path):
+                # CRIU insists on the size of a log that is also open for reading; cutting it back sees to that.
+                uses[path] = max(use, uses.get(path, use), key=("reads", "appends", "writes").index)
+        for path in [path for path, use in uses.items() if use == "writes" and not path.endswith(COMPANIONS)]:
+            for other in (path + ending for ending in COMPANIONS):
+                uses[other] = "writes" if os.path.isfile(self._root + other) else "absent"
+        for path, use in sorted(uses.items(), key=lambda item: item[1] != "writes"):
+            self._save(path, use)
+        held = {path for pid, _, path in procfs.descriptors(pids) if path.startswith("/") and shared(pid, path)}
+        held -= uses.keys()
+        for pid in pids:
+            with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
+                if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image and shared(pid, path):
+                    held.add(path)
+                    self._note_directory(self.found.working, path)
+                    if place_of(path):
+                        self.found.modes[path] = os.stat(self._root + path).st_mode
+        self.found = self._with_logs(pids, uses.keys())
+        self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
+
+    def note_sockets(self, names: Iterable[str]) -> None:
+        """Note those names of the job's unix sockets that still lead to one."""
+        bound = (path for path in names if not self._outside(path) and Path(self._root + path).is_socket())
+        self.found = replace(self.found, sockets=tuple(bound))
+
+    def _with_logs(self, pids: list[int], opened: Container[str]) -> Found:
+        found, job = self.found, self.found.job
+        beside = (os.path.dirname(one.path) for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM))
+        candidates = Candidates(self._root, pids, job.since_ns, job.own_root)
+        searched = tuple(path for path in dict.fromkeys((*found.working, *beside)) if not self._outside(path))
+        logs = candidates.record(searched, lambda path: path in opened or self._outside(path))
+        return replace(found, logs=logs, programs=candidates.programs(), searched=searched, sizes=candidates.sizes)
+
+    def _with_directories(self, held: set[str]) -> Found:
+        found, job = self.found, self.found.job
+        files = {one.path for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM)}
+        directories = Directories(self._root, job.own_root)
+        directories.record(held, files, job.since_ns)
+        directories.record_above(one.path for one in found.logs)
+        budget = min(self._room, FROZEN_BYTES)
+        spares = Spares(job.pid, job.since_ns, self._images, len(found.saved), budget)
+        inputs, saved, closed = (
+            spares.take(kind[:FROZEN_FILES]) + kind[FROZEN_FILES:]
+            for kind in (found.inputs, found.saved, directories.closed)
+        )
+        copied = {one.path: one for one in spares.take(found.logs)}
+        logs = [copied[one.path] for one in found.logs]
+        found = replace(found, saved=saved, inputs=inputs, nodes=directories.nodes, closed=closed, logs=logs)
+        return replace(found, number=spares.number, room=self._room - budget + spares.room)
+
+    def _outside(self, path: str) -> bool:
+        return (path + "/").startswith(_KERNEL) or place_of(path) in self._in_image
+
+    def _counts(self, path: str) -> bool:
+        return not self._outside(path) and os.path.isfile(self._root + path)  # what was deleted is in CRIU's images
+
+    def _save(self, path: str, use: Use) -> None:
+        fleeting = place_of(path) in PLACES  # a reboot may empty these
+        if use == "absent":
+            self._saved.append(Saved(path, use))
+            return
+        info = os.stat(self._root + path)
+        if (info.st_dev, info.st_ino) in self._leased:
+            text = f"it has a lease on {clean(path, 200)}, and copying the file would break that"
+            raise CheckpointFailed(text, "It can have a checkpoint when it has given up the lease.")
+        size, content, stamp = info.st_size, None, stamp_of(self._root + path, info, self.found.job.own_root)
+        fits = size <= self._room or self.found.job.unlimited
+        if use == "writes" and not fits:
+            text = f"it has more than {mib(self._most_bytes)} open for writing, {mib(size)} in {clean(path, 200)}"
+            raise CheckpointFailed(text, "Let it append (>>), or raise checkpoint_files in config.toml.")
+        copied = use == "writes" or (fleeting and fits)
+        if use == "reads" and not copied:
+            self.found.read.add(path)
+            if not self._as_in_a_move(read := Saved(path, use, size, stamp=stamp), info):
+                self.found.inputs.append(read)
+            return
+        with open(self._root + path, "rb") as file:
+            if copied:
+                content, self._room = len(self._saved), max(0, self._room - size)
+                with open(content_of(self._images, content), "xb") as to:
+                    copy(file.fileno(), to.fileno(), 0, size)
+            tail = tail_of(file.fileno(), size)
+        self._saved.append(Saved(path, use, size, info.st_mode & 0o777, content, tail, stamp=stamp))
+        if not (fleeting and copied):
+            self._note_directory(self.found.volumes, os.path.dirname(path))
+
+    def _as_in_a_move(self, file: Saved, info: os.stat_result) -> bool:
+        """Test if a file is left to the checks of a move: its size, and the build-id of a program or library."""
+        if not is_installed(file, self.found.job.since_ns):
+            return False
+        return file.size > _INSTALLED_BYTES or bool(build_id(self._root + file.path, info))
+
+    def _note_directory(self, known: dict[str, str], path: str) -> None:
+        if path not in known:
+            known[path] = identity(self._root + path)
+
+
+def written_bytes(roots: Iterable[int]) -> int:
+    """Return about how much `save` would copy of these running trees."""
+    sizes = {}
+    for pid in (pid for root in roots for pid in proc.tree(root)):
+        with contextlib.suppress(OSError):  # it has ended, or has closed a file
+            for path, use in (*_descriptors(pid), *_maps(pid)):
+                if use == "writes" and os.path.isfile(seen := f"/proc/{pid}/root{path}"):
+                    sizes[path] = os.path.getsize(seen)
+    return sum(sizes.values())
+
+
+def _mount_of(path: str) -> str:
+    return next(str(one) for one in (Path(path), *Path(path).parents) if os.path.ismount(one))
+
+
+def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
+    """Return those of the files that a process of this node has open for writing, outside the pods of `beside`."""
+    wanted, found = set(paths), {}
+    pods = set()
+    for pid in beside if wanted else ():
+        with contextlib.suppress(FileNotFoundError, PermissionError):  # it has ended, and writes nothing any more
+            pods.add(os.readlink(f"/proc/{pid}/ns/pid"))
+    for pid in proc.visible_pids() if wanted else ():
+        with contextlib.suppress(OSError):  # it has ended, or is another user's
+            if os.readlink(f"/proc/{pid}/ns/pid") not in pods:
+                found.update({path: pid for path, use in _descriptors(pid, wanted) if use != "reads"})
+    return found
+
+
+def _descriptors(pid: int, only: set[str] | None = None) -> Iterator[tuple[str, Use]]:
+    if (found := proc.stat(pid)) and found.state == "Z":
+        return
+    for name in os.listdir(f"/proc/{pid}/fd"):
+        with contextlib.suppress(FileNotFoundError):
+            path = os.readlink(f"/proc/{pid}/fd/{name}")
+            if path.startswith("/") and (only is None or path in only) and (at := position(pid, int(name), path)):
+                yield path, "reads" if at.reads else "appends" if at.appends else "writes"
+
+
+def _maps(pid: int) -> Iterator[tuple[str, Use]]:
+    for mapping in procfs.maps(pid):
+        if mapping.path.startswith("/"):
+            yield mapping.path, "writes" if mapping.shared and _may_write(pid, mapping) else "reads"
+
+
+def _may_write(pid: int, mapping: procfs.Mapping) -> bool:
+    """The link's mode tells how the file was opened: a map that is read-only now may be written later."""
+    return bool(os.lstat(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}").st_mode & stat.S_IWUSR)

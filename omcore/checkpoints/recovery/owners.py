@@ -1,0 +1,105 @@
+"""Whose a checkpoint is, and which nodes may have it, where one engine serves all users."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import shutil
+from pathlib import Path
+
+from omcore.checkpoints.recovery.inodes import bytes_below
+from omcore.cluster.keys.private_files import sync_path
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
+from omcore.common.file_server import bounded
+from omcore.common.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, is_tmpfs, make_public
+from omcore.errors import Refused
+from omcore.host.users.rules import ROOT, listed
+from omcore.host.users.run_as import Owner
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.ownership import account_for
+from omcore.jobs.registry import Jobs
+from omcore.types import Actor, Check, NodeId
+
+IN_MEMORY = ("no_memory", "no_room")
+"""The checks that count on images in memory."""
+ON_DISK = "checkpoint-images"
+_SPARE_BYTES = 64 << 20
+
+
+def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
+    """Return what the job of a checkpoint is; raises `RemoteProtocolError`."""
+    return checked_about(unpack(told.about, About))
+
+
+def owner_of(jobs: Jobs, home: NodeId, manifest: Manifest) -> Owner:
+    """Return as whom the job would run here; raises `Refused` where this node takes no such job from that home."""
+    about = about_of(manifest)
+    return jobs.permissions.as_user(account_for(jobs, home, Actor(about.uid, about.user), manifest.job))
+
+
+def check_whose(jobs: Jobs, told: Manifest | TakeCheckpoint, uid: int) -> None:
+    """Raise `Refused` if a checkpoint of this user's job names another one: it would go on with his rights."""
+    if jobs.permissions.system and about_of(told).uid != uid:
+        raise Refused("That checkpoint names another owner than its job has.", "See: omview audit")
+
+
+def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
+    """Test if a node may get the memory of this user's job although it does not run it."""
+    context, permissions = jobs.context, jobs.permissions
+    number = context.cluster.number(node)
+    if node == context.me:
+        return True
+    if uid == ROOT:
+        return permissions.takes_root(node, number)
+    return permissions.may_pull(node, number) or listed(context.config.homes, node, number)
+
+
+def needs_disk(jobs: Jobs, owner: Owner, size: int) -> bool:
+    """Test if images go to the disk, because the memory lacks so many bytes."""
+    room = min(jobs.room(), shutil.disk_usage(jobs.images).free)
+    return size > 0 and size + size // 10 + _SPARE_BYTES > room and _has_disk(jobs, owner)
+
+
+def _has_disk(jobs: Jobs, owner: Owner) -> bool:
+    """Users of an engine for all cannot reach its state directory."""
+    return owner.account is None and not bounded(is_tmpfs)(jobs.context.paths.state)
+
+
+def stops(jobs: Jobs, check: Check, owner: Owner) -> bool:
+    """Test if a check is fatal for this owner's checkpoints."""
+    return check.fatal and not (check.code in IN_MEMORY and _has_disk(jobs, owner))
+
+
+async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:
+    """Make a directory, in memory unless `needs_disk`; a starting engine deletes it."""
+    path = jobs.images / f"checkpoint-{secrets.token_hex(8)}"
+    if needs_disk(jobs, owner, size):
+        path = await asyncio.to_thread((jobs.context.paths.state / ON_DISK / path.name).resolve)
+        await asyncio.to_thread(path.mkdir, 0o700, True)
+    elif owner.account is None:
+        path.mkdir(mode=0o700)
+    else:
+        await asyncio.to_thread(jobs.permissions.directory, owner.account, str(path))
+    return path
+
+
+def aside_of(jobs: Jobs, owner: Owner) -> Path:
+    """Make the directory for what restarts cut off this owner's files.  Blocking; raises OSError, `OmError`."""
+    paths = jobs.context.paths
+    if owner.account is None:
+        (path := paths.state / ASIDE).mkdir(mode=0o700, exist_ok=True)
+    else:
+        path = make_public(make_public(paths.data, RUNTIME_MODE) / ASIDE, IMAGES_MODE) / str(owner.account.uid)
+        with contextlib.suppress(FileExistsError):
+            jobs.permissions.directory(owner.account, str(path))
+        sync_path(paths.data)
+    sync_path(path.parent)
+    return path
+
+
+async def aside_bytes(jobs: Jobs, owner: Owner) -> int:
+    """Return what a user of an engine for all keeps in that directory."""
+    path = jobs.context.paths.data / ASIDE / str(owner.account.uid) if owner.account else None
+    return await owner.do(bytes_below, str(path)) if path and path.exists() else 0

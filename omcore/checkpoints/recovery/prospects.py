@@ -1,0 +1,128 @@
+"""Whether a job could go on on this node from a checkpoint.  Keeping, listing and restarting all ask here."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import shutil
+
+from omcore.checkpoints.recovery import archive, open_files, rollback
+from omcore.checkpoints.recovery.calls import in_words
+from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery.owners import about_of, new_images, stops
+from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, Stamp
+from omcore.checkpoints.recovery.spares import SYSTEM
+from omcore.checkpoints.recovery.store import Entry, Store, open_archives
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import CheckNeeds, Look, Manifest, Serial
+from omcore.common.text import clean
+from omcore.errors import OmError, Refused
+from omcore.host.users.run_as import Owner
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.preflight.needs import Needs
+from omcore.moves.transfer import compression
+from omcore.types import JobId, NodeId, replace
+
+PASSING = ("port_taken", "no_memory", "no_room")
+"""Checks that say nothing about the day on which the job is lost."""
+IF_LOST = "if it is lost, its restart may need --put-back or --as-is: "
+"""Begins an answer that is no refusal.  The lister of an older omview takes it for one, and shows it."""
+UNPACKED_BYTES = 256 << 20
+"""A lost job's images are unpacked for a listing up to this size; larger ones would not be in time."""
+_ELSEWHERE = "Choose another node with --on."
+
+
+class Prospects:
+    """Answers for this node."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight, store: Store) -> None:
+        self._store = store
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+        self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart did, after all checks had passed
+
+    async def ever(self, entry: Entry, home: NodeId, owner: Owner) -> str:
+        """Return why this node is of no use to the running job, whatever a person says when it is lost; or ""."""
+        look = Look(running=True, as_is=True, put_back=True)
+        try:
+            await self.check_node(entry.manifest, home, owner, look)
+            await self._check_files(entry, owner, look, replace(_list_of(entry.manifest), files=()))
+        except Refused as no:
+            return no.text.rstrip(".")
+        return ""
+
+    async def now(self, entry: Entry, home: NodeId, owner: Owner, look: Look) -> str:
+        """Return why a restart would be refused at this moment, and what helps; or "", or see `IF_LOST`."""
+        try:
+            await self.check_node(entry.manifest, home, owner, look)
+            changed = await self._check_files(entry, owner, look, _list_of(entry.manifest))
+            if not (look.running or look.as_is or look.put_back) and entry.manifest.image_bytes <= UNPACKED_BYTES:
+                await self._check_with_images(entry, owner, look)
+        except OmError as no:
+            return f"{no.text} {no.hint}".rstrip(". ")
+        failed = "" if look.trying else self.failed.get((entry.manifest.job, entry.manifest.serial), "")
+        return failed or (IF_LOST + changed if changed and look.running else "")
+
+    async def check_node(
+        self, manifest: Manifest, home: NodeId, owner: Owner, look: Look, unasked: bool = False
+    ) -> None:
+        """Raise `Refused` if the job lacks something here that no restart puts back."""
+        if manifest.zstd and not compression.known():
+            raise Refused("it lacks the Python package zstandard.", "Install omview[zstd] there.")
+        saved = _list_of(manifest)
+        volumes = open_files.Volumes(manifest.volumes | (manifest.working if unasked else {}), saved.nodes)
+        if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):
+            disk = self._context.cluster.name(manifest.disk)
+            raise Refused(f"its files in {clean(path, 200)} are on a disk of {disk}.", f"It can be restored on {disk}.")
+        needs = unpack(manifest.needs, Needs)
+        planned = {file.path for file in saved.inputs or ()} | saved.nodes.keys()
+        files = tuple(file for file in needs.files if file.path not in planned)
+        needs = replace(needs, files=files, directories=tuple(set(needs.directories) - planned))
+        if owner.account is not None:  # as whom it is checked is home's word, not the runner's
+            needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
+        for check in (await self._examining.check(CheckNeeds(pack(needs)), home)).checks:
+            if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
+                of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
+                hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint
+                raise Refused(f"{check.text}.", hint or _ELSEWHERE)
+        if not look.running and manifest.image_bytes > self._jobs.room():
+            raise Refused("too little memory.", _ELSEWHERE)
+
+    def files_of(self, entry: Entry, look: Look, images: str = "") -> Restart:
+        """Return what the plan for the files must know."""
+        manifest, at_ns = entry.manifest, int(entry.at * 1e9)
+        # Of a checkpoint that has no list of its inputs, the times must do.
+        changed_ns = 0 if "/" in manifest.volumes else at_ns  # a guest does not see those of home's files
+        older = tuple(
+            Saved(file.path, "reads", file.size, stamp=Stamp(file.mode, file.mtime_ns, changed_ns))
+            for file in unpack(manifest.needs, Needs).files
+            if file.size >= 0 and not (file.build_id or file.path.startswith(SYSTEM))
+        )
+        restart = Restart(images, self._jobs.masks(), manifest.disk == self._context.me, look.as_is, older=older)
+        return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
+
+    async def _check_files(self, entry: Entry, owner: Owner, look: Look, saved: SavedFiles) -> str:
+        with in_words(self._context):
+            return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
+
+    async def _check_with_images(self, entry: Entry, owner: Owner, look: Look) -> None:
+        """Only the job's memory tells whether a file that was first written after the cut is its own."""
+        manifest = entry.manifest
+        with in_words(self._context):
+            images = await new_images(self._jobs, owner)
+            try:
+                archives = open_archives(self._store.place(manifest.job, manifest.serial), manifest)
+                if not await owner.do(archive.read, archive.Unpacking(str(images), manifest), *archives):
+                    await owner.do(rollback.check, self.files_of(entry, look, str(images)))
+            finally:
+                await asyncio.to_thread(shutil.rmtree, images, True)
+
+
+def _list_of(manifest: Manifest) -> SavedFiles:
+    return unpack(manifest.files, SavedFiles) if manifest.files else SavedFiles((), {})
+
+
+def _command(manifest: Manifest) -> str:
+    return f"omview restore {shlex.quote(about_of(manifest).name or manifest.job[:8])} --at {manifest.serial[1]}"

@@ -1,0 +1,224 @@
+"""A job with checkpoints at its home: which of them count, who keeps them, and who must still hear of that."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from pathlib import Path
+
+import msgspec
+
+from omcore.checkpoints.recovery.calls import ASK_S
+from omcore.checkpoints.recovery.input_log import InputLog
+from omcore.checkpoints.recovery.store import write_synced
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import Authority, CheckpointNews, Serial, Standing, Standings, StreamIn
+from omcore.common.file_server import bounded
+from omcore.common.text import clean
+from omcore.errors import OmError, PeerUnreachable
+from omcore.jobs.home.doubts import lasting
+from omcore.jobs.home.home_job import TELL_S, HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.moves.state_machine.records import End, Epoch, How
+from omcore.types import CheckpointPolicy, NodeId, Protection, replace
+
+log = logging.getLogger(__name__)
+
+LEDGER = "checkpoints"
+FIRST_S = 10.0
+"""The first checkpoint comes early: what stands in its way should be known while its owner still looks."""
+QUIET_S = 30.0
+"""Pause before a node is told again that is up and did not answer; an older engine cuts off who asks too often."""
+
+
+class Counted(msgspec.Struct, frozen=True):
+    """A checkpoint from which the job may go on."""
+
+    serial: Serial
+    at: float  # seconds since 1970
+    keepers: tuple[NodeId, ...]
+
+
+class Ledger(msgspec.Struct, frozen=True):
+    """What home has on its disk of a job's checkpoints; each is written before the act."""
+
+    last: int = 0  # the last number handed out
+    counted: tuple[Counted, ...] = ()  # newest first
+    keepers: frozenset[NodeId] = frozenset()  # all that may have one, and so could take the job over
+    suspects: frozenset[NodeId] = frozenset()  # a person said that they are off: an old copy may run there
+    restarts: int = 0  # since the last checkpoint
+
+
+@bounded
+def _read(path: Path) -> Ledger:
+    return unpack(path.read_bytes(), Ledger) if path.exists() else Ledger()
+
+
+class Protected:
+    """One such job; `taking.py` and `restart.py` act on it, one at a time."""
+
+    def __init__(self, jobs: Jobs, home: HomeJob, policy: CheckpointPolicy) -> None:
+        """Raises OSError or OmError where the ledger cannot be read."""
+        self.home, self.policy = home, policy
+        self._context = jobs.context
+        self._shared = jobs.permissions.system
+        self._path = jobs.homes_store.directory(home.id) / LEDGER
+        self.ledger = _read(self._path)
+        self.taking: asyncio.Task[str] | None = None
+        self.restarting = False
+        self.alone = False  # people were told that no second node could run it
+        self.trouble = ""  # why the last checkpoint or restart failed
+        self.confirmed: set[NodeId] = set()  # have said to this engine that they know no later home
+        self.lost_at = self.retry_at = self._context.now()
+        age_s = self.view().age_s
+        self.due = self._context.now() + (min(FIRST_S, policy.every_s) if age_s is None else policy.every_s - age_s)
+        self.input = InputLog()
+        self._taken = 0
+        self._told: dict[NodeId, CheckpointNews] = {}
+        self._telling: dict[NodeId, asyncio.Task[None]] = {}
+        self._quiet: dict[NodeId, float] = {}
+        home.checkpoints = self
+        home.terminal.on_forget = self.input.add
+
+    @property
+    def by(self) -> Authority:
+        book = self.home.machine.book
+        return Authority(book.job, book.generation, book.token)
+
+    def about(self) -> bytes:
+        """Return what keepers must know to run the job, packed."""
+        return pack(replace(self.home.about(), uid=self.home.meta.uid))
+
+    @property
+    def lost(self) -> bool:
+        """Whether the job is lost, and has a checkpoint to go on from."""
+        return self.home.end is not None and self.home.end.how is How.LOST and bool(self.ledger.counted)
+
+    @property
+    def over(self) -> bool:
+        """Whether it has ended for good, as far as this home is concerned."""
+        return self.home.given_up and not self.lost
+
+    def write(self, ledger: Ledger) -> None:
+        """Raises OSError."""
+        if ledger != self.ledger:
+            write_synced(self._path, pack(ledger))
+            self.ledger = ledger
+
+    def say(self, kind: str, text: str) -> None:
+        """Tell the job's terminal, and the events of the cluster."""
+        self.home.terminal.tell(requests.Notice(text, routine=True))
+        if self._shared and kind == "error":  # all users read events, and the reason names files
+            text = "trouble with its checkpoints; its owner sees why in omview jobs, or omview checkpoints"
+        self._context.cluster.event(kind, self.home.meta.name, text)
+        self._context.changed()
+
+    def fail(self, what: str, error: OmError) -> None:
+        """Note why something failed; people are interrupted only when the trouble begins."""
+        before, self.trouble = self.trouble, clean(f"{what}: {error.text.rstrip('.')}", 400)
+        if not before:
+            self.say("error", f"{self.trouble}. {clean(error.hint, 200)}".rstrip())
+
+    # -- what `HomeJob` asks
+
+    def view(self) -> Protection:
+        newest = None if self.over else next(iter(self.ledger.counted), None)
+        return Protection(self.policy, max(0.0, time.time() - newest.at) if newest else None, bool(self.trouble))
+
+    @property
+    def remark(self) -> str:
+        age_s = self.view().age_s
+        if age_s is None or not (self.lost or self.home.hearing.silent_s is not None):
+            return "" if self.over else self.trouble
+        offer = f"it has a checkpoint of {lasting(age_s)} ago: omview restore {self.home.meta.name}"
+        return f"{self.trouble}; {offer}" if self.lost and self.trouble else offer
+
+    @property
+    def needed(self) -> bool:
+        recent = time.time() - self.home.meta.ended < TELL_S
+        return self.lost or (recent and bool(self.ledger.suspects))
+
+    def ended(self) -> None:
+        if self.taking is not None:
+            self.taking.cancel()
+        if not self.restarting:
+            self.trouble = ""
+            self.lost_at = self.retry_at = self._context.now()
+        if not self.lost:
+            self._quiet.clear()
+            self._context.spawn(self._show_end())
+
+    async def _show_end(self) -> None:
+        """Keepers hear of an end before people do, so that none offers to restore what somebody saw end."""
+        try:
+            await self.tell()
+        finally:
+            if self.home.end is not None:
+                self.home.ended.set()
+
+    def took_input(self, taken: int | None = None, again: bool = True) -> None:
+        """Give a restarted job the next of the input that its terminal has forgotten."""
+        self._taken = self._taken if taken is None else taken
+        for offset, data in self.input.after(self._taken, again):
+            self.home.streams.tell_owner(StreamIn(self.home.id, offset, data, False))
+
+    # -- keepers
+
+    def _news(self) -> CheckpointNews:
+        end, ledger = self.home.end, self.ledger
+        last = self.by.generation, max(0, ledger.last - (self.taking is not None))
+        status = end.status if end is not None and self.over else None
+        return CheckpointNews(self.by, tuple(one.serial for one in ledger.counted), last, status)
+
+    def tell_soon(self) -> None:
+        """Begin to tell the nodes that are heard of what they have not confirmed."""
+        context, end = self._context, self.home.end
+        if (end is not None and end.how is How.SUPERSEDED) or not self.home.durable:
+            return
+        news = self._news()
+        for node in (self.ledger.keepers | self.ledger.suspects) - self._telling.keys():
+            if context.is_lost(node):
+                self._quiet.pop(node, None)
+            elif self._told.get(node) != news and context.now() >= self._quiet.get(node, 0.0):
+                self._telling[node] = context.spawn(self._tell(node, news))
+
+    async def tell(self) -> None:
+        """Tell them now, and wait a moment for their answers."""
+        for _ in range(2):  # older news may be on their way
+            self.tell_soon()
+            if self._telling:
+                await asyncio.wait(self._telling.values(), timeout=ASK_S / 2)
+
+    async def _tell(self, node: NodeId, news: CheckpointNews) -> None:
+        try:
+            told = next(iter((await self._context.ask(node, news, Standings, ASK_S)).jobs), None)
+            if told is not None and told.generation > self.by.generation:
+                self.give_way(told)
+                return
+            if node == self.home.owner or not (told and told.holds):  # else it may be taking the job over just now
+                self.confirmed.add(node)
+            if news == self._news():
+                empty = {node} if not (self.taking or self.restarting or (told and told.kept)) else set()
+                suspects = self.ledger.suspects - (set() if self.restarting else {node})
+                self.write(replace(self.ledger, keepers=self.ledger.keepers - empty, suspects=suspects))
+                if not (self.taking or self.restarting):
+                    self._told[node] = news
+        except PeerUnreachable:
+            self._quiet[node] = self._context.now() + QUIET_S
+        except (OmError, OSError) as error:
+            log.info("keeper not told job=%s error=%s", self.home.id[:8], error)
+        finally:
+            del self._telling[node]
+
+    def give_way(self, later: Standing) -> None:
+        """Close the journal of a lost job that has another home; the handoff sees to that for all others."""
+        if self.lost and self.home.durable:
+            book, epoch = self.home.machine.book, Epoch(later.generation, 0)
+            self.home.reopen(replace(book, owner=later.home, epoch=epoch, end=End(How.SUPERSEDED)))
+
+    def close(self, end: End) -> None:
+        """Give a lost job its final end."""
+        if self.lost and self.home.durable:
+            self.home.reopen(replace(self.home.machine.book, end=end))

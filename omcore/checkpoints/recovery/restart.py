@@ -1,0 +1,250 @@
+"""Lets a lost job go on from a checkpoint, as its home leads it: by itself on proof, else on a person's word."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from omcore.checkpoints.recovery import verdict
+from omcore.checkpoints.recovery.calls import ASK_S, ask_long, in_words
+from omcore.checkpoints.recovery.keeper import DAMAGED, LOOK_S, Keeper
+from omcore.checkpoints.recovery.open_files import writers
+from omcore.checkpoints.recovery.owners import check_whose, trusted
+from omcore.checkpoints.recovery.protected import Protected
+from omcore.checkpoints.recovery.restoring import MOST_NAMED, some
+from omcore.cluster.protocol import messages
+from omcore.cluster.protocol.messages import Kept, Manifest, Said, Serial
+from omcore.cluster.protocol.requests import Restore
+from omcore.common import faults
+from omcore.common.text import clean
+from omcore.engine.runtime.context import Context
+from omcore.errors import ImageRefused, OmError, PeerUnreachable, Refused, UsageError
+from omcore.jobs.home.doubts import TWICE, lasting
+from omcore.jobs.home.lost_runner import until
+from omcore.jobs.home.streams import ASK_OWNER_S
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.registry import Jobs
+from omcore.moves.state_machine import inputs
+from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal
+from omcore.types import NodeId, RestorePlan, replace
+
+DISK_S = 10.0
+LEAP = 2
+"""A restart on a person's word skips a generation: the silent runner may have taken that one for itself."""
+
+
+class Choice(NamedTuple):
+    """The checkpoint to go on from, and who has it."""
+
+    serial: Serial
+    keepers: dict[NodeId, Kept]
+
+    @property
+    def age_s(self) -> float:
+        return min(kept.age_s for kept in self.keepers.values())
+
+    def cost(self, idle_s: float) -> str:
+        """`idle_s`: for so long the job is known not to have run; 0: nobody knows."""
+        work = f"up to {lasting(max(1.0, self.age_s - idle_s))} of work" if idle_s else "the work since then"
+        return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: {work} will be repeated"
+
+
+def choose(found: dict[Serial, dict[NodeId, Kept]], number: int) -> Choice:
+    """Return the checkpoint with this number, or the newest; raises `Refused`."""
+    for serial, keepers in found.items():
+        if number in (0, serial[1]):
+            return Choice(serial, keepers)
+    raise Refused(f"No node that answers keeps {'that' if number else 'a'} checkpoint.", "See: omview checkpoints")
+
+
+def risk_of(context: Context, silent: Iterable[NodeId]) -> str:
+    """Return what a person vouches for where these nodes do not answer."""
+    names = sorted(map(context.cluster.name, silent))
+    listed = ", ".join(names[:6]) + (f" and {len(names) - 6} more" if names[6:] else "")
+    return f"Check that {listed} {'are' if names[1:] else 'is'} off: {TWICE}." if names else ""
+
+
+class Restarter:
+    """Restarts the jobs whose home is here."""
+
+    def __init__(self, jobs: Jobs, settings: JobSettings, keeper: Keeper) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._settings = settings
+        self._keeper = keeper
+
+    async def restart(self, job: Protected, wish: Restore, unasked: bool = False) -> RestorePlan:
+        """Raises `OmError`; the job and its checkpoints then stay as they were."""
+        name = job.home.meta.name
+        if job.restarting:
+            raise Refused(f"{name} is being restored already.", "See: omview jobs")
+        job.restarting = True
+        try:
+            with in_words(self._context):
+                for _ in range(3 * len(job.ledger.counted)):
+                    try:
+                        return await self._restart(job, wish, unasked)
+                    except ImageRefused as error:  # its keeper has deleted it: the next best is taken
+                        job.say("error", clean(error.text, 400))
+                raise Refused(f"{name} has no checkpoint to restore.", "See: omview checkpoints")
+        finally:
+            job.restarting = False
+
+    async def _restart(self, job: Protected, wish: Restore, unasked: bool) -> RestorePlan:
+        context, home, name = self._context, job.home, job.home.meta.name
+        book = home.machine.book
+        survey, silent = await self._survey(job, unasked)
+        counted = {one.serial for one in job.ledger.counted}
+        choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, wish.number)
+        idle_s = max(1.0, context.now() - home.streams.heard - ASK_OWNER_S) if home.streams.heard else 0.0
+        cost, risk = choice.cost(idle_s), risk_of(context, silent)
+        source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
+        manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
+        check_whose(self._jobs, manifest, home.meta.uid)
+        deaf = not job.input.covers(manifest.taken, home.terminal.forgotten)
+        cost += ", without the input that it got since" if deaf else ""
+        if wish.dry:
+            await self._foresee(job, wish, choice, manifest, survey)
+            return RestorePlan(f"{name} will resume from {cost}.", risk)
+        if silent and not wish.sure:
+            names = ", ".join(map(context.cluster.name, silent[:6]))
+            text = f"{names} must answer first: the job may have resumed there."
+            raise PeerUnreachable(text, f"If confirm that it has not: omview restore {name}")
+        if deaf and unasked:
+            raise Refused("The input that it got since its checkpoint is gone.", f"omview restore {name}")
+        keep = messages.KeepCheckpoint(job.by, manifest, choice.age_s, source)
+        node, session = await self._prepare(job, self._candidates(job, wish, manifest, survey), keep, wish, unasked)
+        await self._commit(job, book, node, silent, deaf)
+        files = await self._go(job, node, session)
+        job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
+        there = context.cluster.name(node)
+        context.audit.note("restored", job=home.id, node=there, checkpoint=choice.serial[1], proven=not silent)
+        text = f"{name} has resumed on {there} from {cost}. {files}".rstrip()
+        job.say("back", text)
+        return RestorePlan(text, risk)
+
+    async def _foresee(
+        self, job: Protected, wish: Restore, choice: Choice, manifest: Manifest, survey: verdict.Survey
+    ) -> None:
+        """Raise if each node that would be asked to run the job keeps the checkpoint, and would refuse."""
+        nodes = self._candidates(job, wish, manifest, survey)
+        if not nodes or not choice.keepers.keys() >= set(nodes):
+            return
+        look = messages.Look(as_is=wish.as_is, put_back=wish.put_back, trying=True)
+        question = messages.AskStandings(job.home.id, look=look)
+        told = (await self._context.ask_all(nodes, question, messages.Standings, LOOK_S)).told
+        found = verdict.keepers({node: next(iter(one.jobs), None) for node, one in told.items()})
+        kept = found.get(choice.serial, {})
+        # A damaged one is replaced by that of another keeper, or by the one before.
+        if len(kept) == len(nodes) and all(one.why_not not in ("", DAMAGED) for one in kept.values()):
+            text, _, hint = clean(kept[nodes[0]].why_not, 1000).partition(". ")
+            raise Refused(f"It cannot be restored on {self._context.cluster.name(nodes[0])}: {text}.", hint)
+
+    async def _survey(self, job: Protected, unasked: bool) -> tuple[verdict.Survey, tuple[NodeId, ...]]:
+        """Return what the nodes say, and for which a person must vouch; raises where nobody can."""
+        context, home, name = self._context, job.home, job.home.meta.name
+        if job.over:
+            raise UsageError(f"{name} has ended here, and is not begun again.", "See: omview jobs --all")
+        if not job.lost and home.hearing.silent_s is None:
+            state = "has a move open" if home.moving else f"runs on {context.cluster.name(home.owner)}"
+            raise Refused(f"{name} {state}: only a lost job is restored.", "See: omview jobs")
+        keepers = {node for node in job.ledger.keepers if context.cluster.number(node)}
+        must_answer = {context.me, home.owner} | (keepers - job.confirmed)
+        if home.hopeful:  # the journal does not keep of which node a person said that it is off
+            must_answer |= context.lost()
+        others = {node for node in self._keeper.workers() if not unasked and trusted(self._jobs, node, home.meta.uid)}
+        asked = must_answer | keepers | job.ledger.suspects | others
+        survey = await self._keeper.survey(home.id, asked)
+        found = verdict.judge(survey, job.by.generation, must_answer)
+        if found.later is not None:
+            job.give_way(found.later)
+            raise Refused(f"{context.cluster.name(found.later.home)} has taken {name} over.", "See: omview jobs")
+        if found.status is not None:
+            how = How.KILLED if found.status < 0 else How.EXITED
+            job.close(End(how, found.status, text="its last output may have been lost with its node"))
+            raise UsageError(f"{name} has ended, and is not begun again.", "See: omview jobs --all")
+        if found.holder is not None:
+            text = f"{context.cluster.name(found.holder)} holds a copy of {name}."
+            raise PeerUnreachable(text, "Try again in a moment; see: omview ps --stopped")
+        return survey, found.silent
+
+    def _candidates(self, job: Protected, wish: Restore, manifest: Manifest, survey: verdict.Survey) -> list[NodeId]:
+        context, home = self._context, job.home
+        if wish.on:
+            node = context.me if wish.on == "home" else context.cluster.find(wish.on)
+            self._settings.refuse_unwished(home, node, False)
+            if node not in job.ledger.keepers and not trusted(self._jobs, node, home.meta.uid):
+                text = f"{context.info.name} gives no checkpoints to {context.cluster.name(node)}."
+                raise Refused(text, "Restore it without --on, and move it then.")
+            if node not in survey:
+                raise PeerUnreachable(f"{context.cluster.name(node)} does not answer.", "See: omview nodes")
+            return [node]
+        nodes = dict.fromkeys((manifest.disk, home.owner, context.me, *sorted(job.ledger.keepers)))
+        wished = [node for node in nodes if not (home.meta.locked or self._settings.why_not(home, node))]
+        return [node for node in nodes if node in survey and (node in wished or node == home.owner)]
+
+    async def _prepare(
+        self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, wish: Restore, unasked: bool
+    ) -> tuple[NodeId, str]:
+        """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
+        order = messages.PrepareRestart(job.by, keep.manifest.serial, job.about(), wish.as_is, unasked, wish.put_back)
+        refusals = []
+        for node in nodes:
+            job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
+            try:
+                await ask_long(self._context, node, keep, messages.Nothing)
+                return node, (await ask_long(self._context, node, order, Said)).text
+            except ImageRefused:
+                raise
+            except OmError as error:
+                refusals.append(error)
+        hint = f"Name one: omview restore {job.home.meta.name} --on NODE"
+        raise refusals[0] if refusals else Refused("No node answers on which it may run.", hint)
+
+    async def _commit(self, job: Protected, was: Journal, node: NodeId, silent: tuple[NodeId, ...], deaf: bool) -> None:
+        """Write the next generation into the journal, unless the job has turned up since it `was` judged."""
+        context, home = self._context, job.home
+        if home.end is None and home.hearing.silent_s is not None:
+            home.feed(inputs.Attested(home.owner))
+        await until(context, lambda: home.durable, DISK_S)
+        if deaf and job.lost:  # a terminal that counts other input cannot stay
+            home.ended.set()
+            await until(context, lambda: not home.terminal.attached, ASK_S)
+        book, ledger = home.machine.book, job.ledger
+        if not (job.lost and home.durable and book.epoch == was.epoch):
+            raise Refused(f"{home.meta.name} is not lost any more.", "See: omview jobs")
+        job.write(replace(ledger, restarts=ledger.restarts + 1, suspects=ledger.suspects | set(silent)))
+        job.confirmed.update(silent)
+        epoch = Epoch(book.generation + (LEAP if silent else 1), 1)
+        left = tuple(one for one in book.leftovers if one.node != node or one.duty is Duty.DEPOSE)
+        self._jobs.events.ended(home.id)  # an old copy loses its way to home's files
+        home.terminal.begin_again(forget_input=deaf)
+        home.reopen(
+            Journal(home.id, epoch.generation, node, epoch, 0, book.token, None, left, epoch, None, book.before)
+        )
+
+    async def _go(self, job: Protected, node: NodeId, session: str) -> str:
+        context, home = self._context, job.home
+        home.launching = True
+        try:
+            if not await until(context, lambda: home.durable, DISK_S):
+                raise Refused(f"{context.info.name} could not write the restart down.", "Is its disk full?")
+            faults.point("restart.committed")
+            order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects))
+            said = await ask_long(context, node, order, Said)
+        except OmError:
+            # It may run all the same.  Only its node's "no copy" makes it lost again.
+            home.feed(inputs.CheckOwner(random.getrandbits(31)))
+            await until(context, lambda: home.end is not None, ASK_S)
+            raise
+        finally:
+            home.launching = False
+        job.trouble, job.due = "", context.now() + job.policy.every_s
+        changed = [clean(path, 4096) for path in said.files[:MOST_NAMED]]
+        busy = await asyncio.to_thread(writers, changed)  # such as the file that `omview run` cuts back
+        if changed := [path for path in changed if path not in busy]:
+            closed = f"Files that it did not have open stay as they are, and these have changed since: {some(changed)}."
+            return f"{clean(said.text, 1000)} {closed}".lstrip()
+        return clean(said.text, 1000)

@@ -1,0 +1,238 @@
+"""Makes a job again from a checkpoint, on the node that shall run it: rule 3 of this package."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import shutil
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from omcore.checkpoints.recovery import archive, rollback
+from omcore.checkpoints.recovery.calls import Once, in_words
+from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
+from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
+from omcore.checkpoints.recovery.store import open_archives
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import Look, Manifest, PrepareRestart, RestartNow, Said
+from omcore.common import faults
+from omcore.common.text import clean
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
+from omcore.host.users.run_as import Owner
+from omcore.jobs.guests import refuse_guest
+from omcore.jobs.info import About
+from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.pod_options import PodOptions
+from omcore.jobs.store import RECORD, PodFiles
+from omcore.moves.state_machine.records import FORMER, CopyState, Epoch, Record
+from omcore.pods.control.pod import Pod
+from omcore.pods.shim.scratch.files import PLACES
+from omcore.types import JobId, NodeId, replace
+
+SESSION_S = 10.0
+"""Home has so long to write its journal."""
+MARK = "restarting"
+MOST_NAMED = 50
+
+
+class Session(NamedTuple):
+    """A restart that is prepared."""
+
+    home: NodeId
+    held: LocalCopy
+    manifest: Manifest
+    about: About
+    owner: Owner
+    files: Restart
+
+    @property
+    def images(self) -> Path:
+        return Path(self.files.images)
+
+
+class Restorer:
+    """The restarts on this node."""
+
+    def __init__(self, jobs: Jobs, keeper: Keeper) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._keeper = keeper
+        self._once = Once(jobs.context)
+        self._sessions: dict[str, Session] = {}
+        self.closed = False
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                PrepareRestart: lambda home, order: self._once(order, lambda: self._prepare(home, order)),
+                RestartNow: lambda home, order: self._once(order, lambda: self._restart(home, order)),
+            }
+        )
+
+    async def sweep(self) -> None:
+        """Kill copies that an engine before had not finished: they never run, but hold the job's locks and ports."""
+        await asyncio.to_thread(shutil.rmtree, self._context.paths.state / ON_DISK, True)
+        for mark in tuple(self._jobs.records.root.glob(f"*/{MARK}")):
+            if not mark.with_name(RECORD).exists():
+                for place in mark.parent.glob("*.*/"):
+                    with contextlib.suppress(PodError):
+                        if pod := await Pod.find(place, lambda _: None):
+                            PodOptions(self._jobs, JobId(mark.parent.name)).tie_to_owner(pod)
+                            await pod.retire()
+                shutil.rmtree(mark.parent, ignore_errors=True)
+
+    async def _prepare(self, home: NodeId, order: PrepareRestart) -> Said:
+        jobs, job = self._jobs, order.by.job
+        entry, about = self._keeper.entry(order.by, order.serial), about_of(order)
+        manifest = entry.manifest
+        check_whose(jobs, manifest, about.uid)
+        owner = owner_of(jobs, home, manifest)
+        self._keeper.obey(home, order.by)
+        await self._check(home, manifest, owner, order.unasked)
+        images = await new_images(jobs, owner, 2 * manifest.image_bytes)
+        before = jobs.held.get(job)
+        if holds_copy(before):
+            shutil.rmtree(images, ignore_errors=True)
+            raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
+        files = self._keeper.prospects.files_of(entry, Look(as_is=order.as_is, put_back=order.put_back), str(images))
+        session = Session(home, LocalCopy(jobs, job), manifest, about, owner, files)
+        jobs.events.dropped(job)
+        session.held.beginning, jobs.held[job] = True, session.held
+        async with contextlib.AsyncExitStack() as undo:
+            undo.push_async_callback(self._end, session)
+            if before is not None:
+                await before.close()
+            await self._unpack(session)
+            await owner.do(rollback.check, files)
+            undo.pop_all()
+        name = secrets.token_hex(16)
+        self._sessions[name] = session
+        self._context.spawn(self._expire(name, SESSION_S * self._context.patience(home)))
+        faults.point("restart.prepared")
+        return Said(name)
+
+    async def _check(self, home: NodeId, manifest: Manifest, owner: Owner, unasked: bool) -> None:
+        here = self._context.info.name
+        if self.closed:
+            raise Refused(f"{here} is going down.", "Choose another node with --on.")
+        if home != self._context.me:
+            refuse_guest(self._jobs, manifest.job, about_of(manifest).user)
+        try:
+            await self._keeper.prospects.check_node(manifest, home, owner, Look(), unasked)
+        except Refused as no:
+            raise Refused(f"It cannot be restored on {here}: {no.text}", no.hint) from no
+
+    async def _unpack(self, session: Session) -> None:
+        store, manifest = self._keeper.store, session.manifest
+        try:
+            archives = open_archives(store.place(manifest.job, manifest.serial), manifest)
+        except FileNotFoundError:
+            damaged = archive.ARCHIVE
+        else:
+            unpacking = archive.Unpacking(session.files.images, manifest)
+            damaged = await session.owner.do(archive.read, unpacking, *archives)
+        if damaged:
+            alone = manifest.base is not None and damaged == archive.ARCHIVE
+            spoilt = [manifest.serial] if alone else store.users_of(manifest.job, manifest.whole)
+            await self._keeper.delete(manifest.job, spoilt)
+            text = f"Checkpoint {manifest.serial[1]} is damaged on {self._context.info.name}."
+            raise ImageRefused(text, "See the others: omview checkpoints")
+
+    async def _expire(self, name: str, after_s: float) -> None:
+        try:
+            await asyncio.sleep(after_s)
+        finally:
+            if (session := self._sessions.pop(name, None)) is not None:
+                await self._end(session)
+
+    async def _end(self, session: Session) -> None:
+        if session.held.beginning:
+            await self._keeper.discard(session.held)
+        await asyncio.to_thread(shutil.rmtree, session.images, True)
+
+    async def _restart(self, home: NodeId, order: RestartNow) -> Said:
+        session, by, here = self._sessions.get(order.session), order.by, self._context.info.name
+        if session is None or (session.home, session.held.id) != (home, by.job):
+            raise Refused(f"{here} no longer waits for that restart.", "Try again.")
+        del self._sessions[order.session]
+        epoch = Epoch(by.generation, 1)
+        record = Record(by.job, CopyState.RUNNING, epoch, home, by.generation, by.token, epoch)
+        outcome, failed = rollback.Outcome(), self._keeper.prospects.failed
+        failed.pop((by.job, session.manifest.serial), None)
+        try:
+            with in_words(self._context):
+                self._keeper.obey(home, by)
+                await self._make_pod(session, record)
+                aside = await asyncio.to_thread(aside_of, self._jobs, session.owner) / f"{by.job[:8]}-{by.generation}"
+                files = replace(session.files, aside=str(aside), fence=order.unproven)
+                outcome = await session.owner.do(rollback.carry_out, files)
+                faults.point("restart.files_back")
+                await self._restore(session, replace(record, before=order.before[-FORMER:]))
+        except OmError as error:
+            self._jobs.criu_logs.note(by.job, home, error)
+            if session.held.beginning:
+                failed[by.job, session.manifest.serial] = (
+                    f"the last restart failed: {error.text.rstrip('.')}. {error.hint}".rstrip(". ")
+                )
+                await session.held.give_up(record)
+                await session.owner.do(rollback.take_back, outcome.done)
+            raise
+        finally:
+            await self._end(session)
+        if pod := session.held.pod:
+            self._jobs.events.kept_both(by.job, pod.told)
+        accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod and session.files.as_is else ""
+        return Said(
+            (accepted + report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
+            tuple(clean(path, 1000) for path in outcome.changed[:MOST_NAMED]),
+        )
+
+    async def _restore(self, session: Session, record: Record) -> None:
+        try:
+            await session.held.adopt(session.images, record, _restored, session.files.as_is)
+        except WrongProcessor as error:  # its hint is for a move
+            hint = "Resume it on a node with the processor and kernel that it had, or from another checkpoint."
+            raise WrongProcessor(error.text, hint) from error
+        except CopyDiffers as error:  # its hint is for a move
+            again = f"{session.files.command} --as-is{' --put-back' * session.files.put_back}"
+            raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
+
+    async def _make_pod(self, session: Session, record: Record) -> None:
+        records, manifest = self._jobs.records, session.manifest
+        apart = () if session.home == self._context.me else tuple(one for one in PLACES if one in manifest.apart)
+        records.write_about(record.job, replace(session.about, noted=time.time()))
+        records.write_files(record.job, PodFiles(apart=apart))
+        (records.root / record.job / MARK).touch()
+        session.held.starter = session.home
+        await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, Ties)))
+
+
+def report(outcome: rollback.Outcome, aside: str) -> str:
+    """Say what was done to the files; `aside` says where the rest lies."""
+    deeds = {step.deed for step, _ in outcome.done}
+    back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
+    back += [step.file.path for step, _ in outcome.done if step.closed and step.deed == "replace"]
+    cut = [step.file.path for step, _ in outcome.done if step.closed and step.deed != "replace"]
+    sentences = (
+        f"What it had written since lies {aside}." if deeds & {"cut", "replace", "remove"} else "",
+        f"Put back: {some(back)}." if back else "",
+        f"Cut back: {some(cut)}." if cut else "",
+    )
+    return " ".join(filter(None, sentences))
+
+
+def some(paths: Sequence[str]) -> str:
+    """Name the first few files."""
+    names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
+    return f"{names} and more" if paths[4:] else names
+
+
+async def _restored() -> None:
+    faults.point("restart.restored")

@@ -1,0 +1,131 @@
+"""Puts a job's files back to the moment of a checkpoint, by the steps of `file_plan.py`.  Blocking.
+
+Whatever is cut off, replaced or removed is first copied aside and synced.  Nothing here deletes those copies, except
+after it has put them back itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from pathlib import Path
+
+import msgspec
+
+from omcore.checkpoints.recovery import file_steps
+from omcore.checkpoints.recovery.file_plan import Planner, Restart, Step
+from omcore.checkpoints.recovery.inodes import entries
+from omcore.checkpoints.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp
+from omcore.cluster.protocol.codec import unpack
+from omcore.common.text import clean
+from omcore.errors import Refused
+from omcore.pods.shim.scratch.files import PLACES, place_of
+
+MOST_LOOKED_AT = 5000
+
+Done = list[tuple[Step, str]]
+"""Steps, each with the place of its copy aside."""
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """What a restart did to the files, and what it could not do."""
+
+    done: Done = []
+    changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the cut
+
+
+class Foresight(msgspec.Struct, frozen=True):
+    """A restart that is only thought of."""
+
+    restart: Restart
+    saved: SavedFiles
+
+
+def foresee(question: Foresight) -> str:
+    """Raise as `check` would, without the images; return what there is to say of closed files."""
+    planner = Planner(question.restart, question.saved)
+    try:
+        planner.plan()
+    except BlockingIOError as error:
+        text = f"{clean(str(error.filename), 200)} cannot be checked while a program has a lease on it."
+        raise Refused(text, "Try again when it has given up the lease.") from error
+    return planner.changed
+
+
+def check(restart: Restart) -> None:
+    """Raise if the files cannot be put back; touch nothing."""
+    Planner(restart, _list_of(restart)).plan()
+
+
+def carry_out(restart: Restart) -> Outcome:
+    """Put all files back, or none."""
+    done: Done = []
+    saved = _list_of(restart)
+    with contextlib.ExitStack() as undo:
+        undo.callback(take_back, done)
+        _put_back(restart, saved, done)
+        undo.pop_all()
+    cut = {step.file.path for step, _ in done if step.closed}
+    return Outcome(done, tuple(path for path in _changed_since(restart, saved) if path not in cut))
+
+
+def take_back(done: Done) -> None:
+    """The job did not run: leave the files as they were found."""
+    for step, kept in reversed(done):
+        file_steps.undo(step, kept)
+
+
+def _list_of(restart: Restart) -> SavedFiles:
+    return unpack(Path(restart.images, LIST).read_bytes(), SavedFiles)
+
+
+def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
+    """Each step is noted in `done` as soon as there is something to take back."""
+    steps, aside = Planner(restart, saved).plan(), Path(restart.aside)
+    for step in steps:
+        if step.deed == "rename":
+            file_steps.rename(step, step.source, step.file.path)
+        elif step.deed == "chmod":
+            file_steps.set_mode(step, step.modes[1])
+        elif step.deed == "make":
+            file_steps.make(step, saved.nodes[step.file.path])
+        else:
+            continue
+        done.append((step, ""))
+    if restart.fence:  # first: then nothing can grow between the copy aside and the cut
+        for step in steps:
+            # A closed log is opened by its name, and the next restart must know it by its inode.
+            if step.deed in ("cut", "replace") and not step.closed:
+                file_steps.renew(step)
+    planner = Planner(restart, saved)  # all has its old name by now
+    writing = [step for step in steps if step.deed in ("create", "cut", "replace", "remove") and not planner.fits(step)]
+    changing = [(step, aside / step.file.path.lstrip("/")) for step in writing]
+    for step, kept in changing:
+        if step.deed != "create":
+            file_steps.set_aside(step, kept, aside)
+    for path, mode in sorted(saved.directories.items()):
+        if place_of(path) in PLACES and not os.path.isdir(path):
+            missing = planner.with_owners(Step("make", Saved(path, "reads")))
+            file_steps.make(missing, Node(Stamp(stat.S_IFDIR, 0)))
+            file_steps.set_mode(missing, mode & 0o7777)
+    for step, kept in changing:
+        done.append((step, str(kept)))
+        file_steps.change(step, Path(restart.images))
+    for step in reversed(steps):  # last: a directory may be read-only
+        if step.deed == "make" and step.file.stamp:
+            file_steps.finish(step, step.file.stamp)
+
+
+def _changed_since(restart: Restart, saved: SavedFiles) -> tuple[str, ...]:
+    """Nobody knows who wrote these files, so they stay; if the job did, it may now do so a second time."""
+    known = {file.path for file in (*saved.files, *(saved.inputs or ()))}
+    working = [path for path, node in saved.nodes.items() if node.held] or list(saved.directories)
+    found = []
+    for entry in entries(working, MOST_LOOKED_AT):
+        with contextlib.suppress(OSError):
+            info = entry.stat(follow_symlinks=False)
+            own = entry.path in known or any(entry.path.startswith(path + "/") for path in restart.hidden)
+            if stat.S_ISREG(info.st_mode) and info.st_size and info.st_mtime_ns > restart.at_ns and not own:
+                found.append(entry.path)
+    return tuple(found)

@@ -1,0 +1,235 @@
+"""Takes a checkpoint on the job's runner: a dump that is taken back at once, packed while the job runs again."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import NamedTuple
+
+from omcore.checkpoints.recovery import archive, open_files
+from omcore.checkpoints.recovery.calls import Once
+from omcore.checkpoints.recovery.keeper import Keeper
+from omcore.checkpoints.recovery.open_files import Found, Saving
+from omcore.checkpoints.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
+from omcore.checkpoints.recovery.store import Entry, open_archives
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.cluster.protocol.messages import Base, Examine, Examined, Manifest, TakeCheckpoint
+from omcore.common import faults
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import CheckpointFailed, NotMovable, OmError
+from omcore.host.users.rules import ROOT
+from omcore.host.users.run_as import Owner
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.source import DUMP_S
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.files import scratch
+from omcore.moves.preflight.needs import Needs, copied_databases
+from omcore.moves.transfer import compression
+from omcore.moves.transfer.memory import SMALL, TAKE_S, Ballast
+from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.shim.scratch.files import RUN, place_of
+from omcore.types import JobId, NodeId, replace
+
+MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
+AGE_SLACK_S = 1.0  # the order, which tells the age of the job, was on its way for a while
+SLOWEST_DISK = 2 << 20  # bytes a second
+WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
+
+
+class Cut(NamedTuple):
+    """The moment of a checkpoint; see `Manifest`."""
+
+    at: float
+    freeze_s: float
+    taken: int
+    acked: tuple[int, int, int]
+    files: Found
+
+
+class Images(NamedTuple):
+    """The directory of a dump."""
+
+    fd: int
+    path: Path | None  # None: see `Pod.quick_images`
+    disk_bytes: int = 0  # expected there, if it is not in memory
+
+
+class Saver:
+    """Saves the jobs that run here, when their homes ask."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight, keeper: Keeper) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+        self._keeper = keeper
+        self._once = Once(jobs.context)
+        self._turns: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # one image of each user lies in memory
+        self.closed = False
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={TakeCheckpoint: lambda home, order: self._once(order, lambda: self._take(home, order))})
+
+    async def _take(self, home: NodeId, order: TakeCheckpoint) -> Manifest:
+        job, serial = order.by.job, (order.by.generation, order.number)
+        since_ns = int((time.time() - about_of(order).age_s - AGE_SLACK_S) * 1e9)
+        self._running(job, home)
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(job))
+        uid = owner.account.uid if owner.account else ROOT
+        check_whose(self._jobs, order, uid)
+        self._keeper.obey(home, order.by)
+        if (entry := self._keeper.store.of(job).get(serial)) is not None:
+            return entry.manifest
+        async with self._turns[uid], self._keeper.filling(job, serial) as place:
+            archive.need_room(place, 0, await self._keeper.room(owner))
+            examined = await self._examining.examine(Examine(job, "close"), home)
+            async with self._images(self._running(job, home)[1], owner, examined.rss_bytes) as images:
+                manifest, at = await self._save(home, order, examined, images, owner, since_ns)
+                about_of(manifest)
+                manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
+                packing = archive.Packing(manifest, await self._keeper.room(owner))
+                archives = open_archives(place, manifest, new=True)
+                manifest = await owner.do(archive.write, packing, os.dup(images.fd), *archives)
+            if manifest.base is None:
+                await asyncio.to_thread((place / archive.BASE).unlink, True)
+            faults.point("checkpoint.packed")
+            entry = Entry(manifest, at, await self._keeper.prospects.ever(Entry(manifest, at), home, owner))
+            await self._keeper.finish(home, order.by, entry)
+        return manifest
+
+    @contextlib.asynccontextmanager
+    async def _images(self, pod: Pod, owner: Owner, size: int) -> AsyncIterator[Images]:
+        """A directory for one dump: the pod's quick one if possible, or on the disk where memory is short."""
+        disk_bytes = size if needs_disk(self._jobs, owner, size) else 0
+        path, fd = None, -1 if disk_bytes else await _quick_images(pod, owner)
+        try:
+            if fd < 0:
+                path = await new_images(self._jobs, owner, disk_bytes)
+                fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+            yield Images(fd, path, disk_bytes)
+        finally:
+            await asyncio.to_thread(_delete, Images(fd, path))
+
+    def _base(self, new: Manifest, place: Path) -> Base | None:
+        """Link the last whole archive into the place of a new one, if that may build on it."""
+        store = self._keeper.store
+        if not (entries := store.of(new.job)):
+            return None
+        base = entries[max(entries)].manifest.whole
+        fits = (
+            base.zstd == new.zstd and base.serial[0] == new.serial[0] and new.serial[1] - base.serial[1] < WHOLE_EVERY
+        )
+        return base if fits and store.link_base(new.job, base, place) else None
+
+    def _running(self, job: JobId, home: NodeId) -> tuple[LocalCopy, Pod]:
+        held, pod = self._jobs.held.get(job), self._jobs.running_pod(job)
+        if self.closed or not (held and pod and held.record and held.record.resumed and held.home() == home):
+            raise NotMovable(f"It does not run on {self._context.info.name} just now.", "See: omview jobs")
+        return held, pod
+
+    async def _save(
+        self, home: NodeId, order: TakeCheckpoint, examined: Examined, images: Images, owner: Owner, since_ns: int
+    ) -> tuple[Manifest, float]:
+        job, records = order.by.job, self._jobs.records
+        seen = records.files(job)
+        copied = copied_databases(unpack(examined.needs, Needs), seen.apart, seen.home is not None)
+        if fatal := next((check for check in (*examined.checks, *copied) if stops(self._jobs, check, owner)), None):
+            raise NotMovable(f"{fatal.text}.", fatal.hint)
+        if examined.rss_bytes > SMALL and not images.disk_bytes:
+            await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)
+        fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)
+        held, pod = self._running(job, home)
+        ties, seen = records.ties(job), records.files(job)
+        tcp = "keep" if ties.own_net else fate
+        saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
+        own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
+        # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
+        freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, own, owner))
+        freezing.add_done_callback(lambda _: os.close(own.fd))
+        cut = await asyncio.shield(freezing)
+        files = cut.files
+        listed = await owner.do(open_files.finish, files, os.dup(images.fd))
+        manifest = Manifest(
+            job=job,
+            serial=(order.by.generation, order.number),
+            key=secrets.token_bytes(32),
+            zstd=order.zstd and compression.known(),
+            size_bytes=0,
+            image_bytes=0,
+            freeze_s=cut.freeze_s,
+            about=order.about,
+            ties=pack(ties),
+            needs=pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*seen.apart, RUN)), files)),
+            disk=home if seen.home else self._context.me,
+            volumes=files.volumes | ({"/": ""} if seen.home else {}),
+            working=files.working,
+            apart=seen.apart,
+            taken=cut.taken,
+            acked=cut.acked,
+            files=listed,
+        )
+        return manifest, cut.at
+
+    async def _freeze(self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: Owner) -> Cut:
+        record, at, began = held.machine.held, time.time(), self._context.now()
+        try:
+            await pod.dump(images.path, disk_s(self._context, images.disk_bytes), tcp, scratch=Scratch())
+            faults.point("checkpoint.frozen")
+            taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
+            await held.second_look.check(pod.root_pid)
+            files = await owner.do(open_files.save, saving, os.dup(images.fd))
+            if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
+                raise CheckpointFailed("A move that was rolled back resumed it too early.", "Try again.")
+        except CheckpointFailed as error:
+            self._jobs.criu_logs.note(held.id, held.home(), error)
+            raise
+        finally:
+            if held.pod is pod:
+                await held.let_go(record.pod, "frozen")
+        return Cut(at, self._context.now() - began, taken, (out, err, tty), files)
+
+
+async def _quick_images(pod: Pod, owner: Owner) -> int:
+    try:
+        fd = await pod.quick_images()
+    except (OmError, OSError):
+        return -1
+    if os.fstat(fd).st_gid == (owner.account.gid if owner.account else os.getegid()):
+        return fd
+    os.close(fd)  # it takes files only from the group that the pod was started with
+    return -1
+
+
+def _delete(images: Images) -> None:
+    if images.fd >= 0:
+        os.close(images.fd)
+    if images.path is not None:
+        shutil.rmtree(images.path, ignore_errors=True)
+
+
+def _warm_up(size: int, huge: bool) -> None:
+    """Have the host of a virtual machine provide the image's memory while the job still runs."""
+    ballast = Ballast()
+    ballast.take(size, TAKE_S, anyway=huge)
+    ballast.drop()
+
+
+def disk_s(context: Context, size: int) -> float:
+    """Return how long CRIU may take for images of this size on a disk."""
+    return DUMP_S * context.patience() + size / SLOWEST_DISK
+
+
+def lasting_needs(needs: Needs, files: Found) -> Needs:
+    """Reduce needs from just before the cut to what the job had at the cut, and a restart does not put back."""
+    needed = tuple(file for file in needs.files if file.path in files.read)
+    directories = tuple(path for path in files.working if not place_of(path))
+    return replace(needs, files=needed[:MOST_NEEDED], directories=directories)

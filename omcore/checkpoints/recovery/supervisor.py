@@ -1,0 +1,172 @@
+"""Decides once a second what is due for the jobs with checkpoints: the next one, a restart, news for keepers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import Counter
+
+from omcore.checkpoints.recovery.calls import ASK_S
+from omcore.checkpoints.recovery.inherit import Heir, ledger_of
+from omcore.checkpoints.recovery.keeper import Keeper
+from omcore.checkpoints.recovery.protected import FIRST_S, QUIET_S, Protected
+from omcore.checkpoints.recovery.restart import Restarter
+from omcore.checkpoints.recovery.restoring import Restorer
+from omcore.checkpoints.recovery.saving import Saver
+from omcore.checkpoints.recovery.store import Note
+from omcore.checkpoints.recovery.taking import Taker
+from omcore.cluster.protocol.requests import Restore
+from omcore.common.file_server import Stalled
+from omcore.errors import OmError, PeerUnreachable
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.state_machine.records import How
+from omcore.types import JobId, replace
+
+log = logging.getLogger(__name__)
+
+MOST_RESTARTS = 3
+"""From one checkpoint without a person: the job may be what brings its nodes down."""
+TERMINAL_S = 30.0  # that a terminal waits for a restart that does not succeed
+RETRY_S, RETRY_MOST_S = 2.0, 300.0
+SWEEP_S = 3600.0
+LAST_S = 5.0  # for a last checkpoint when the machine goes down
+
+
+class Supervisor:
+    """Makes the parts that deal with checkpoints, and wakes them."""
+
+    def __init__(self, jobs: Jobs, settings: JobSettings, examining: Preflight, moving: Migrator) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        keeper = self.keeper = Keeper(jobs, examining)
+        self.saver = Saver(jobs, examining, keeper)
+        self.restorer = Restorer(jobs, keeper)
+        self.taker = Taker(jobs, settings, moving, keeper)
+        self.restarter = Restarter(jobs, settings, keeper)
+        self.heir = Heir(jobs, settings, keeper)
+        self._sweep_at = self._context.now() + 60.0
+
+    async def start(self) -> None:
+        await asyncio.to_thread(self.keeper.store.load)
+        await self.restorer.sweep()
+
+    async def close(self) -> None:
+        """Begin nothing more, and wait until no job stands still for a checkpoint."""
+        self.saver.closed = self.restorer.closed = True
+        for held in tuple(self._jobs.held.values()):
+            await held.checkpointed()
+
+    def of(self, home: HomeJob) -> Protected | None:
+        """Return the checkpoints of a job whose home is here; None: it was started without."""
+        if isinstance(home.checkpoints, Protected):
+            return home.checkpoints
+        if home.meta.checkpoints is None:
+            return None
+        try:
+            return Protected(self._jobs, home, home.meta.checkpoints)
+        except Stalled:
+            return None  # until the next tick
+        except (OSError, OmError) as error:
+            home.note = f"the list of its checkpoints cannot be read: {error}"
+            return None
+
+    def _all(self) -> list[Protected]:
+        return [job for home in self._jobs.homes.values() if (job := self.of(home))]
+
+    def tick(self, now: float) -> None:
+        self._note_ends()
+        jobs = [] if self.restorer.closed else self._all()
+        reading = Counter(job.home.meta.uid for job in jobs if job.input.end > job.input.start)
+        for job in jobs:
+            if job.over:
+                job.input.forget(job.input.end)
+            elif self._jobs.permissions.system:
+                job.input.share(reading[job.home.meta.uid])
+            if job.taking is None and not job.restarting:
+                self._look(job, now)
+            if job.home.end is None and job.home.streams.heard:
+                job.took_input()
+        if now >= self._sweep_at:
+            self._sweep_at = now + SWEEP_S
+            self._context.spawn(self.keeper.sweep())
+
+    def _look(self, job: Protected, now: float) -> None:
+        job.tell_soon()
+        if not job.lost:
+            if (now >= job.due or (job.input.pressing and not job.trouble)) and not self.taker.obstacle(job):
+                self.taker.begin(job)
+            return
+        by_itself = job.policy.restart == "auto" and not job.home.hopeful
+        if by_itself and job.ledger.restarts >= MOST_RESTARTS:
+            by_itself, job.trouble = False, job.trouble or f"it was restarted {MOST_RESTARTS} times in vain"
+        if not by_itself or now - job.lost_at > TERMINAL_S:
+            job.home.ended.set()
+        if by_itself and now >= job.retry_at and job.home.durable:
+            self._context.spawn(self._restart(job))
+
+    async def _restart(self, job: Protected) -> None:
+        began = self._context.now()
+        try:
+            await self.restarter.restart(job, Restore(job.home.id), unasked=True)
+        except OmError as error:
+            now = self._context.now()
+            if not isinstance(error, PeerUnreachable):  # such as a file system that is not mounted yet
+                job.retry_at = now + min(max(RETRY_S, now - job.lost_at), RETRY_MOST_S)
+            elif now - began >= ASK_S:  # a node is up and does not answer
+                job.retry_at = now + min(now - job.lost_at, QUIET_S)
+            if job.lost:
+                job.fail("it has not been restored yet", error)
+
+    def _note_ends(self) -> None:
+        """Write down ends that their home has not taken: after a reboot this node would only say "no copy"."""
+        for job, held in self._jobs.held.items():
+            record = held.record
+            if record is None or record.end is None or record.end.how is How.LOST:
+                continue
+            if self.keeper.store.of(job) or self._jobs.records.about(job).checkpoints:
+                with contextlib.suppress(OSError, OmError):  # tried again in a second
+                    if (known := self.keeper.known(job)) and known.generation == record.generation:
+                        self.keeper.write(job, Note(record.token, record.generation, known.home, record.end.status))
+
+    def moved(self, home: HomeJob) -> None:
+        """Give the job's new runner a checkpoint soon: the job may use other files there."""
+        if job := self.of(home):
+            job.due = min(job.due, self._context.now() + FIRST_S)
+
+    def became_home(self, home: HomeJob) -> None:
+        """Go on with the checkpoints of a running job that this node has taken over."""
+        if job := self.of(home):
+            job.restarting = True  # no keeper is told anything before it is known what they keep
+            self._context.spawn(self._collect(job))
+
+    async def _collect(self, job: Protected) -> None:
+        context = self._context
+        try:
+            self.keeper.obey(context.me, job.by)
+            survey = await self.keeper.survey(job.home.id, self.keeper.workers())
+            ledger = ledger_of(survey, set(self.keeper.workers()) - survey.keys())
+            job.write(replace(ledger, keepers=ledger.keepers | {context.me}))
+        except (OSError, OmError) as error:
+            log.warning("checkpoints not taken over job=%s error=%s", job.home.id[:8], error)
+        finally:
+            job.restarting = False
+
+    async def going_down(self) -> set[JobId]:
+        """Let the jobs here that have a checkpoint be lost with the machine, instead of ended; returns them."""
+        self.restorer.closed = True
+        own = [job for job in self._all() if job.home.owner == self._context.me and not self.taker.obstacle(job)]
+        if own:
+            await asyncio.wait([job.taking or self.taker.begin(job) for job in own], timeout=LAST_S)
+        await self.close()
+        lost = set()
+        for job, held in tuple(self._jobs.held.items()):
+            protected = self.keeper.store.of(job) or self._jobs.records.about(job).checkpoints
+            if protected and self._jobs.running_pod(job):
+                await self.keeper.discard(held)
+                lost.add(job)
+        return lost

@@ -1,0 +1,46 @@
+"""Whether a lost job may go on, by what the nodes say of it.  Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from omcore.cluster.protocol.messages import Kept, Serial, Standing
+from omcore.types import NodeId
+
+Survey = Mapping[NodeId, Standing | None]
+"""Of the nodes that answered."""
+
+
+class Verdict(NamedTuple):
+    """What speaks against a restart; only for `silent` nodes may a person vouch."""
+
+    later: Standing | None  # another node has become the job's home
+    status: int | None  # the job has ended
+    holder: NodeId | None
+    silent: tuple[NodeId, ...]
+
+
+def judge(survey: Survey, generation: int, must_answer: Iterable[NodeId]) -> Verdict:
+    """Judge for the home of this generation."""
+    newest = latest(survey)
+    return Verdict(
+        later=newest if newest and newest.generation > generation else None,
+        status=newest.status if newest and newest.generation >= generation else None,
+        holder=next((node for node, told in survey.items() if told and told.holds), None),
+        silent=tuple(sorted(set(must_answer) - survey.keys())),
+    )
+
+
+def latest(survey: Survey) -> Standing | None:
+    """Return the word of the node that knows most."""
+    return max(filter(None, survey.values()), key=lambda one: (one.generation, one.status is not None), default=None)
+
+
+def keepers(survey: Survey) -> dict[Serial, dict[NodeId, Kept]]:
+    """Return who keeps which checkpoint, the newest first."""
+    found: dict[Serial, dict[NodeId, Kept]] = {}
+    for node, told in survey.items():
+        for kept in told.kept if told else ():
+            found.setdefault(kept.serial, {})[node] = kept
+    return dict(sorted(found.items(), reverse=True))

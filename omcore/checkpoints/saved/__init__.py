@@ -1,0 +1,6 @@
+"""A job as one file: `omview save`, `suspend` and `resume`.
+
+The job's home does all of it, so a job that runs elsewhere comes home first, and so do its parts.  The job stays
+frozen until the file is on the disk; any failure before that leaves it running.  Its open files are saved and put back
+by `omcore.checkpoints.recovery`.
+"""

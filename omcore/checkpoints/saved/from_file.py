@@ -1,0 +1,128 @@
+"""Answers `omview save` and `omview resume FILE`.
+
+A resumed job gets a new id, so nothing that an engine remembers of the old one is in its way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shlex
+from pathlib import Path
+
+from omcore.checkpoints.recovery.calls import Once
+from omcore.checkpoints.saved import marks
+from omcore.checkpoints.saved.file_format import SavedFile, view_of
+from omcore.checkpoints.saved.order import Order
+from omcore.checkpoints.saved.restoring import Choices, FileRestorer, Unpacked, forget
+from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
+from omcore.checkpoints.saved.workspace import failing_as
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.requests import InspectSaved, ResumeFile, Save
+from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.errors import MigrationError, Refused, UsageError
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.lost_runner import until
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import Meta, new_job_id
+from omcore.moves.driver.takeover import meta_of
+from omcore.moves.state_machine.records import first_journal, first_record
+from omcore.types import JobId, SavedView, replace
+
+READER_S = 60.0
+
+
+class SavedJobs:
+    """The files that the user names."""
+
+    def __init__(self, jobs: Jobs, settings: JobSettings, saver: FileSaver, restorer: FileRestorer) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._settings = settings
+        self._saver = saver
+        self._restorer = restorer
+        self._once = Once(jobs.context)
+
+    def handlers(self) -> Handlers:
+        return Handlers(front_ends=dict.fromkeys((Save, InspectSaved, ResumeFile), self._asked))
+
+    async def _asked(self, caller: Caller, wish: Save | InspectSaved | ResumeFile) -> SavedView:
+        check_own_engine(self._jobs)
+        if not wish.path.startswith("/") or "\0" in wish.path:
+            raise UsageError("The file's path must be absolute.")
+        path = await asyncio.to_thread(os.path.realpath, wish.path)
+        if isinstance(wish, Save):
+            order = Order(self._jobs.home_of(wish.job), replace(wish, path=path))
+            return await self._once(object(), lambda: self._saver.save(order))
+        return await self._once(object(), lambda: self._open(Path(path), wish))
+
+    async def _open(self, path: Path, wish: InspectSaved | ResumeFile) -> SavedView:
+        with failing_as("The job cannot be resumed", path):
+            saved = await asyncio.to_thread(SavedFile, path)
+            view = view_of(saved.label, saved.size)
+            with contextlib.closing(saved):
+                if isinstance(wish, InspectSaved):
+                    return view
+                try:
+                    return await self._resume(saved, view, wish)
+                except MigrationError as no:
+                    if not wish.dry:
+                        raise
+                    return replace(view, why_not=no.text, hint=no.hint)
+
+    async def _resume(self, saved: SavedFile, view: SavedView, wish: ResumeFile) -> SavedView:
+        command = wish.command or f"omview resume {shlex.quote(str(saved.path))}{' --again' * wish.again}"
+        if not wish.again:
+            await asyncio.to_thread(marks.check, saved)
+            if (old := self._jobs.homes.get(view.job)) and (old.end is None or old.suspended):
+                raise Refused(f"{old.meta.name} has not ended, and would run twice.", f"omview kill {old.meta.name}")
+        async with self._restorer.unpacked(saved, Choices(command, wish.as_is, wish.put_back)) as unpacked:
+            if wish.dry:
+                return view
+            async with contextlib.AsyncExitStack() as undo:
+                if await asyncio.to_thread(marks.claim, saved, self._context.info.name, wish.again):
+                    undo.push_async_callback(asyncio.to_thread, marks.mark_of(saved.path).unlink, True)
+                job, token = new_job_id(), secrets.token_bytes(16)
+                undo.callback(forget, self._jobs, job)
+                meta = self._meta(job, unpacked)
+                note = await self._restorer.restore(
+                    unpacked,
+                    meta,
+                    first_record(job, self._context.me, token),
+                    lambda: self._write_down(meta, token, unpacked, wish.detach),
+                    saved.path.with_name(f"{saved.path.name}.set-aside"),
+                )
+                undo.pop_all()
+            home = self._jobs.homes[job]
+            home.launching, home.streams.started = False, True
+        self._context.spawn(self._await_reader(home))
+        self._context.audit.note("resumed", job=job, program=home.meta.name)
+        self._context.cluster.event("started", home.meta.name, "resumed from a file")
+        self._context.changed()
+        return replace(view, job=job, name=home.meta.name, note=note)
+
+    def _meta(self, job: JobId, unpacked: Unpacked) -> Meta:
+        jobs, label = self._jobs, unpacked.saved.label
+        about = replace(checked_about(unpack(label.about, About)), noted=label.saved_at)
+        meta = meta_of(job, about, checked(unpack(label.ties, Ties)), self._settings)
+        files = "ship" if unpacked.libraries else meta.files
+        return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes, files=files)
+
+    async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, detach: bool) -> None:
+        jobs, job, label = self._jobs, meta.id, unpacked.saved.label
+        meta = replace(meta, name=jobs.free_name(meta.name))  # another job may have taken it meanwhile
+        jobs.homes_store.save(meta)
+        home = jobs.homes[job] = HomeJob(jobs, meta, first_journal(job, self._context.me, token), new=True)
+        home.terminal.typed = home.terminal.taken = label.input_bytes
+        if label.input_ended or (detach and not meta.tty):
+            home.terminal.eof_at = label.input_bytes
+        home.terminal.awaited = not detach  # or a fast writer would outrun the kept output before anybody reads it
+
+    async def _await_reader(self, home: HomeJob) -> None:
+        await until(self._context, lambda: home.terminal.attached or not home.terminal.awaited, READER_S)
+        home.terminal.abandon()

@@ -1,0 +1,105 @@
+"""Brings a job and its parts to their home, and keeps them there while they are saved."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from omcore.checkpoints.saved.order import Order
+from omcore.errors import MigrationError, NotMovable, Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.lost_runner import until
+from omcore.jobs.home.progress import BY_SUSPENSION
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.options import HAS_GPUS
+from omcore.types import PACE, replace
+
+SETTLE_S = 10.0
+
+
+class Gathering:
+    """For one save.  The methods raise `OmError`."""
+
+    def __init__(self, jobs: Jobs, moving: Migrator, order: Order) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._moving = moving
+        self._order = order
+        self._kept: list[HomeJob] = []
+
+    @contextlib.asynccontextmanager
+    async def at_home(self) -> AsyncIterator[None]:
+        """Meanwhile the job runs here, and no process leaves it."""
+        try:
+            self._check()
+            await self._fetch(self._order.home)
+            self._check()
+            yield
+        finally:
+            for one in self._kept:
+                one.saving = one.terminal.saving = False
+
+    async def parts(self) -> list[HomeJob]:
+        """Fetch its parts too, and return them, each after the job or part that it has left."""
+        while away := [one for one in self._parts() if one not in self._kept and one.end is None]:
+            for failure in await asyncio.gather(*map(self._fetch, away), return_exceptions=True):
+                if failure is not None:
+                    raise failure
+        if not await until(self._context, lambda: all(map(self._runs, self._parts())), self._settle_s()):
+            text = f"{self._order.failure}: one of its parts has ended, and the job has not read all of its output yet."
+            raise Refused(text, "Try again later.")
+        return self._parts()
+
+    def _parts(self) -> list[HomeJob]:
+        """Also those that are just leaving or ending."""
+        found = [self._order.home]
+        for one in found:  # grows
+            found += self._jobs.parts_of(one.id)
+        return found[1:]
+
+    def _runs(self, part: HomeJob) -> bool:
+        return part.end is None and self._jobs.running_pod(part.id) is not None
+
+    def _settle_s(self) -> float:
+        return SETTLE_S * self._context.patience()
+
+    def _check(self) -> None:
+        home, name, failure = self._order.home, self._order.home.meta.name, self._order.failure
+        if home.suspended:
+            raise Refused(f"{name} is suspended.", f"omview resume {name}")
+        if home.end is not None:
+            raise NotMovable(f"{name} has ended.", "See: omview jobs --all")
+        if home.meta.part_of:
+            raise Refused(f"{failure}: it is only a part of a job.", "Name the whole job.")
+        if home.meta.request and home.meta.request.gpus:
+            raise Refused(f"{failure}: {HAS_GPUS[0]}.", HAS_GPUS[1])
+        if home.meta.ties.net not in ("host", "none"):
+            text = f"{failure}: its network (--net {home.meta.ties.net}) cannot be stored."
+            raise Refused(text, "Start it with --net host or --net none.")
+
+    async def _fetch(self, one: HomeJob) -> None:
+        order = self._order
+        by, pace = (BY_SUSPENSION, replace(PACE, ahead=False)) if order.unasked else ("you", PACE)
+        await self._await_rest(one)
+        if one.owner != self._context.me and one.end is None:
+            try:
+                await self._moving.migrate(
+                    one.id, "home", by, "" if order.wish.keep_running else order.wish.tcp, pace=pace
+                )
+            except MigrationError as error:
+                if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, 1.0)):
+                    text = f"{order.failure}, because it must come home first. {error.text}"
+                    raise Refused(text, error.hint) from error
+            await self._await_rest(one)
+        one.saving = True
+        self._kept.append(one)
+
+    async def _await_rest(self, one: HomeJob) -> None:
+        def rests() -> bool:
+            held = self._jobs.held.get(one.id)
+            return not (one.moving or one.launching or (held and held.part))
+
+        if not await until(self._context, rests, self._settle_s()):
+            raise Refused(f"{self._order.failure}: it is moving, or being saved.", "Try again when that has ended.")

@@ -1,0 +1,90 @@
+"""What a saved job's file holds of its parts, beside their images.
+
+A part is frozen before the job that it has left, because a worker can stop only while its calls are answered.  What was
+under way between the two is at their home, and is saved too.  A resumed part has a new id, and its deputy the old one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+from omcore.checkpoints.saved import workspace
+from omcore.checkpoints.saved.file_format import SavedPart
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.common.text import clean
+from omcore.errors import IN_A_MOMENT, CheckpointFailed
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import Meta
+from omcore.moves.state_machine.records import Record, first_journal
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.scratch.files import RUN, place_of
+from omcore.types import replace
+
+_OUTPUT = "unread-{}.img"
+_AS_REGULAR, _ID, _NAME, _SIZE, _MODE = 3, 1, 6, 8, 10  # a field of CRIU's file_entry, and those of its reg_file_entry
+
+
+def describe(part: HomeJob, of: int, needs: bytes, apart: tuple[str, ...], images: Path) -> SavedPart:
+    """Call when the part and its deputy are both frozen.  Adds the output that the deputy may lack to the images."""
+    with workspace.opened(images) as fd:
+        signals = part.terminal.signals_after(podimages.read_relay(fd)["relay"]["signals"])
+    starts = []
+    for stream in STREAMS:
+        start, data = part.terminal.unread(stream)
+        (images / _OUTPUT.format(stream)).write_bytes(data)
+        starts.append(start)
+    return SavedPart(
+        known_as=part.meta.known_as or part.id,
+        of=of,
+        deputy=part.meta.deputy,
+        about=pack(part.about()),
+        needs=needs,
+        apart=apart,
+        output_starts=(starts[0], starts[1], starts[2]),
+        signals=signals,
+        deputy_signals=part.deputy_signals,
+    )
+
+
+def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
+    """Raise if the rest of the job, which ran a moment longer, has changed a file that the part has open.  Blocking.
+
+    CRIU would then refuse to restore the part.
+    """
+    with workspace.opened(images) as fd:
+        remaps = podimages.messages(fd, "remap-fpath.img") if (images / "remap-fpath.img").exists() else []
+        entries = [dict(entry).get(_AS_REGULAR) for entry in podimages.messages(fd, "files.img")]
+    deleted = {dict(remap)[_ID] for remap in remaps}
+    for file in (dict(podimages.fields(entry)) for entry in entries if entry):
+        path = os.fsdecode(bytes(file[_NAME]))
+        if file[_ID] in deleted or place_of(path) in (*in_image, RUN) or path.startswith(("/proc/", "/dev/pts/")):
+            continue
+        with contextlib.suppress(FileNotFoundError):
+            info = os.stat(f"/proc/{pid}/root{path}")
+            if (file.get(_SIZE, info.st_size), file.get(_MODE, info.st_mode)) == (info.st_size, info.st_mode):
+                continue
+        raise CheckpointFailed(f"{clean(path, 200)} changed while its parts were frozen one by one", IN_A_MOMENT)
+
+
+def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: Path) -> Meta:
+    """Make the home of a resumed part; raises OSError.  It is `launching` until it runs."""
+    about = checked_about(unpack(saved.about, About))
+    name = f"{of.name}/{saved.deputy}"
+    meta = Meta(record.job, name, about.command, of.user, of.uid, about.cwd, time.time() - about.age_s, about.tty)
+    meta = replace(meta, locked=about.locked, ties=replace(of.ties, lazy=False), files=of.files, wishes=of.wishes)
+    meta = replace(meta, part_of=of.id, deputy=saved.deputy, known_as=saved.known_as, began=saved.output_starts)
+    jobs.homes_store.save(meta, True)
+    home = jobs.homes[meta.id] = HomeJob(jobs, meta, first_journal(meta.id, jobs.context.me, record.token), new=True)
+    home.deputy_signals = saved.deputy_signals
+    for stream in STREAMS:
+        home.terminal.logs[stream].append((images / _OUTPUT.format(stream)).read_bytes())
+    for signum in saved.signals:
+        home.terminal.signal(signum)
+    return meta

@@ -1,0 +1,216 @@
+"""Checks whether a saved job can run on this node, and restores its processes and files."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from omcore.checkpoints.recovery import open_files, rollback
+from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery.owners import IN_MEMORY
+from omcore.checkpoints.recovery.restoring import MARK, report, some
+from omcore.checkpoints.recovery.saved_files import LIST, SavedFiles, above
+from omcore.checkpoints.recovery.saving import disk_s
+from omcore.checkpoints.saved import libraries, marks, parts, tmp_files, workspace
+from omcore.checkpoints.saved.file_format import Member, SavedFile, images_of, view_of
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import CheckNeeds
+from omcore.common.paths import ASIDE, host_tag
+from omcore.common.text import clean, mib
+from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
+from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import Meta, PodFiles, new_job_id
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.files.placement import place
+from omcore.moves.files.store import FileStore
+from omcore.moves.preflight.needs import Needs
+from omcore.moves.state_machine.records import Record, first_record
+from omcore.pods.shim.scratch.files import PLACES
+from omcore.types import JobId, ShippedFile, replace
+
+
+class Choices(NamedTuple):
+    """What the user allows; see `omcore.cluster.protocol.requests.Restore`."""
+
+    command: str  # with which to try again
+    as_is: bool
+    put_back: bool
+
+
+class Unpacked(NamedTuple):
+    """A saved job that has passed all checks."""
+
+    saved: SavedFile
+    files: Restart
+    libraries: dict[ShippedFile, Member]  # that have changed here
+
+
+class FileRestorer:
+    """The methods raise `OmError` or OSError, and then the job's files are as they were found."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+
+    @contextlib.asynccontextmanager
+    async def unpacked(self, saved: SavedFile, choices: Choices) -> AsyncIterator[Unpacked]:
+        """Lay the images out and make all checks; this touches nothing of the job's."""
+        label, state, hidden = saved.label, self._context.paths.state, self._jobs.masks()
+        every = [unpack(packed, Needs) for packed in (label.needs, *(part.needs for part in label.parts))]
+        await asyncio.to_thread(saved.verify)
+        changed = await asyncio.to_thread(libraries.changed, saved, every[0].directories, hidden)
+        beside = await asyncio.to_thread(os.access, saved.path.parent, os.W_OK)
+        async with workspace.images_in(saved.path.parent if beside else state, state) as images:
+            mounted = {file.path for file in changed}
+            resumed = await asyncio.to_thread(marks.resumed, saved)
+            rested = beside and not (label.kept_running or resumed)
+            listed = await asyncio.to_thread(_lay_out, saved, images, mounted, rested)
+            hidden += await asyncio.to_thread(_ours_and_slurms, saved, listed)
+            planned = mounted | {file.path for file in listed.inputs or ()} | listed.nodes.keys()
+            for needs in every:
+                left = tuple(file for file in needs.files if file.path not in planned)
+                directories = tuple(set(needs.directories) - planned)
+                await self._check_node(saved, replace(needs, files=left, directories=directories), choices)
+            files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
+            files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested)
+            if not (files.same_node or choices.as_is):
+                await asyncio.to_thread(_check_volumes, saved, listed, choices)
+            await asyncio.to_thread(rollback.check, files)
+            yield Unpacked(saved, files, changed)
+
+    async def _check_node(self, saved: SavedFile, needs: Needs, choices: Choices) -> None:
+        here = self._context.info.name
+        if self._context.settings.drain:
+            raise Refused(f"{here} is drained: nothing starts on it.", f"omview undrain {here}")
+        for check in (await self._examining.check(CheckNeeds(pack(needs)), self._context.me)).checks:
+            if check.fatal and check.code not in IN_MEMORY:
+                of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
+                hint = f"Put it back as it was, then: {choices.command}" if of_files else check.hint
+                raise Refused(f"{check.text}.", hint or "Resume it on another machine.")
+        host, size = self._jobs.host, view_of(saved.label, 0).memory_bytes
+        room = self._jobs.room() + host.swap_free() + host.active_cache()
+        if size > room:
+            text = f"It needs {mib(size)} of memory, and {here} has {mib(room)} free."
+            raise Refused(text, f"End something there, then: {choices.command}")
+
+    async def restore(
+        self,
+        job: Unpacked,
+        meta: Meta,
+        record: Record,
+        commit: Callable[[], Awaitable[None]],
+        aside: Path | None = None,
+    ) -> str:
+        """Run the job under this record, and return what the user should hear.
+
+        `commit` writes its journal, when the copy is ready but still frozen.  What is cut off files goes to `aside`.
+        """
+        jobs, state = self._jobs, self._context.paths.state
+        aside = (aside or state / ASIDE) / f"{record.job[:8]}-{time.strftime('%Y%m%d-%H%M%S')}"
+        label, images = job.saved.label, Path(job.files.images)
+        records = [record]
+        records += [first_record(new_job_id(), self._context.me, secrets.token_bytes(16)) for _ in label.parts]
+        metas, told = [meta], list[str]()
+        done: rollback.Done = []
+        async with contextlib.AsyncExitStack() as undo:
+            undo.push_async_callback(asyncio.to_thread, rollback.take_back, done)
+            places = (label.apart, *(part.apart for part in label.parts))
+            copies = [await self._make_pod(job, *one, undo) for one in zip(records, places, strict=True)]
+            outcome = await asyncio.to_thread(rollback.carry_out, replace(job.files, aside=str(aside)))
+            done += outcome.done
+            for number, held in enumerate(copies):
+                told += await self._restore(job, held, records[number], images_of(images, number))
+            for number, part in enumerate(label.parts, 1):
+                undo.callback(forget, jobs, records[number].job)
+                metas.append(parts.write_down(jobs, part, records[number], metas[part.of], images_of(images, number)))
+            await commit()
+            # The job comes last: an engine that ends here must not leave it running without a part.
+            for held, own in reversed(list(zip(copies, records, strict=True))):
+                held.take_restored(own)
+            undo.pop_all()
+        for held, own in zip(copies, records, strict=True):
+            await held.run_restored(own)
+        for own in records[1:]:
+            jobs.homes[own.job].launching = False
+        names = some([file.path for file in job.libraries])
+        old = f"It uses the saved copies of files that have changed since: {names}." if names else ""
+        notes = (f"Note: {clean(one, 300)}." for one in told[-3:])
+        return " ".join(filter(None, (old, report(outcome, f"in {clean(str(aside), 300)}"), *notes)))
+
+    async def _make_pod(
+        self, job: Unpacked, record: Record, apart: tuple[str, ...], undo: contextlib.AsyncExitStack
+    ) -> LocalCopy:
+        jobs, label = self._jobs, job.saved.label
+        held = jobs.held[record.job] = LocalCopy(jobs, record.job)
+        held.beginning, held.starter = True, self._context.me
+        undo.callback(jobs.events.dropped, record.job)
+        undo.push_async_callback(held.give_up, record)
+        files = PodFiles(apart=tuple(one for one in PLACES if one in apart))
+        if job.libraries:
+            store = FileStore(jobs.store_of(None), self._context.config.keep_files_bytes)
+            in_use = [name for other in jobs.held for name in jobs.records.files(other).names]
+            await asyncio.to_thread(libraries.unpack_into, store, job.saved, job.libraries, in_use)
+            places = await asyncio.to_thread(place, job.libraries, (), jobs.masks())
+            files = replace(files, names=tuple(file.name for file in job.libraries), places=places)
+        jobs.records.write_files(record.job, files)
+        (jobs.records.directory(record.job, record.pod).parent / MARK).touch()
+        await held.prepare(record, None, checked(unpack(label.ties, Ties)))
+        return held
+
+    async def _restore(self, job: Unpacked, held: LocalCopy, record: Record, images: Path) -> tuple[str, ...]:
+        pod, files = held.pods[record.pod], job.files
+        try:
+            await pod.restore(images, disk_s(self._context, job.saved.size), last_copy=files.as_is)
+        except WrongProcessor as error:  # these hints are for a move
+            raise WrongProcessor(error.text, "Resume it on a machine with the processor that it had.") from error
+        except CopyDiffers as error:
+            again = f"{files.command} --as-is{' --put-back' * files.put_back}"
+            raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
+        except CheckpointFailed as error:
+            self._jobs.criu_logs.note(record.job, self._context.me, error)
+            raise
+        return pod.told
+
+
+def forget(jobs: Jobs, job: JobId) -> None:
+    """Remove the home of a job that has not resumed after all."""
+    if job in jobs.homes:
+        jobs.forget_home(jobs.homes[job])
+    jobs.homes_store.forget(job)
+
+
+def _lay_out(saved: SavedFile, images: Path, mounted: set[str], rested: bool) -> SavedFiles:
+    """Return the list of the job's files.  Those that are mounted in its pod need not be put back."""
+    saved.lay_out(images)
+    tmp_files.mark_missing(images, saved.label.places)
+    listed = unpack((images / LIST).read_bytes(), SavedFiles)
+    listed = replace(listed, inputs=tuple(file for file in listed.inputs or () if file.path not in mounted))
+    if rested:
+        listed = replace(listed, logs=(), searched=(), sizes={})  # it has not run since, so others have written these
+    (images / LIST).write_bytes(pack(listed))
+    return listed
+
+
+def _ours_and_slurms(saved: SavedFile, listed: SavedFiles) -> tuple[str, ...]:
+    """Return paths that change without the job, which knows their names if it has listed its directory."""
+    found = {str(marks.mark_of(saved.path)), f"{saved.path}.set-aside"}
+    for directory in map(Path, listed.searched):
+        found.update(str(path.parent) for path in directory.glob("*/job.omview"))
+        found.update(str(path) for pattern in ("slurm-*.out", "slurm-*.omview") for path in directory.glob(pattern))
+    used = {*listed.searched, *(file.path for file in listed.files)}
+    return tuple(found - used.union(*map(above, used)))
+
+
+def _check_volumes(saved: SavedFile, listed: SavedFiles, choices: Choices) -> None:
+    if path := open_files.elsewhere(open_files.Volumes(saved.label.volumes, listed.nodes)):
+        text = f"It writes to {clean(path, 200)}, which is not the same directory as on {clean(saved.label.node, 64)}."
+        raise Refused(text, f"Copy that directory to this machine, then: {choices.command} --as-is")

@@ -1,0 +1,315 @@
+"""Saves a job in a file, at its home."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from omcore.checkpoints.recovery import open_files
+from omcore.checkpoints.recovery.owners import IN_MEMORY
+from omcore.checkpoints.recovery.protected import Protected
+from omcore.checkpoints.recovery.saving import disk_s, lasting_needs
+from omcore.checkpoints.saved import file_format, libraries, parts, tmp_files, workspace
+from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
+from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
+from omcore.checkpoints.saved.marks import mark_of
+from omcore.checkpoints.saved.order import Order
+from omcore.cluster.keys import vault
+from omcore.cluster.keys.private_files import sync_path
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.cluster.protocol.messages import Examine, Examined
+from omcore.common.paths import host_tag, is_tmpfs
+from omcore.common.text import clean, mib
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.lost_runner import until
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.rehearsal import rehearse
+from omcore.jobs.runner.source import holds_what_others_wait_for
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.driver.retry import with_looks, with_retries
+from omcore.moves.files import scratch
+from omcore.moves.preflight.findings import read_sockets
+from omcore.moves.preflight.needs import Needs, copied_databases
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.preflight import fate_of_connections
+from omcore.moves.state_machine import inputs
+from omcore.moves.state_machine.records import End, Epoch, How
+from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.shim.caches import image as network_paths
+from omcore.pods.shim.images import read_relay
+from omcore.pods.shim.scratch.files import PLACES, RUN
+from omcore.types import PACE, SAVED_STATUS, SavedView, replace
+
+
+class Piece(NamedTuple):
+    """The job, or one of its parts, as it runs here."""
+
+    home: HomeJob
+    held: LocalCopy
+    pod: Pod
+    examined: Examined
+    apart: tuple[str, ...]
+
+    @property
+    def private(self) -> tuple[str, ...]:
+        """The places for scratch files that it does not see on this node itself."""
+        return PLACES if self.pod.is_worker else self.apart
+
+
+class FileSaver:
+    """Saves the jobs whose home is here."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight, moving: Migrator) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._examining = examining
+        self._moving = moving
+
+    async def save(self, order: Order) -> SavedView:
+        """Raises `OmError`; the job then runs on, and an older file is as it was."""
+        home = order.home
+        with workspace.failing_as(order.failure, order.path):
+            await asyncio.to_thread(_check_target, order.path)
+            try:
+                async with (gathering := Gathering(self._jobs, self._moving, order)).at_home():
+                    if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
+                        await asyncio.wait({home.checkpoints.taking})
+                    label, size = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
+            except CheckpointFailed as error:
+                self._jobs.criu_logs.note(home.id, self._context.me, error)
+                raise CheckpointFailed(f"{order.failure}: {error.text.rstrip('.')}.", error.hint) from error
+        self._context.audit.note("saved", job=home.id, bytes=size)
+        return file_format.view_of(label, size)
+
+    async def _examine(self, order: Order, home: HomeJob) -> Piece:
+        question = Examine(home.id, order.tcp)
+        examined = await with_looks(lambda: self._examining.examine(question, self._context.me))
+        checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES, False))
+        if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
+            hint = "To close its connections, add: --tcp close" if "--tcp close" in obstacle.hint else obstacle.hint
+            raise NotMovable(f"{order.failure}: {obstacle.text}.", hint)
+        held, pod = self._jobs.held.get(home.id), self._jobs.running_pod(home.id)
+        if not (held and pod and held.record and held.record.resumed):
+            raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
+        return Piece(home, held, pod, examined, self._jobs.records.files(home.id).apart)
+
+    async def _attempt(self, order: Order, gathering: Gathering) -> tuple[Label, int]:
+        pieces = [await self._examine(order, order.home)]  # first: its parts need not come if it cannot be saved
+        homes = await gathering.parts()
+        try:
+            if homes:
+                pieces = [await self._examine(order, one) for one in (order.home, *homes)]
+            scratch_files = await self._check_room(order, pieces)
+            # Not one of the engine's tasks: an engine that ends waits for it, or the job would stay frozen.
+            task = asyncio.create_task(self._write(order, pieces, scratch_files))
+            for piece in pieces:
+                piece.held.checkpoint = task
+            return await asyncio.shield(task)
+        except OmError as error:
+            if any(self._jobs.running_pod(one.id) is None for one in homes):
+                raise CheckpointFailed("one of its parts has just ended", IN_A_MOMENT) from error
+            raise
+        finally:
+            if not pieces[0].held.is_being_saved:
+                self._connect_again(pieces)
+
+    def _connect_again(self, pieces: list[Piece]) -> None:
+        """Let the parts and their deputies talk, now that they run."""
+        for piece in pieces if pieces[1:] else ():
+            piece.held.checkpoint, piece.home.terminal.saving = None, False
+            if self._jobs.running_pod(piece.home.id):
+                self._jobs.events.runs(piece.home.id)
+
+    async def _check_room(self, order: Order, pieces: list[Piece]) -> Scratch:
+        """Return which of the files in /tmp go along."""
+        (root, *others), since = (one.pod.root_pid for one in pieces), int(order.home.meta.started * 1e9)
+        question = scratch.Question(root, pieces[0].apart, since, tuple(others))
+        left_out, size = await asyncio.to_thread(tmp_files.choose, question)
+        size += sum(one.examined.rss_bytes for one in pieces)
+        size += await asyncio.to_thread(open_files.written_bytes, (root, *others))
+        directory = clean(str(order.path.parent), 300)
+        if size > (free := (await asyncio.to_thread(shutil.disk_usage, order.path.parent)).free):
+            text = f"{order.failure}: it needs {mib(size)}, and {directory} has {mib(free)} free."
+            raise Refused(text, "Free some space there, then try again.")
+        if 2 * size > self._jobs.room() and await asyncio.to_thread(is_tmpfs, order.path.parent):
+            text = f"{order.failure}: {directory} is in memory, and too little of that is free."
+            raise Refused(text, f"Name a file on a disk: omview save {order.home.meta.name} FILE")
+        return Scratch(PLACES, since, tuple(left_out))
+
+    async def _write(self, order: Order, pieces: list[Piece], scratch_files: Scratch) -> tuple[Label, int]:
+        wish, job = order.wish, pieces[0]
+        async with contextlib.AsyncExitStack() as always, contextlib.AsyncExitStack() as frozen:
+            images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
+            fd, stack = always.enter_context(workspace.opened(images)), always.enter_context(contextlib.ExitStack())
+            ours = tuple(map(str, (images, order.path, mark_of(order.path))))
+            along = replace(scratch_files, others=(*scratch_files.others, *ours))
+            for number, piece in reversed(list(enumerate(pieces))):
+                frozen.push_async_callback(piece.held.let_go, piece.held.machine.held.pod, "frozen")
+                await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
+            files = await self._save_files(pieces, images, scratch_files.since, ours)
+            if order.unasked:
+                await asyncio.to_thread(_check_alone, files, images, len(pieces))
+            label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
+            label = replace(label, parts=_describe_parts(pieces, files, images))
+            read = files.read if wish.libraries else ()
+            opened = await asyncio.to_thread(libraries.open_all, job.pod.root_pid, read, files.job.since_ns, stack)
+            _check_frozen(pieces)
+            if wish.keep_running:
+                await frozen.aclose()
+                self._connect_again(pieces)
+            elif wish.trial:
+                await self._try(pieces, images)
+            await asyncio.to_thread(_finish_images, files, images, len(pieces))
+            label, whole = await asyncio.to_thread(file_format.write, label, images, opened)
+            if order.suspension:
+                await self._make_lasting(order.home)
+            if not wish.keep_running:
+                _check_frozen(pieces)
+            size = await asyncio.to_thread(_commit, whole, order.path)
+            if not wish.keep_running:
+                frozen.pop_all()
+                await self._end(order, pieces, label)
+        return label, size
+
+    async def _dump(self, order: Order, piece: Piece, images: Path, along: Scratch) -> None:
+        home, held, pod, examined, _ = piece
+        await asyncio.to_thread(images.mkdir, 0o700, exist_ok=True)
+        home.terminal.saving = bool(home.meta.part_of)
+        sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
+        tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
+        await self._jobs.events.clear_pod(home.id)
+        await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along)
+        await held.second_look.check(pod.root_pid)
+
+    async def _save_files(
+        self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]
+    ) -> open_files.Found:
+        """Once all are frozen, so that the files are of one moment."""
+        (job, *others), most = pieces, self._context.config.checkpoint_files
+        for number, part in enumerate(others, 1):
+            await asyncio.to_thread(parts.check_files, part.pod.root_pid, part.private, images_of(images, number))
+        private = {part.pod.root_pid: part.private for part in others}
+        saving = open_files.Saving(job.pod.root_pid, job.apart, most, True, since, True, private)
+        with workspace.opened(images) as fd:
+            found = await asyncio.to_thread(open_files.save, saving, fd)
+        return replace(found, logs=[log for log in found.logs if log.path not in ours])
+
+    async def _try(self, pieces: list[Piece], images: Path) -> None:
+        """Restore each and compare it, where memory allows.  Such a copy has its scratch files in memory too."""
+        for number, piece in enumerate(pieces):
+            own, generation = images_of(images, number), piece.held.machine.held.pod.generation
+            size = sum(size for _, size in await asyncio.to_thread(vault.sizes_of, own))
+            room = 2 * max(size, piece.examined.rss_bytes)  # the node's figure may be from before the job grew
+            await rehearse(piece.held, self._jobs, Epoch(generation, 1 << 30), () if number else PLACES, own, room)
+
+    def _label(self, order: Order, examined: Examined, files: open_files.Found, images: int) -> Label:
+        home, relay = order.home, read_relay(images)["relay"]
+        if served := [number for number, kind, *_ in relay.get("channels", ()) if kind != "broken"]:
+            text = f"{order.failure}: its descriptor {served[0]} leads to the command that started it."
+            raise NotMovable(text, "Let the job open that file itself.")
+        written = {name: base + len(kept) for name, (base, kept, _) in relay["streams"].items()}
+        out, err, tty = (written.get(name, 0) for name in STREAMS)
+        received = relay["taken"] + len(relay["queue"])
+        return Label(
+            key=secrets.token_bytes(32),
+            job=home.id,
+            node=self._context.info.name,
+            host=host_tag(),
+            saved_at=time.time(),
+            kept_running=order.wish.keep_running,
+            about=pack(home.about()),
+            ties=pack(home.meta.ties),
+            needs=_needs(examined, files),
+            volumes=files.volumes,
+            apart=files.job.apart,
+            places=scratch.places(),
+            input_bytes=received,
+            input_ended=relay["eof_at"] == received,
+            output_bytes=(out, err, tty),
+        )
+
+    async def _make_lasting(self, home: HomeJob) -> None:
+        """Bring to the disk what a suspended job needs after a power failure.  Its image lacks acknowledged output."""
+        home.write_down(replace(home.meta, lasting=True))
+        await asyncio.to_thread(home.terminal.sync, dict.fromkeys(home.terminal.logs, 0))
+        await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
+
+    async def _end(self, order: Order, pieces: list[Piece], label: Label) -> None:
+        """The frozen copy is killed once the journal has its end.  A suspended job prints the rest when it resumes."""
+        text = order.suspension or f"saved in {clean(order.wish.path, 150)}"
+        end = End(How.EXITED, SAVED_STATUS, () if order.suspension else label.output_bytes, text)
+        for piece in pieces:
+            own = End(How.EXITED, SAVED_STATUS) if piece.home.meta.part_of else end
+            piece.held.feed(inputs.JobExited(piece.held.machine.held.pod, own))
+        await until(self._context, lambda: all(piece.home.end is not None for piece in pieces), SETTLE_S)
+        await asyncio.sleep(0)  # for home's word to the copy
+        for piece in pieces:
+            await piece.held.buried()
+        for part in pieces[1:]:
+            part.home.terminal.abandon()
+
+
+def _needs(examined: Examined, files: open_files.Found) -> bytes:
+    return pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*PLACES, RUN)), files))
+
+
+def _describe_parts(pieces: list[Piece], files: open_files.Found, images: Path) -> tuple[SavedPart, ...]:
+    numbers = {piece.home.id: number for number, piece in enumerate(pieces)}
+    return tuple(
+        parts.describe(home, numbers[home.meta.part_of], _needs(seen, files), apart, images_of(images, number))
+        for number, (home, _, _, seen, apart) in enumerate(pieces[1:], 1)
+    )
+
+
+def _check_frozen(pieces: list[Piece]) -> None:
+    if any(piece.pod.phase != "frozen" for piece in pieces):
+        raise CheckpointFailed("it did not stay frozen", "Try again.")
+
+
+def _check_alone(files: open_files.Found, images: Path, count: int) -> None:
+    """Others would take the locks of a suspended job, and change the files that it must find as they were."""
+    if any(holds_what_others_wait_for(images_of(images, number)) for number in range(count)):
+        raise CheckpointFailed("it holds a file lock, or has bytes in a named pipe")
+    written = (one.path for one in files.saved if one.use == "writes")
+    for path in open_files.writers(written, beside=(files.job.pid, *files.job.parts)):
+        raise CheckpointFailed(f"another program writes to {clean(path, 200)} too")
+
+
+def _check_target(path: Path) -> None:
+    os.stat(path.parent)
+    if path.exists() and not (path.is_file() and (not path.stat().st_size or file_format.is_saved_job(path))):
+        raise Refused(f"{clean(str(path), 300)} exists, and is not a saved job.", "Name another file.")
+
+
+def _finish_images(files: open_files.Found, images: Path, count: int) -> None:
+    for number in range(count):
+        with workspace.opened(images_of(images, number)) as fd:
+            if not number:
+                open_files.finish(files, fd)
+            network_paths.forget_inodes(fd)
+
+
+def _commit(whole: Path, path: Path) -> int:
+    size = whole.stat().st_size
+    whole.replace(path)
+    with contextlib.suppress(OSError):  # it names the save that it is about
+        mark_of(path).unlink()
+    sync_path(path.parent)
+    return size
+
+
+def check_own_engine(jobs: Jobs) -> None:
+    """Raise `Refused` in an engine for all users: it would read and write the user's files as root."""
+    if jobs.permissions.system:
+        text = "The engine of all users cannot save, suspend or resume jobs."
+        raise Refused(text, "Run the job under an engine of your own: omview serve --daemon")

@@ -1,0 +1,173 @@
+"""Answers `omview suspend` and `omview resume JOB`.
+
+The file lies beside the job's journal, which has an end whose text begins with `SUSPENDED`.  So no node waits for the
+job.  Resuming opens the journal again with the next generation, as a restart from a checkpoint does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+from collections.abc import Callable
+from pathlib import Path
+
+from omcore.checkpoints.recovery.calls import Once
+from omcore.checkpoints.recovery.keeper import holds_copy
+from omcore.checkpoints.recovery.protected import Protected
+from omcore.checkpoints.saved import workspace
+from omcore.checkpoints.saved.file_format import SavedFile, view_of
+from omcore.checkpoints.saved.gathering import SETTLE_S
+from omcore.checkpoints.saved.order import Order
+from omcore.checkpoints.saved.restoring import Choices, FileRestorer
+from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
+from omcore.cluster.protocol.requests import Notice, Resume, Save, Suspend
+from omcore.common.paths import ASIDE
+from omcore.common.text import mib
+from omcore.errors import OmError, Refused, UsageError
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.lost_runner import until
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.state_machine.records import CopyState, Duty, End, Epoch, How, Record
+from omcore.types import SUSPENDED, JobId, JobWishes, NodeId, replace
+from omcore.types.saved import FOR_ROOM
+
+FILE = "suspended.omview"
+UNASKED = ("for lack of memory", FOR_ROOM)
+
+
+class Suspensions:
+    """The suspended jobs of this home.  The methods answer a sentence, or raise `OmError`."""
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        saver: FileSaver,
+        restorer: FileRestorer,
+        moving: Migrator,
+        place: Callable[[str, int, JobWishes], NodeId],
+    ) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._saver = saver
+        self._restorer = restorer
+        self._moving = moving
+        self._place = place
+        self._once = Once(jobs.context)
+
+    def file_of(self, job: JobId) -> Path:
+        """Return where a suspended job lies."""
+        return self._jobs.homes_store.root / job / FILE
+
+    def rescue(self) -> None:
+        """When the engine starts: keep the files of jobs that the last one was just suspending or resuming."""
+        for path in tuple(self._jobs.homes_store.root.glob(f"*/{FILE}")):
+            if (home := self._jobs.homes.get(JobId(path.parent.name))) and not home.suspended:
+                with contextlib.suppress(OSError):
+                    (aside := self._context.paths.state / ASIDE).mkdir(0o700, exist_ok=True)
+                    kept = path.replace(aside / f"{home.id[:8]}.omview")
+                    text = f"the engine ended while suspending or resuming it; if it is lost: omview resume {kept}"
+                    self._context.cluster.event("error", home.meta.name, text)
+
+    async def suspend(self, wish: Suspend) -> str:
+        """Write a job to the disk, and free its memory."""
+        check_own_engine(self._jobs)
+        home = self._jobs.home_of(wish.job)
+        save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=wish.tcp)
+        order = Order(home, save, f"{SUSPENDED} {wish.reason}", unasked=wish.reason in UNASKED)
+        view = await self._once(object(), lambda: self._saver.save(order))
+        return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}."
+
+    async def resume(self, wish: Resume) -> str:
+        """Resume a job here, and move it to the chosen or the best node."""
+        return await self._once(object(), lambda: self._resume(wish))
+
+    async def discard(self, job: JobId) -> None:
+        """End a suspended job as SIGKILL would."""
+        home = self._suspended(job)
+        home.reopen(replace(home.machine.book, end=End(How.KILLED, -signal.SIGKILL, text="discarded")))
+        await self._written(home)
+        await asyncio.to_thread(self.file_of(job).unlink, True)
+
+    def _suspended(self, job: JobId) -> HomeJob:
+        home = self._jobs.home_of(job)
+        if not home.suspended:
+            raise UsageError(f"{home.meta.name} is not suspended.", "See: omview jobs --all")
+        if home.launching or not home.durable or holds_copy(self._jobs.held.get(job)):
+            raise Refused(f"{home.meta.name} is being suspended or resumed.", "Try again in a moment.")
+        return home
+
+    async def _resume(self, wish: Resume) -> str:
+        home = self._suspended(wish.job)
+        name, path = home.meta.name, self.file_of(home.id)
+        home.launching = True
+        try:
+            with (
+                workspace.failing_as(f"{name} stays suspended", path),
+                contextlib.closing(await asyncio.to_thread(lambda: SavedFile(path.resolve()))) as saved,
+            ):
+                choices = Choices(f"omview resume {name}", wish.as_is, wish.put_back)
+                async with self._restorer.unpacked(saved, choices) as unpacked:
+                    if wish.dry:
+                        return f"{name} can resume. Nothing was changed."
+                    node = self._choose(home, wish.on, view_of(saved.label, 0).memory_bytes)
+                    record = await self._next_record(home)
+                    meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
+                    note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
+        finally:
+            home.launching = False
+        with contextlib.suppress(OSError):  # then it goes with the job
+            await asyncio.to_thread(path.unlink)
+        if unpacked.libraries:
+            home.write_down(replace(home.meta, files="ship"))
+        self._context.audit.note("resumed", job=home.id, program=name)
+        self._context.cluster.event("back", name, "resumed")
+        home.terminal.tell(Notice(f"{name} has resumed", routine=True))
+        stays = await self._move(home, node, asked=bool(wish.on))
+        return " ".join(filter(None, (f"{name} has resumed on {self._context.cluster.name(home.owner)}.", stays, note)))
+
+    def _choose(self, home: HomeJob, on: str, size: int) -> NodeId:
+        if on not in ("", "home"):
+            return self._place(on, size, home.meta.wishes)
+        with contextlib.suppress(Refused):
+            if not (on or home.meta.locked):
+                return self._place("best", size, home.meta.wishes)
+        return self._context.me
+
+    async def _next_record(self, home: HomeJob) -> Record:
+        if (old := self._jobs.held.get(home.id)) is not None:
+            await old.buried()
+            await old.close()
+            self._jobs.events.dropped(home.id)
+        book = home.machine.book
+        epoch = Epoch(book.generation + 1, 1)
+        record = Record(home.id, CopyState.RUNNING, epoch, self._context.me, epoch.generation, book.token, epoch)
+        return replace(record, before=book.before)
+
+    async def _reopen(self, home: HomeJob, record: Record) -> None:
+        book = home.machine.book
+        if isinstance(job := home.checkpoints, Protected):  # its keepers have deleted them
+            job.write(replace(job.ledger, counted=()))
+            job.due = self._context.now()
+        left = tuple(one for one in book.leftovers if one.node != self._context.me or one.duty is Duty.DEPOSE)
+        home.terminal.begin_again(forget_input=False)
+        book = replace(book, generation=record.generation, owner=self._context.me, epoch=record.epoch)
+        home.reopen(replace(book, last=0, leftovers=left, end=None))
+        # With a time limit the job would be lost if the disk answered after all.
+        while not await until(self._context, lambda: home.durable, SETTLE_S):
+            home.note = "it waits for the disk of its home"
+
+    async def _written(self, home: HomeJob) -> None:
+        if not await until(self._context, lambda: home.durable, SETTLE_S):
+            raise Refused(f"{self._context.info.name} could not write that down.", "Is its disk full?")
+
+    async def _move(self, home: HomeJob, node: NodeId, asked: bool) -> str:
+        """Return why the job is not on the node that the user has named, or ""."""
+        if node == self._context.me:
+            return ""
+        try:
+            await self._moving.migrate(home.id, node, by="you" if asked else "balancer")
+        except OmError as error:
+            return error.text if asked else ""
+        return ""

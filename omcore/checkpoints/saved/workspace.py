@@ -1,0 +1,62 @@
+"""The directory beside a saved job's file in which its images lie while it is saved or resumed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+from omcore.common.text import clean
+from omcore.errors import Refused
+
+PREFIX = ".omview-images-"
+
+
+@contextlib.asynccontextmanager
+async def images_in(directory: Path, state: Path) -> AsyncIterator[Path]:
+    """A link to it in the engine's `state` lets the next engine delete it if this one dies."""
+    place = directory / f"{PREFIX}{secrets.token_hex(8)}"
+    link = state / f"{place.name}.link"
+    await asyncio.to_thread(link.symlink_to, place)
+    try:
+        await asyncio.to_thread(place.mkdir, 0o700)
+        yield place
+    finally:
+        await asyncio.to_thread(_remove, link)
+
+
+def sweep(state: Path) -> None:
+    """Delete what an earlier engine has left.  Blocking."""
+    for link in tuple(state.glob(f"{PREFIX}*.link")):
+        _remove(link)
+
+
+def _remove(link: Path) -> None:
+    with contextlib.suppress(OSError):
+        shutil.rmtree(link.readlink(), ignore_errors=True)
+        link.unlink()
+
+
+@contextlib.contextmanager
+def opened(images: Path) -> Iterator[int]:
+    """A descriptor of the directory."""
+    fd = os.open(images, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+@contextlib.contextmanager
+def failing_as(what: str, path: Path) -> Iterator[None]:
+    """Turn an OSError into `Refused`; `what` begins the sentence."""
+    try:
+        yield
+    except OSError as error:
+        where = error.filename if isinstance(error.filename, str) and PREFIX not in error.filename else str(path)
+        text = f"{what}: {clean(where, 300)}: {error.strerror or 'it took too long'}."
+        raise Refused(text, "Check the path, its permissions and the free space, then try again.") from error

@@ -1,0 +1,78 @@
+"""All sources of addresses together, as the engine uses them."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any
+
+from omcore.cluster.discovery.address_book import AddressBook
+from omcore.cluster.discovery.lan import Lan, Situation
+from omcore.cluster.discovery.map_file import find_map
+from omcore.cluster.discovery.names import keep_resolved
+from omcore.cluster.discovery.openmosix import parse_lines, parse_map
+from omcore.cluster.protocol import requests
+from omcore.config import DEFAULT_PORT, Config
+from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.types import NodeId
+
+SEEK_S = 4.0
+
+
+class Finder:
+    """Calls `changed()` when a member may have another address, and `met(node)` when the local network told one."""
+
+    def __init__(
+        self, me: NodeId, config: Config, folder: Path, changed: Callable[[], None], met: Callable[[NodeId], None]
+    ) -> None:
+        """Reads the map, if there is one; a relative path begins in `folder`.  Raises ConfigError."""
+        self._map = find_map(config, folder)
+        self._new_map = asyncio.Event()
+        entries, _ = parse_lines(self._map.text, self._map.source)
+        self.book = AddressBook(config.peers, entries, config.port or DEFAULT_PORT)
+        self._lan = Lan(me, self._found) if config.discover else None
+        self._changed = changed
+        self._met = met
+
+    def handlers(self) -> Handlers:
+        return Handlers(front_ends={requests.AskMap: lambda _, __: self._map, requests.SetMap: self._set_map})
+
+    def _set_map(self, _: Caller, request: requests.SetMap) -> None:
+        self.book.use_map(parse_map(request.map.text, request.map.source))
+        self._map = request.map
+        self._new_map.set()
+        self._changed()
+
+    @property
+    def state(self) -> str:
+        """Return in words what discovery does."""
+        return self._lan.state if self._lan else "off"
+
+    def update(self, situation: Situation) -> None:
+        """Take in that members, invitations or our own addresses changed."""
+        if self._lan:
+            self._lan.update(situation)
+
+    async def seek(self, invitation: NodeId, listening: tuple[str, ...], but: tuple[str, ...]) -> tuple[str, ...]:
+        """Return where on the local network the node with this invitation is, other than at `but`; () if not found."""
+        return await self._lan.seek(invitation, listening, SEEK_S, but) if self._lan else ()
+
+    def work(self) -> tuple[Coroutine[Any, Any, None], ...]:
+        """Run for as long as the engine does."""
+        names = self._look_up_names()
+        return (names, self._lan.run()) if self._lan else (names,)
+
+    async def _look_up_names(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                looking = group.create_task(keep_resolved(self.book, self._changed, random.Random()))
+                await self._new_map.wait()
+                self._new_map.clear()
+                looking.cancel()
+
+    def _found(self, node: NodeId, addresses: tuple[str, ...]) -> None:
+        if self.book.hint(node, addresses):
+            self._changed()
+        self._met(node)

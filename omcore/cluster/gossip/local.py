@@ -1,0 +1,53 @@
+"""What the parts of the failure detector share: this node's identity, its clock, timers, dice and outgoing messages."""
+
+from __future__ import annotations
+
+from random import Random
+
+from omcore.cluster.gossip.clock import Clock, Timers
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.outputs import Output
+
+
+class Local:
+    """The shared state.
+
+    `health` is the "local health" of Lifeguard: 0 is well, `config.health_max` the worst.  A node that misses answers
+    which others get doubts itself first, and waits longer before it accuses anybody.
+    """
+
+    __slots__ = ("_outputs", "clock", "config", "health", "incarnation", "leaving", "me", "rng", "timers")
+
+    def __init__(self, me: int, config: GossipConfig, rng: Random, incarnation: int) -> None:
+        self.me = me
+        self.config = config
+        self.rng = rng
+        self.incarnation = incarnation
+        self.health = 0
+        self.leaving = False
+        self.clock = Clock()
+        self.timers = Timers()
+        self._outputs: list[Output] = []
+
+    @property
+    def t(self) -> float:
+        """Inner time."""
+        return self.clock.t
+
+    @property
+    def patience(self) -> int:
+        """The factor by which waiting times grow with bad health."""
+        return 1 + self.health
+
+    def ail(self, by: int) -> None:
+        """Change the health by this amount; negative is better."""
+        self.health = max(0, min(self.config.health_max, self.health + by))
+
+    def emit(self, output: Output) -> None:
+        """Add an output, to be returned at the end of the call."""
+        self._outputs.append(output)
+
+    def collect(self) -> list[Output]:
+        """Return the outputs since the last call, in order."""
+        outputs, self._outputs = self._outputs, []
+        return outputs

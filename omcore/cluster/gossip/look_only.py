@@ -1,0 +1,43 @@
+"""Filter for gossip of members that may only *look*: such a member may report its own load and ask questions.
+
+What it says about other nodes is dropped, so it cannot accuse, invent or spread anything.
+"""
+
+from __future__ import annotations
+
+from omcore.cluster.gossip import codec, messages
+from omcore.cluster.gossip.messages import Kind, Message, Record, Status
+from omcore.errors import RemoteProtocolError
+
+_TALKS = (Kind.PING, Kind.ACK, Kind.NACK, Kind.NEWS)
+_ASKS = (Kind.DIGEST, Kind.PULL)
+
+
+def modest(data: bytes, sender: int) -> bytes | None:
+    """The part of a gossip message that counts when it comes from a *look* member; None: nothing of it.
+
+    Raises RemoteProtocolError where it is no right message at all.
+    """
+    if data[:1] == bytes((codec.KIND,)):
+        return _own_entry(data, sender)
+    if data[:1] != bytes((messages.KIND,)):
+        raise RemoteProtocolError(f"gossip: unknown kind {data[:1]!r}")
+    message = messages.unpack(data)
+    if message.kind in _TALKS:
+        own = tuple(record for record in message.records if _of_itself(record, sender))
+        return messages.pack(Message(message.kind, message.incarnation, message.a, message.b, own))
+    if message.kind in _ASKS:
+        return messages.pack(Message(message.kind, message.incarnation, message.a, message.b))
+    return None
+
+
+def _of_itself(record: Record, sender: int) -> bool:
+    return record.number == sender and record.status in (Status.ALIVE, Status.LEFT)
+
+
+def _own_entry(data: bytes, sender: int) -> bytes:
+    window = codec.unpack_message(data, sender)
+    if window is None:
+        return data
+    own = (window.ages_ms[:1], window.numbers[:1], window.serials[:1], [next(codec.split_figures(window))])
+    return codec.pack_window(*own, 0, window.own_urgent)

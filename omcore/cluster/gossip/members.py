@@ -1,0 +1,210 @@
+"""Failure detection: SWIM (2002) with Lifeguard (arXiv 1707.00788).  Pure.
+
+The roster says who is a member (`set_members`); this module says which members run.  It promises:
+  * a crash is suspected by the first node after about two probe periods, and a node is declared dead no sooner
+    than the least time to object after that (`suspicion.least_s`);
+  * a node that is frozen or starved for less than that time is never declared dead, since it objects when it wakes;
+  * a node that was frozen itself judges nobody by answers it missed: its inner time stands still meanwhile, and as
+    long as messages wait to be read (`unread`);
+  * a node that was late for long says that it runs, before it has read that it is suspected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+from random import Random
+
+from omcore.cluster.gossip import messages
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.local import Local
+from omcore.cluster.gossip.member_numbers import Cast, cast_with
+from omcore.cluster.gossip.messages import INCARNATION_LIMIT, Kind, Message, Status
+from omcore.cluster.gossip.opinions import Opinions
+from omcore.cluster.gossip.outputs import Output
+from omcore.cluster.gossip.prober import Prober
+from omcore.cluster.gossip.roster import Roster
+from omcore.cluster.gossip.suspicion import least_s
+from omcore.cluster.gossip.sync import Sync
+from omcore.errors import LocalProtocolError
+
+TOLD = 16  # nodes told directly that we come or leave; the news goes on from there
+INSIST_PART = 0.5  # of the least time to object: who was late by so much objects before it has heard of a suspicion
+INSIST_PAUSE_S = 2.0
+
+
+class Members:
+    """The failure detector of one node.
+
+    `incarnation` must be greater than in earlier lives of the node (seconds since 1970 will do).  If it is not, the
+    node learns so from the others and raises it.
+    """
+
+    def __init__(
+        self, me: int, config: GossipConfig, rng: Random, incarnation: int = 1, roster: Roster | None = None
+    ) -> None:
+        if not 0 <= incarnation < INCARNATION_LIMIT:
+            raise LocalProtocolError(f"{incarnation=}")
+        self._local = Local(me, config, rng, incarnation)
+        self._opinions = Opinions(self._local, Roster() if roster is None else roster)
+        self._prober = Prober(self._local, self._opinions)
+        self._sync = Sync(self._local, self._opinions, self._prober)
+        self._insisted = -inf
+
+    @property
+    def deadline(self) -> float:
+        """When `tick` next has work, in the caller's time."""
+        return self._local.clock.outer(self._local.timers.next)
+
+    @property
+    def health(self) -> int:
+        """From 0 (well) to `health_max`: how much this node doubts itself, and so waits before it accuses."""
+        return self._local.health
+
+    @property
+    def incarnation(self) -> int:
+        """This node's own incarnation."""
+        return self._local.incarnation
+
+    @property
+    def probes(self) -> int:
+        """Probes made so far."""
+        return self._prober.probes
+
+    @property
+    def accusations(self) -> int:
+        """How many probes led to a suspicion."""
+        return self._prober.accusations
+
+    @property
+    def running(self) -> int:
+        """Nodes believed to run, this one included."""
+        return self._opinions.roster.running
+
+    def status(self, number: int) -> Status | None:
+        """Whether a node is alive, suspected, dead or gone; None if it is no member or was never heard of."""
+        if number == self._local.me:
+            return Status.LEFT if self._local.leaving else Status.ALIVE
+        member = self._opinions.peek(number)
+        return member.status if member else None
+
+    def waited_s(self, number: int, now: float) -> float:
+        """How long a member has been in the roster, in seconds (0 before the first tick)."""
+        member = self._opinions.peek(number)
+        return max(0.0, self._local.clock.peek(now) - member.added) if member else 0.0
+
+    def set_members(self, numbers: Iterable[int] | Cast) -> None:
+        """Who is a member; new ones count as down until they are heard of."""
+        self._opinions.set_members(cast_with(self._local.me, numbers))
+        self._prober.members_changed()
+
+    def fill(self, cast: Cast) -> None:
+        """Start with these members, all known to run.  Only the simulator uses this.
+
+        Call it once, instead of `set_members`; the given roster must hold the others as alive.
+        """
+        self._opinions.fill(cast)
+
+    def unread(self, since: float | None) -> None:
+        """Say since when (caller's time) messages wait that were not handed over yet; None if there are none.
+
+        While some wait, nobody is judged by a missing answer: it may be among them.
+        """
+        self._local.clock.unread_since = since
+
+    def tick(self, now: float) -> list[Output]:
+        """Do what is due now."""
+        self._advance(now)
+        self._run()
+        return self._local.collect()
+
+    def receive(self, data: bytes, sender: int, now: float) -> list[Output]:
+        """Process a message of `sender`, then do what is due.
+
+        Raises RemoteProtocolError, and changes nothing, if the message is invalid.
+        """
+        message = messages.unpack(data)
+        self._advance(now)
+        if sender in self._opinions.cast and sender != self._local.me:
+            self._handle(message, sender)
+        self._run()
+        return self._local.collect()
+
+    def heard(self, sender: int, now: float) -> list[Output]:
+        """Take any other message from `sender` as a sign of life."""
+        self._advance(now)
+        self._prober.heard(sender)
+        return self._local.collect()
+
+    def failed(self, number: int, now: float) -> list[Output]:
+        """Have other nodes try `number` at once, because the transport could not reach it."""
+        self._advance(now)
+        self._prober.failed(number)
+        return self._local.collect()
+
+    def arrive(self, now: float) -> list[Output]:
+        """Say that this node runs, to those who may still hold its goodbye."""
+        self._advance(now)
+        for number in self._opinions.roster.down.draw(self._local.rng, TOLD):
+            self._opinions.send(number, Kind.NEWS)
+        return self._local.collect()
+
+    def leave(self, now: float) -> list[Output]:
+        """Say goodbye, and contradict nothing afterwards.  Keep ticking for a second if possible."""
+        self._advance(now)
+        local = self._local
+        local.leaving = True
+        self._opinions.spread(Status.LEFT, local.me, local.incarnation)
+        for number in self._opinions.roster.alive.draw(local.rng, TOLD):
+            self._opinions.send(number, Kind.NEWS, records=[self._goodbye()])
+        return local.collect()
+
+    def _goodbye(self) -> messages.Record:
+        return messages.Record(Status.LEFT, self._local.me, self._local.incarnation, self._local.me)
+
+    def _advance(self, now: float) -> None:
+        local = self._local
+        first = not local.clock.started
+        if local.clock.read(now, local.timers.next):
+            local.ail(+1)
+        if local.clock.late_s > INSIST_PART * least_s(self.running, local.config):
+            self._insist(now)
+        if first:
+            self._opinions.started()
+            self._prober.start()
+            self._sync.start()
+
+    def _insist(self, now: float) -> None:
+        """Say that this node runs, because it was so late that others may suspect it."""
+        if 0 <= now - self._insisted < INSIST_PAUSE_S or self._local.leaving:
+            return
+        self._insisted = now
+        self._opinions.insist()
+
+    def _run(self) -> None:
+        if not self._local.clock.holding:
+            self._local.timers.run(self._local.t)
+
+    def _handle(self, message: Message, sender: int) -> None:
+        self._opinions.alive(sender, message.incarnation, direct=True)
+        if message.kind not in (Kind.DIGEST, Kind.PAGE):
+            for record in message.records:
+                self._opinions.apply(record)
+        self._prober.heard(sender)
+        match message.kind:
+            case Kind.PING:
+                self._opinions.send(sender, Kind.ACK, message.a)
+            case Kind.ACK:
+                self._prober.acked(sender, message.a)
+            case Kind.NACK:
+                self._prober.nacked(sender, message.a)
+            case Kind.ASK:
+                self._prober.asked(sender, message.a, message.b)
+            case Kind.DIGEST:
+                self._sync.digest_came(sender, message)
+            case Kind.PAGE:
+                self._sync.page_came(sender, message)
+            case Kind.PULL:
+                self._sync.pull_came(sender, message)
+            case Kind.NEWS:
+                pass

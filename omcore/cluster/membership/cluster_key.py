@@ -1,0 +1,76 @@
+"""Another cluster key without a pause (SECURITY section 6, rotation)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+
+from omcore.cluster.keys.keys import ClusterKey, generate_cluster_key, store_next_cluster_key
+from omcore.cluster.keys.passes import KEYHOLDER
+from omcore.cluster.membership.roster_news import FROZEN, RosterNews
+from omcore.cluster.membership.signers import Signers
+from omcore.cluster.protocol import messages
+from omcore.engine.runtime.context import Context
+from omcore.errors import OmError
+from omcore.types import NodeId
+
+SHARE_S = 5.0
+
+
+class ClusterKeyRotation:
+    """The node's part in changes of the cluster key."""
+
+    def __init__(self, context: Context, signers: Signers, news: RosterNews) -> None:
+        self._context = context
+        self._signers = signers
+        self._news = news
+
+    async def rotate(self, without: Iterable[NodeId] = ()) -> str:
+        """Replace the cluster key and hand the new one to the keyholders, but not to those `without`.
+
+        A crash at any point leaves a key that signs: the new one lies on the disk before anybody hears of it.
+        """
+        context = self._context
+        old = self._signers.my_key()
+        roster = context.state.roster
+        holders = [key for key in roster.keyholders(time.time()) if key not in (context.me, *without)]
+        new = await asyncio.to_thread(generate_cluster_key)
+        await asyncio.to_thread(store_next_cluster_key, context.paths.state, new)
+        turn = await asyncio.to_thread(roster.rotate, old, new, context.me, time.time())
+        context.audit.note("rotated", key=turn.fingerprint, epoch=roster.epoch)
+        await self._news.signed(roster.export())
+        missing = [context.cluster.name(key) for key in holders if not await self._hand_over(key, new)]
+        text = f"The cluster key is now {turn.fingerprint}."
+        if missing:
+            verb = "does" if len(missing) == 1 else "do"
+            text += f" {', '.join(missing)} {verb} not hold it: omview key share NODE, when it is up."
+        return text
+
+    async def _hand_over(self, key: NodeId, new: ClusterKey) -> bool:
+        context = self._context
+        question = messages.TakeKey(new.public, new.secret, context.state.roster.rotation.export())
+        try:
+            await context.ask(key, question, messages.Nothing, SHARE_S)
+        except OmError:
+            return False
+        await self.mark_keyholder(key)
+        context.audit.note("key shared", node=context.cluster.name(key), key=context.audit.key(key))
+        return True
+
+    async def accept(self, word: str) -> str:
+        """A person has decided which of two new cluster keys is right."""
+        context = self._context
+        turn = await asyncio.to_thread(context.state.roster.accept_turn, word, time.time())
+        context.warnings = tuple(text for text in context.warnings if text != FROZEN)
+        context.audit.note("accepted", key=turn.fingerprint)
+        await self._news.changed()
+        return f"This node follows the cluster key {turn.fingerprint}. Do the same on every node."
+
+    async def mark_keyholder(self, holder: NodeId) -> None:
+        """Let everybody know that a node holds the key: it can be asked, and is missed."""
+        roster = self._context.state.roster
+        entry = roster.entry(holder)
+        if entry is not None and not entry.flags & KEYHOLDER:
+            new = roster.reissue(self._signers.my_key(), holder, time.time(), flags=entry.flags | KEYHOLDER)
+            await self._news.signed(new.raw)

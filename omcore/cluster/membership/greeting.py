@@ -1,0 +1,59 @@
+"""Greeting other members: who we are, whom we know, and how our roster is."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+from omcore.cluster.protocol import messages
+from omcore.engine.runtime.context import Context
+from omcore.types import NodeId, NodeState
+
+HELLO_S = 2.0
+"""How often a node that we know nothing of is greeted."""
+GREET_ALL_S = 60.0
+KNOWN = 8
+
+
+class Greeting:
+    """Says hello when it is due, and when somebody is new."""
+
+    def __init__(self, context: Context, head: Callable[[], bytes]) -> None:
+        """`head`: a keyholder's newest word about the roster, see `RosterFreshness`."""
+        self._context = context
+        self._head = head
+        self._greeted: dict[NodeId, float] = {}
+
+    def greet(self, nodes: list[NodeId], want: bool = True) -> None:
+        """Tell nodes who we are; a single one also of some whom we know.
+
+        It asks for the rest by itself (`introductions`).  To tell all of all would be n^2 infos: 24 kB/s at n = 64.
+        """
+        context = self._context
+        heard = [info for info in context.cluster.infos.values() if info.serial] if len(nodes) == 1 else []
+        known = tuple(random.sample(heard, min(KNOWN, len(heard))))
+        hello = messages.Hello(context.info, known, want, context.state.roster.digest(), self._head())
+        for key in nodes:
+            self._greeted[key] = context.now()
+            context.post(key, hello)
+
+    def tick(self, now: float) -> None:
+        """Greet those who are new to us every two seconds, all others once a minute (as they do us)."""
+        due = [
+            (key, bool(info.serial))
+            for key, info in self._context.cluster.infos.items()
+            if key != self._context.me and now - self._greeted.get(key, 0.0) > (GREET_ALL_S if info.serial else HELLO_S)
+        ]
+        self.greet([key for key, heard in due if not heard])
+        self.greet([key for key, heard in due if heard], want=False)
+
+    def met(self, node: NodeId) -> None:
+        """The LAN says that a member is near: greet it, unless we hear from it anyway."""
+        info = self._context.cluster.infos.get(node)
+        if info is not None and self._context.gossip.state(info.number, self._context.now()) is not NodeState.UP:
+            self.greet([node])
+
+    def met_at(self, node: NodeId, addresses: tuple[str, ...]) -> None:
+        """A new neighbour: greet it where we can reach it, and it tells us the rest."""
+        self._context.cluster.reached(node, addresses)
+        self.greet([node])

@@ -1,0 +1,186 @@
+"""Between nodes: taking and keeping checkpoints, and going on from one.  The rules: `omcore/checkpoints/recovery/__init__.py`."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from omcore.types import Actor, JobId, NodeId
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
+_Generation = Annotated[int, msgspec.Meta(ge=0, le=1 << 20)]
+_Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
+_Job = Annotated[JobId, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]  # it becomes part of a path
+_Key = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+
+Serial = tuple[_Generation, _Count]
+"""Names a checkpoint of a job: the generation that took it, and its number."""
+
+
+class Authority(msgspec.Struct, frozen=True):
+    """The sender's claim to be a job's home."""
+
+    job: _Job
+    generation: _Generation
+    token: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
+
+
+class Base(msgspec.Struct, frozen=True):
+    """A whole archive, to which later ones add what has changed; the fields are those of its `Manifest`."""
+
+    serial: Serial
+    key: _Key
+    zstd: bool
+    size_bytes: _Count
+    image_bytes: _Count
+
+    def __repr__(self) -> str:
+        return f"Base({self.serial})"
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """All that belongs to a checkpoint beside its archive.  Answer to `TakeCheckpoint`."""
+
+    names_files: ClassVar[bool] = True
+    job: _Job
+    serial: Serial
+    key: _Key  # of the archive
+    zstd: bool  # else zlib
+    size_bytes: _Count
+    image_bytes: _Count
+    freeze_s: _Seconds
+    about: bytes  # packed `omcore.jobs.info.About`
+    ties: bytes  # packed `omcore.jobs.network_options.Ties`
+    needs: bytes  # packed `omcore.moves.preflight.needs.Needs`
+    disk: NodeId  # whose files the job saw
+    volumes: dict[str, str]  # directories of the files that it writes: see `omcore.moves.files.volumes`
+    working: dict[str, str]  # the same of its working directories
+    apart: tuple[str, ...]  # places for scratch files that its pod had for itself
+    taken: _Count  # of its input
+    acked: tuple[_Count, _Count, _Count]  # its output from here on is in the image
+    base: Base | None = None  # None: the archive is whole
+    files: bytes = b""  # see `omcore.checkpoints.recovery.saved_files.summary`
+
+    @property
+    def whole(self) -> Base:
+        """The whole archive that this checkpoint needs: its base, or its own."""
+        return self.base or Base(self.serial, self.key, self.zstd, self.size_bytes, self.image_bytes)
+
+    def __repr__(self) -> str:
+        return f"Manifest({self.job}, {self.serial})"
+
+
+class Kept(msgspec.Struct, frozen=True):
+    """A checkpoint on a keeper's disk."""
+
+    serial: Serial
+    age_s: _Seconds
+    size_bytes: _Count
+    freeze_s: _Seconds
+    why_not: str  # the job could not go on there
+
+
+class Standing(msgspec.Struct, frozen=True):
+    """What one node knows of a job with checkpoints."""
+
+    job: _Job
+    generation: _Generation
+    home: NodeId
+    name: str = ""
+    kept: tuple[Kept, ...] = ()
+    status: int | None = None  # it has ended so; 255 where it was given up
+    holds: bool = False  # a copy of it is there, or is being made
+
+
+class Look(msgspec.Struct, frozen=True):
+    """The restart for which a keeper shall look at its files."""
+
+    running: bool = False  # the job is not lost yet
+    as_is: bool = False  # these two: see `omcore.cluster.protocol.requests.Restore`
+    put_back: bool = False
+    trying: bool = False  # it would be tried even if the last one failed
+
+
+class AskStandings(msgspec.Struct, frozen=True):
+    """What do you know of this job?  None: of all jobs of which you keep checkpoints."""
+
+    job: _Job | None = None
+    user: str = ""  # of his jobs only
+    look: Look | None = None  # None: `Kept.why_not` is as it was when the checkpoint came
+    lost: tuple[_Job, ...] = ()  # for these, `look.running` does not hold
+
+
+class Standings(msgspec.Struct, frozen=True):
+    """Answer to `AskStandings` and `CheckpointNews`."""
+
+    jobs: tuple[Standing, ...]
+
+
+class TakeCheckpoint(msgspec.Struct, frozen=True):
+    """From home to the runner: save the job, let it go on, and keep the checkpoint."""
+
+    by: Authority
+    number: _Count
+    about: bytes
+    zstd: bool  # home can unpack that
+    changes: bool = False  # home knows archives with a base
+
+
+class KeepCheckpoint(msgspec.Struct, frozen=True):
+    """From home: fetch this checkpoint from `source`; answered by `Nothing` when it is on the disk."""
+
+    names_files: ClassVar[bool] = True
+    by: Authority
+    manifest: Manifest
+    age_s: _Seconds
+    source: NodeId
+
+
+class SendCheckpoint(msgspec.Struct, frozen=True):
+    """To a keeper: answer with the `Manifest`, after sending the archive through this door if there is one."""
+
+    by: Authority
+    serial: Serial
+    address: str = ""
+    key: bytes = b""
+    has_base: bool = False  # else that is sent, too
+
+    def __repr__(self) -> str:
+        return f"SendCheckpoint({self.by.job}, {self.serial})"
+
+
+class CheckpointNews(msgspec.Struct, frozen=True):
+    """From home: end copies of earlier generations; of the checkpoints up to `last` keep only these."""
+
+    by: Authority
+    keep: tuple[Serial, ...]
+    last: Serial
+    status: int | None = None  # the job has ended: keep nothing
+
+
+class PrepareRestart(msgspec.Struct, frozen=True):
+    """From home to a keeper: unpack this checkpoint, and touch nothing else.  `Said` names a session."""
+
+    by: Authority
+    serial: Serial
+    about: bytes
+    as_is: bool
+    unasked: bool  # no person chose this node: the job must find its very working directory
+    put_back: bool = False
+
+
+class RestartNow(msgspec.Struct, frozen=True):
+    """From home, whose journal names you now: put the files back and let the job go on.  `Said` tells of its files."""
+
+    by: Authority
+    session: str
+    before: tuple[NodeId, ...]  # its former homes
+    unproven: bool  # only a person's word says that the old copy is gone
+
+
+class CheckpointOrder(msgspec.Struct, frozen=True):
+    """A front end's `Checkpoint` or `Restore`, encoded, for the node that carries it out; answered by `Forwarded`."""
+
+    request: bytes
+    actor: Actor | None = None

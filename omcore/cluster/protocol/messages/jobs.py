@@ -1,0 +1,114 @@
+"""Between nodes: starting jobs, what is known of them, and requests that go to a job's home."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import msgspec
+
+from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, RunSpec
+
+
+class AskJobs(msgspec.Struct, frozen=True):
+    """Which jobs have their home at you, how did they move, and which run at you?"""
+
+
+class Figures(msgspec.Struct, frozen=True):
+    """What the node that runs a job measures of it."""
+
+    job: JobId
+    pid: int
+    cpu_percent: float | None
+    rss_bytes: int | None
+    tasks: int | None
+    stopped: bool
+    movable: Movable = Movable.UNKNOWN
+    why_not: str = ""
+    load: float = 0.0  # runnable tasks on average
+    cpu_s: float = 0.0  # CPU time so far, on all nodes
+    frozen: bool = False  # see `JobView`
+
+
+class Jobs(msgspec.Struct, frozen=True):
+    """Answer to `AskJobs`."""
+
+    homes: tuple[JobView, ...]
+    held: tuple[Figures, ...]
+    moves: tuple[MoveView, ...] = ()
+    orphans: tuple[JobView, ...] = ()  # guests whose home their node does not hear of
+
+
+class Launch(msgspec.Struct, frozen=True):
+    """Start this job at you; its home is the sender."""
+
+    names_files: ClassVar[bool] = True
+    job: JobId
+    token: bytes
+    spec: RunSpec
+    actor: Actor | None = None  # whose it is, by its home's word
+    about: bytes = b""  # packed `omcore.jobs.info.About`
+    places: dict[str, str] = {}  # for scratch files, at home: see `omcore.moves.files.scratch`
+
+
+class Launched(msgspec.Struct, frozen=True):
+    """Answer to `Launch`."""
+
+    pid: int
+    descriptors: bool = False  # the engine knows `RunSpec.descriptors`
+
+
+class Forward(msgspec.Struct, frozen=True):
+    """To a job's home: this request of a front end at another node (a message of omcore.cluster.protocol.requests, encoded)."""
+
+    request: bytes
+    actor: Actor | None = None  # who wishes it, by the sender's word
+
+
+class Forwarded(msgspec.Struct, frozen=True):
+    """Answer to `Forward`, encoded in the same way; empty: done."""
+
+    answer: bytes = b""
+
+
+class Wished(msgspec.Struct, frozen=True):
+    """From home to owner: what its balancer must know of the job: where it may go (None: anywhere), what it used."""
+
+    job: JobId
+    allowed: tuple[int, ...] | None
+    forbidden: tuple[int, ...]
+    priority: int
+    moves_left: int  # by itself, in this hour; -1: any number
+    hint: str
+    cpu_s: float  # CPU time that it used before it came to its node
+    spreads: bool = False  # its processes may leave one by one
+
+
+class Stranded(msgspec.Struct, frozen=True):
+    """From runner to home, once a second: the job waits for an instruction that its processor lacks."""
+
+    job: JobId
+    history: str  # of `omcore.host.processor.history`
+
+
+class AskNetwork(msgspec.Struct, frozen=True):
+    """To the home of a `--net home` job: how does its pod here reach its network?"""
+
+    job: JobId
+
+
+class Network(msgspec.Struct, frozen=True):
+    """Answer to `AskNetwork`."""
+
+    door: HomeDoor | None  # None: the asker is the home
+    resolv_conf: bytes
+    hosts: bytes
+    small_windows: bool = False  # home's socket buffers are small
+
+
+class CallForDoor(msgspec.Struct, frozen=True):
+    """To a job's home, which cannot be dialled: dial this "host:port", and say the token.  Answered by `Nothing`."""
+
+    job: JobId
+    address: str
+    token: bytes
+    files: bytes = b""  # the door to home's files that gets the connection; b"": the job's network does

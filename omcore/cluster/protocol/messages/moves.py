@@ -1,0 +1,283 @@
+"""Between nodes: may a job move, where to, its files, and its stopped copies."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import msgspec
+
+from omcore.types import (
+    NO_CHOICE,
+    Actor,
+    Amount,
+    Check,
+    CopiedAhead,
+    DecisionView,
+    Files,
+    HomeDoor,
+    JobId,
+    Movable,
+    MoveChoice,
+    NodeId,
+    ShippedFile,
+    StoppedCopy,
+)
+
+
+class Examine(msgspec.Struct, frozen=True):
+    """To the node that runs a job: can it move, and what does it need elsewhere?
+
+    `tcp`: as in `requests.Migrate`; `lazy`: it would go so.
+    """
+
+    job: JobId
+    tcp: str = ""
+    lazy: bool = False
+    since: int = 0  # when it began, by home's clock: then also tell how much its scratch files are
+    sample: bool = False  # take a moment to see how busy it is with its memory
+
+
+class MemoryUse(msgspec.Struct, frozen=True):
+    """What of a job can be copied ahead.  It reads or writes `hot_bytes` all the time, and `bytes_per_s` besides."""
+
+    private_bytes: Amount = 0
+    hot_bytes: Amount = 0
+    bytes_per_s: Amount = 0
+    why_not: str = ""
+
+
+class Examined(msgspec.Struct, frozen=True):
+    """Answer to `Examine`; `needs` is a packed `preflight.Needs`."""
+
+    movable: Movable
+    checks: tuple[Check, ...]
+    needs: bytes
+    rss_bytes: int
+    load: float  # runnable tasks of the job, per core of its node
+    tasks: int = 1  # its processes
+    rate: int = 0  # bytes a second that its node sends at most; 0: any
+    cpu_s: float = 0.0  # CPU time that it has used so far, on all nodes
+    apart: tuple[str, ...] | None = None  # places for scratch files that it has for itself; None: an engine without
+    scratch_bytes: int = 0  # of its files in such places
+    memory: MemoryUse | None = None  # None: a small job, or an engine that copies nothing ahead
+    scratch_files: int = 0
+
+
+class CheckNeeds(msgspec.Struct, frozen=True):
+    """To a possible destination: could this job live with you?  `address`: the one it has of its own, or ""; `lazy`: it
+    would come so; `source`: the node that would send it."""
+
+    needs: bytes
+    address: str = ""
+    files: Files = "check"
+    lazy: bool = False
+    source: NodeId | None = None
+    places: dict[str, str] = {}  # for scratch files, at home: see `omcore.moves.files.scratch`
+    home_net: bool = False  # its network lives at its home
+
+
+class NeedsChecked(msgspec.Struct, frozen=True):
+    """Answer to `CheckNeeds`."""
+
+    names_files: ClassVar[bool] = True
+    checks: tuple[Check, ...]
+    room_bytes: int
+    lacking: tuple[str, ...] = ()  # paths of files that must come along
+    apart: tuple[str, ...] | None = None  # the places that are not home's; None: an engine that takes none along
+    home_net: bool = False  # this engine knows such networks
+    ahead: bool | None = None  # it has room for memory that is copied ahead; None: an engine that takes none
+    workers: bool = False  # this engine knows them
+
+
+class SumFiles(msgspec.Struct, frozen=True):
+    """To the node that runs a job: what are these files of it?"""
+
+    names_files: ClassVar[bool] = True
+    job: JobId
+    paths: tuple[str, ...]
+
+
+class FilesSummed(msgspec.Struct, frozen=True):
+    """Answer to `SumFiles`."""
+
+    names_files: ClassVar[bool] = True
+    files: tuple[ShippedFile, ...]
+
+
+class TakeFiles(msgspec.Struct, frozen=True):
+    """To a destination: these come along with this job; which of them do you lack?
+
+    With `source` a door is opened for that node to send them through, unless nothing is lacking.
+    """
+
+    names_files: ClassVar[bool] = True
+    job: JobId
+    files: tuple[ShippedFile, ...]
+    working: tuple[str, ...]  # directories the job works in
+    source: NodeId | None = None
+    actor: Actor | None = None  # whose job it is
+
+
+class FilesDoor(msgspec.Struct, frozen=True):
+    """Answer to `TakeFiles`: the names that are lacking; `busy`: they are on their way, ask again."""
+
+    lacking: tuple[str, ...] = ()
+    busy: bool = False
+    address: str = ""
+    key: bytes = b""
+    checks: tuple[Check, ...] = ()  # what the job cannot do there while they lie where they must
+
+    def __repr__(self) -> str:
+        return f"FilesDoor({len(self.lacking)} lacking)"
+
+
+class OfferHome(msgspec.Struct, frozen=True):
+    """To a destination: this job comes with home's files as its root, through that door; answered by `Nothing`."""
+
+    job: JobId
+    token: bytes  # by which the move names it
+    door: HomeDoor
+
+
+class SendFiles(msgspec.Struct, frozen=True):
+    """To the node that runs a job: send these through that door; asked again it tells how far it is."""
+
+    job: JobId
+    files: tuple[ShippedFile, ...]
+    address: str
+    key: bytes
+    dest: NodeId | None = None  # whose door it is
+
+    def __repr__(self) -> str:
+        return f"SendFiles({self.job}, {len(self.files)} files)"
+
+
+class FilesSent(msgspec.Struct, frozen=True):
+    """Answer to `SendFiles`."""
+
+    done_bytes: int
+    total_bytes: int
+    finished: bool
+
+
+class ParkImages(msgspec.Struct, frozen=True):
+    """To a job's home, from the source of this move: put these images on your disk; asked until it is done."""
+
+    job: JobId
+    generation: int
+    number: int
+    size: int
+
+
+class ParkDoor(msgspec.Struct, frozen=True):
+    """Answer to `ParkImages`: they are on the disk, or send them here; neither: not yet."""
+
+    done: bool = False
+    address: str = ""
+    key: bytes = b""
+    told: tuple[str, ...] = ()  # with `done`, of scratch files: of which there are two now
+
+    def __repr__(self) -> str:
+        return f"ParkDoor({self.done})"
+
+
+class BringFiles(msgspec.Struct, frozen=True):
+    """To a job's home, from where it has ended: its scratch files.  Asked until done; answered by a `ParkDoor`.
+
+    For a part, home passes the question on to the runner of the job that it left: `into` that job, from `source`.
+    """
+
+    job: JobId
+    size: int
+    into: JobId = JobId("")
+    source: NodeId | None = None
+
+
+class AskRoom(msgspec.Struct, frozen=True):
+    """May this job, which runs at me, come to you?  A yes keeps room for it; `usher`: for want of memory here."""
+
+    job: JobId
+    load: float  # runnable tasks of the job
+    rss_bytes: int
+    left_load: float  # of the sender, per core and speed, the job counted in
+    usher: bool = False
+    expected_s: float = 0.0
+    home: NodeId | None = None
+    user: Actor | None = None  # whose it is
+
+
+class Room(msgspec.Struct, frozen=True):
+    """Answer to `AskRoom`: "" is a yes; `load`: of the answering node now, with what it has promised."""
+
+    load: float
+    refusal: str = ""
+
+
+class CancelRoom(msgspec.Struct, frozen=True):
+    """The job does not come."""
+
+    job: JobId
+
+
+class AskMove(msgspec.Struct, frozen=True):
+    """From the node where a job runs to its home: move it to this node, which has kept room.
+
+    `why`: what the sender is about, where it is not balancing: "drain", "expel", "isolate".  A machine that goes down
+    says in what way, and for how long the job may stand still; 0: as its home says.
+    """
+
+    job: JobId
+    dest: NodeId
+    why: str = ""
+    choice: MoveChoice = NO_CHOICE
+    max_freeze_s: float = 0.0
+    part: tuple[JobId, int] | None = None  # only this process of the job is to go: the id that it gets, its PID
+
+
+class AskDecisions(msgspec.Struct, frozen=True):
+    """What did your balancer decide lately?"""
+
+
+class Decisions(msgspec.Struct, frozen=True):
+    """Answer to `AskDecisions`, newest first."""
+
+    decisions: tuple[DecisionView, ...]
+
+
+class AskStopped(msgspec.Struct, frozen=True):
+    """Which copies of jobs do you hold stopped?"""
+
+
+class StoppedHere(msgspec.Struct, frozen=True):
+    """Answer to `AskStopped`."""
+
+    copies: tuple[StoppedCopy, ...]
+
+
+class AskCriuLog(msgspec.Struct, frozen=True):
+    """From a job's home: what did CRIU say when it could not save or restore this job on your node?"""
+
+    job: JobId
+
+
+class CriuLog(msgspec.Struct, frozen=True):
+    """Answer to `AskCriuLog`; no text: that did not happen, or long ago."""
+
+    text: str = ""
+    age_s: float = 0.0
+
+
+class Progressed(msgspec.Struct, frozen=True):
+    """From source and dest to home, for the front ends only; nothing is decided by it.
+
+    `step` is a `Step`; `frozen_s` is the part of the freeze that was spent at the sender.
+    """
+
+    job: JobId
+    generation: int
+    epoch: int
+    step: str
+    done: int = 0
+    total: int = 0
+    frozen_s: float = 0.0
+    ahead: CopiedAhead | None = None

@@ -1,0 +1,113 @@
+"""Between a job's home and its runner: processes that leave the job, and their deputies."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from omcore.cluster.protocol.messages.moves import Examined
+from omcore.types import JobId, NodeId
+
+MOST_PARTS = 500
+"""Parts of one job at a time.  A question about all of them must fit a message."""
+
+
+class ExaminePart(msgspec.Struct, frozen=True):
+    """Could this process leave its job?  `pid` is its number in the job, or on the runner."""
+
+    job: JobId
+    pid: int
+    workers: bool = False  # the home knows them
+    live_tmp: bool = False  # it could see its job's /tmp live on every node
+
+
+class PartExamined(msgspec.Struct, frozen=True):
+    """Answer to `ExaminePart`; `pid` is the number on the runner."""
+
+    examined: Examined
+    name: str
+    pid: int
+
+
+class BeginPart(msgspec.Struct, frozen=True):
+    """Hold this process of `job` as the job `part`, so that it can be moved.  It runs on meanwhile."""
+
+    job: JobId
+    pid: int
+    part: JobId
+    token: bytes
+    allow_unknown: bool = False  # it may hold what preflight does not know
+    workers: bool = False  # the home knows them
+    live_tmp: bool = False  # it could see its job's /tmp live on every node
+
+
+class PartBegun(msgspec.Struct, frozen=True):
+    """Answer to `BeginPart`; `pid` is the number in the job, `about` a packed `omcore.jobs.info.About`."""
+
+    pid: int
+    about: bytes
+
+
+class AskDeputies(msgspec.Struct, frozen=True):
+    """Do the deputies of these parts stand in this job?  A part that has not left by now stays for good."""
+
+    job: JobId
+    parts: Annotated[tuple[tuple[JobId, int], ...], msgspec.Meta(max_length=MOST_PARTS)]
+
+
+class DeputyStates(msgspec.Struct, frozen=True):
+    """Answer to `AskDeputies`: for each part the state letter of its deputy, as in /proc; "X" where there is none."""
+
+    states: str
+
+
+class DeputyBytes(msgspec.Struct, frozen=True):
+    """A piece of the connection between a deputy in `job` and the job's home; see `omcore/moves/parts/tunnel.py`."""
+
+    job: JobId
+    line: int
+    to_home: bool
+    number: int
+    data: bytes = b""
+    last: bool = False
+
+
+class JoinCalls(msgspec.Struct, frozen=True):
+    """Connect the worker `part` with its deputy in `job`.  The job's runner asks the home, which asks the worker's.
+
+    `secret`: a token and a key.  `address`: where the job's runner listens; "": the worker's runner shall.
+    """
+
+    job: JobId
+    part: JobId
+    secret: bytes
+    address: str = ""
+    caller: NodeId | None = None  # the job's runner; set by the home
+
+
+class CallsJoined(msgspec.Struct, frozen=True):
+    """Answer to `JoinCalls`: the worker's runner, and where it listens."""
+
+    node: NodeId
+    address: str
+
+
+class Recall(msgspec.Struct, frozen=True):
+    """From a worker's runner to its home: the worker needs its job's node for this path.
+
+    `vital`: it would fail without.  `obstacle`: it is there already, and cannot have the job's files for this reason.
+    `memory`: `path` describes shared memory instead.
+    """
+
+    worker: JobId
+    path: str
+    vital: bool
+    obstacle: str = ""
+    memory: bool = False
+
+
+class Recalled(msgspec.Struct, frozen=True):
+    """Answer to `Recall`.  Unless it `waits`, the worker makes its call where it is."""
+
+    waits: bool

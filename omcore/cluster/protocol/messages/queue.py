@@ -1,0 +1,55 @@
+"""Between nodes: reserving room for jobs; see `omcore.scheduling.queue`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from omcore.types import Actor, JobId, Resources
+
+MOST_LASTS_S = 3600.0
+
+
+class Reserve(msgspec.Struct, frozen=True):
+    """From a job's home: keep this much for it, for the moment until it starts or arrives."""
+
+    job: JobId
+    request: Resources
+    actor: Actor
+    priority: Annotated[int, msgspec.Meta(ge=-9, le=9)] = 0
+    ticket: int = 0  # under which it waits if there is no room; 0: it does not wait
+    waited_s: Annotated[float, msgspec.Meta(ge=0, le=1e10)] = 0.0
+    lasts_s: Annotated[float, msgspec.Meta(ge=0, le=MOST_LASTS_S)] = 0.0  # unless it is asked again
+    holds: bool = False  # what becomes free is to be kept for it
+    more: bool = False  # further jobs wait under this ticket
+    life: int = 0  # another number after the home has restarted, and forgotten its requests
+
+
+class Reserved(msgspec.Struct, frozen=True):
+    """Answer to `Reserve`."""
+
+    granted: bool
+    why: str = ""  # the job has to wait, or else the next one will
+    lack: float | None = None  # the share of the node that must become free by itself; None: it takes no such job
+
+
+class Unreserve(msgspec.Struct, frozen=True):
+    """From a home: this job will not come, or nothing waits under this ticket any more.  It is not answered."""
+
+    job: JobId = JobId("")
+    ticket: int = 0
+
+
+class RoomFree(msgspec.Struct, frozen=True):
+    """To a home: it is this ticket's turn.  It is not answered."""
+
+    ticket: int
+
+
+class MakeWay(msgspec.Struct, frozen=True):
+    """From the node that runs a job to its home: take it away.  Answered by `Nothing` when it has left."""
+
+    job: JobId
+    may_suspend: bool
+    for_owner: bool = False  # of the machine; else for a waiting job

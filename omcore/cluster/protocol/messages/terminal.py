@@ -1,0 +1,111 @@
+"""Between a job's home and the node that runs it: bytes of its terminal or pipes, signals, window sizes."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.types import JobId
+
+
+class StreamOut(msgspec.Struct, frozen=True):
+    """Output of a job, from its owner to its home."""
+
+    job: JobId
+    generation: int
+    epoch: int
+    stream: str
+    offset: int
+    data: bytes
+
+
+class StreamAck(msgspec.Struct, frozen=True):
+    """Home has this stream before `offset`."""
+
+    job: JobId
+    stream: str
+    offset: int
+
+
+class StreamIn(msgspec.Struct, frozen=True):
+    """Typed bytes, from home to owner; `eof`: nothing comes after them."""
+
+    job: JobId
+    offset: int
+    data: bytes
+    eof: bool = False
+
+
+class StreamSignal(msgspec.Struct, frozen=True):
+    """A numbered signal, from home to owner."""
+
+    job: JobId
+    seq: int
+    signum: int
+    alone: bool = False  # for the job's first process, and not for its group
+
+
+class StreamResize(msgspec.Struct, frozen=True):
+    """The window at home."""
+
+    job: JobId
+    rows: int
+    cols: int
+
+
+class StreamClose(msgspec.Struct, frozen=True):
+    """Nobody reads this output stream any more."""
+
+    job: JobId
+    stream: str
+
+
+class PieceOut(msgspec.Struct, frozen=True):
+    """A piece of `omcore.cluster.protocol.pieces`, from a job's runner to its home."""
+
+    job: JobId
+    data: bytes
+
+
+class PieceIn(msgspec.Struct, frozen=True):
+    """The answer to such a piece."""
+
+    job: JobId
+    data: bytes
+
+
+class Owner(msgspec.Struct, frozen=True):
+    """From owner to home: I run it under this epoch, and this is what I have taken; sent on every change and once a
+    second until `Welcome`."""
+
+    job: JobId
+    generation: int
+    epoch: int
+    taken: int
+    sig_taken: int
+    stopped: int = 0  # signal that stopped it; 0: runs
+    hello: bool = False  # I am new or was restarted: tell me where you stand
+    acked: tuple[int, int, int] = (0, 0, 0)  # with hello: output before this I have forgotten, for you had it
+    began: tuple[int, int, int] = (0, 0, 0)  # with hello: where the streams stood when this copy began to run
+    wanted: tuple[int, int] | None = None  # offset and size of the input that a part waits for; None: an older engine
+    note: str = ""  # of a job that has ended: where its files in /tmp are, to be shown beside it
+    notice: str = ""  # the same for its terminal, if the user must hear it
+    closed: tuple[int, int, int] = (-1, -1, -1)  # where the job has closed its input, output and errors; -1: not
+
+
+class Welcome(msgspec.Struct, frozen=True):
+    """From home to owner after `Owner(hello)`: what I have received."""
+
+    job: JobId
+    received: tuple[int, int, int]  # out, err, tty
+
+
+class AskOwner(msgspec.Struct, frozen=True):
+    """From home: do you run this job, and how far are its streams?"""
+
+    job: JobId
+
+
+class NotOwner(msgspec.Struct, frozen=True):
+    """Answer to `AskOwner`: I do not run it (home asks properly, with a PROBE, before it believes anything)."""
+
+    job: JobId

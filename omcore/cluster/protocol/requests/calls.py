@@ -1,0 +1,36 @@
+"""Greeting, end and failure of a request, and answers in words."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.cluster.protocol.codec import PROTO
+
+
+class Hello(msgspec.Struct, frozen=True):
+    """First frame of a front end."""
+
+    proto: int = PROTO
+    version: str = ""  # of omview, in the engine's answer; the first engines did not tell
+
+
+class Text(msgspec.Struct, frozen=True):
+    """An answer in words."""
+
+    text: str
+
+
+class Done(msgspec.Struct, frozen=True):
+    """The request is answered in full."""
+
+
+class Failed(msgspec.Struct, frozen=True):
+    """The request failed; `kind` is the error class of omcore.errors."""
+
+    kind: str
+    text: str
+    hint: str = ""
+
+
+class Cancel(msgspec.Struct, frozen=True):
+    """The front end no longer wants this request's items."""

@@ -1,0 +1,135 @@
+"""A job's terminal or pipes, as the program that shows them speaks with the engine."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.types import JobId
+
+
+class Attach(msgspec.Struct, frozen=True):
+    """Connect a terminal to a job.
+
+    `offsets` = (out, err, tty) already written by a deputy that reconnects; -1: from what nobody has seen yet.
+    `view_only` sends output only (logs --follow).
+    """
+
+    job: JobId
+    offsets: tuple[int, int, int] = (-1, -1, -1)
+    rows: int = 0
+    cols: int = 0
+    view_only: bool = False
+
+
+class AskLogs(msgspec.Struct, frozen=True):
+    """Send the kept output of a job as `Output` items, oldest first."""
+
+    job: JobId
+    follow: bool = False
+
+
+class ServeDescriptors(msgspec.Struct, frozen=True):
+    """Serve the pipes that stand for the caller's descriptors above 2: `Piece` goes both ways until the job ends."""
+
+    job: JobId
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """A piece of `omcore.cluster.protocol.pieces`."""
+
+    data: bytes
+
+
+class Attached(msgspec.Struct, frozen=True):
+    """A terminal is connected: where the streams stand."""
+
+    job: JobId
+    typed: int  # offset the next typed byte gets; -1: not known yet, an InputState will tell
+    tty: tuple[int, ...]  # which of 0, 1, 2 are the pod's pty
+    name: str = ""
+    descriptors: bool = False  # the engine knows `RunSpec.descriptors`
+    shown: dict[str, int] = {}  # how far terminals before have got each stream; after a restart some of it comes again
+
+
+class Output(msgspec.Struct, frozen=True):
+    """Bytes of a stream at an absolute offset."""
+
+    stream: str  # out, err, tty
+    offset: int
+    data: bytes
+
+
+class Rewound(msgspec.Struct, frozen=True):
+    """The job goes on from an earlier moment: this stream goes on at `offset`, once more."""
+
+    stream: str
+    offset: int
+
+
+class Consumed(msgspec.Struct, frozen=True):
+    """The deputy has written everything of `stream` before `offset`."""
+
+    stream: str
+    offset: int
+
+
+class Input(msgspec.Struct, frozen=True):
+    """Typed bytes at an absolute offset; `eof`: nothing comes after them."""
+
+    offset: int
+    data: bytes
+    eof: bool = False
+
+
+class InputState(msgspec.Struct, frozen=True):
+    """`typed`: next offset expected, -1: not known yet; `taken`: the job has all before this for good, the deputy may
+    forget it.
+
+    `again`: bytes beyond `typed` were not accepted (the engine is new and knew nothing of those before), send them
+    again from there.
+    """
+
+    typed: int
+    taken: int
+    again: bool = False
+    wanted: int = 0  # bytes that a part waits for, of an input that it shares with its job
+    closed: tuple[int, int, int] = (-1, -1, -1)  # where a part has closed its input, output and errors; -1: not
+
+
+class CloseOutput(msgspec.Struct, frozen=True):
+    """The reader of this stream is gone (`| head`): the job shall see its pipe closed."""
+
+    stream: str
+
+
+class Resize(msgspec.Struct, frozen=True):
+    """The caller's window."""
+
+    rows: int
+    cols: int
+
+
+class SendSignal(msgspec.Struct, frozen=True):
+    """A signal the deputy received, for its job."""
+
+    signum: int
+
+
+class Stopped(msgspec.Struct, frozen=True):
+    """The job was stopped by this signal (^Z)."""
+
+    signum: int
+
+
+class Notice(msgspec.Struct, frozen=True):
+    """One line for the person at the terminal."""
+
+    text: str
+    routine: bool = False  # better left out than mixed into the job's output
+
+
+class JobEnded(msgspec.Struct, frozen=True):
+    """The job has ended and all its output was delivered: exit code, or minus the signal; None: lost."""
+
+    status: int | None
+    text: str = ""

@@ -1,0 +1,95 @@
+"""One listening ZeroMQ socket with one of this node's keys, and its addresses.
+
+While this node's key is being replaced there are two.  They share the authenticator.  Whoever connects proves to know
+the key of that socket.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+
+import zmq
+
+from omcore.cluster.keys.keys import NodeKey
+from omcore.cluster.keys.tokens import join_address, split_address
+from omcore.cluster.transport.sockets import Context, endpoint, plain_host, server_socket
+from omcore.errors import TransportError
+
+_PORTS_TRIED = 14
+
+
+class Door:
+    """A listener.  `bound` are its "host:port"s; `number` distinguishes it from the other."""
+
+    def __init__(self, context: Context, key: NodeKey, number: int) -> None:
+        self.key = key
+        self.number = number
+        self.bound: tuple[str, ...] = ()
+        self.socket = server_socket(context, key)
+
+    @property
+    def fd(self) -> int:
+        """The descriptor that the event loop watches."""
+        return self.socket.fileno()
+
+    def bind(self, addresses: Sequence[str]) -> None:
+        """Open more addresses (port 0: any; a port in use: the next free one).
+
+        Raises TransportError that names the address.
+        """
+        for address in addresses:
+            self.bound = (*self.bound, self._bind(address))
+
+    def take_over(self, addresses: Sequence[str]) -> tuple[str, ...]:
+        """Open the addresses that the other listener closed, as the first ones; return those not free yet."""
+        taken = []
+        for address in reversed(addresses):
+            try:
+                self.bound = (self._bind(address, exactly=True), *self.bound)
+            except TransportError:
+                taken.append(address)
+        return tuple(reversed(taken))
+
+    def _bind(self, address: str, exactly: bool = False) -> str:
+        host, port = split_address(address)
+        if port and self.bound and not exactly:
+            port = max(port, split_address(self.bound[-1])[1])  # one port for all addresses, if it can be
+        for candidate in range(port, port + (1 if exactly or not port else _PORTS_TRIED)):
+            try:
+                self.socket.bind(endpoint(join_address(host, candidate)))
+            except zmq.ZMQError as error:
+                if error.errno == errno.EADDRINUSE:
+                    continue
+                raise TransportError(f"cannot listen at {address}: {error.strerror}") from error
+            last = self.socket.getsockopt(zmq.LAST_ENDPOINT)
+            assert isinstance(last, bytes)
+            bound_host, bound_port = split_address(last.rstrip(b"\0").decode().removeprefix("tcp://"))
+            return join_address(plain_host(bound_host), bound_port)
+        raise TransportError(f"cannot listen at {address}: the port is taken", "name another port")
+
+    def unbind(self, addresses: Sequence[str] | None = None) -> None:
+        """Close these addresses (None: all), and the connections that came in through them."""
+        given = self.bound if addresses is None else tuple(address for address in self.bound if address in addresses)
+        for address in given:
+            host, port = split_address(address)
+            try:
+                self.socket.unbind(endpoint(address))
+            except zmq.ZMQError:  # bound under its IPv6-mapped name
+                self.socket.unbind(f"tcp://[::ffff:{host}]:{port}")
+        self.bound = tuple(address for address in self.bound if address not in given)
+
+    def receive(self) -> list[zmq.Frame] | None:
+        """Return the frames of the next message; None if there is none now."""
+        try:
+            return self.socket.recv_multipart(zmq.NOBLOCK, copy=False)
+        except zmq.Again:
+            return None
+
+    def readable(self) -> bool:
+        """True if there is a message.  Asking also resets the descriptor."""
+        return bool(int(self.socket.getsockopt(zmq.EVENTS)) & zmq.POLLIN)
+
+    def close(self) -> None:
+        """Close the listener and all its connections."""
+        self.socket.close(0)

@@ -1,0 +1,418 @@
+"""Packets over ZeroMQ with CURVE: one ROUTER that listens, one DEALER for each peer we talk to.
+
+The sender of a packet is the key that libzmq proved and our authenticator named (User-Id), never a field of the
+message. At idle nothing runs: the loop wakes for a packet or for the end of a connection, and a lost peer is dialled
+again by the next `send` after its pause, so there is no timer.
+
+A member that cannot be dialled, behind NAT or a closed port, gets its packets by the connection that it made to us.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+import zmq
+
+from omcore.cluster.keys.keys import NodeKey
+from omcore.cluster.keys.tokens import split_address
+from omcore.cluster.transport.base import MAX_PACKET_BYTES, NO_KEYS, Bounds, Failure, Packet, TransportStats
+from omcore.cluster.transport.counters import Tally
+from omcore.cluster.transport.dials import MAX_DIALS, TWO_WAY, Dial, Dials, Peer
+from omcore.cluster.transport.inbound import Inbound
+from omcore.cluster.transport.listener import Door
+from omcore.cluster.transport.sockets import (
+    connection_of,
+    new_context,
+    plain_host,
+    shut,
+)
+from omcore.cluster.transport.zap import Refusal, Zap
+from omcore.errors import TransportError
+from omcore.types import Drop, Link, LinkState, NodeId, replace
+
+_BURST = 16  # packets handed out before other tasks of the loop get a turn
+_MAX_GUESTS = 32
+_CUT_AFTER_S = 0.2  # an answer needs this long to leave before its connection ends
+_FREED_TRIES, _FREED_S = 40, 0.05
+
+
+class ZmqTransport:
+    """See `base.Transport`. `clock` (monotonic seconds) and `rng` are for the pauses between dials."""
+
+    def __init__(
+        self, key: NodeKey, clock: Callable[[], float] = time.monotonic, rng: random.Random | None = None
+    ) -> None:
+        self.stats = TransportStats()
+        self._clock = clock
+        self._names: dict[NodeId, NodeId] = {}  # of members' keys
+        self._invitations: frozenset[NodeId] = frozenset()
+        self._guests: OrderedDict[bytes, socket.socket] = OrderedDict()
+        self._waiter: asyncio.Future[None] | None = None
+        self._taken = 0
+        self._busy_since: float | None = None
+        self._closed = False
+        self._context = new_context()
+        self._tally = Tally()
+        self._dials = Dials(
+            self._context, key, self.stats, self._tally, clock, rng or random.Random(), self.send, self._readable
+        )
+        self._inbound = Inbound(plain_host)
+        self._zap = Zap(self._context, self.stats)
+        self._doors = [Door(self._context, key, 0)]
+
+    @property
+    def on_failed(self) -> Callable[[Failure], None] | None:
+        """See `Transport.on_failed`."""
+        return self._dials.on_failed
+
+    @on_failed.setter
+    def on_failed(self, heard: Callable[[Failure], None] | None) -> None:
+        self._dials.on_failed = heard
+
+    # --- beginning and end
+
+    async def start(self, listen: Sequence[str] = ()) -> tuple[str, ...]:
+        """Begin on this loop; see `Transport.start`."""
+        self._loop = asyncio.get_running_loop()
+        self._watch_door(self._doors[0])
+        return await self.listen(listen)
+
+    def _watch_door(self, door: Door) -> None:
+        self._loop.add_reader(door.fd, self._readable)
+
+    @property
+    def bound(self) -> tuple[str, ...]:
+        """Everything we listen at, under the newest key first."""
+        return tuple(address for door in reversed(self._doors) for address in door.bound)
+
+    async def listen(self, addresses: Sequence[str]) -> tuple[str, ...]:
+        """Bind; returns everything bound now. Raises TransportError naming the address that failed."""
+        try:
+            self._doors[-1].bind(addresses)
+        finally:
+            self._bound_changed()
+        return self.bound
+
+    def _bound_changed(self) -> None:
+        self._inbound.ports = frozenset(split_address(address)[1] for address in self.bound)
+        self._readable()
+
+    async def unlisten(self, addresses: Sequence[str] | None = None) -> None:
+        """Give addresses back; see `Transport.unlisten`."""
+        for door in self._doors:
+            door.unbind(addresses)
+        self._bound_changed()
+
+    def abandon(self, hosts: Collection[str]) -> None:
+        """Hang up what went out from these; see `Transport.abandon`."""
+        for node, dial in tuple(self._dials.open.items()):
+            if dial.source in hosts:
+                self._dials.hang_up(node)
+
+    # --- another key of our own
+
+    async def add_key(self, key: NodeKey) -> tuple[str, ...]:
+        """Listen under another key, too; see `Transport.add_key`."""
+        if key == self._doors[-1].key:
+            return self.bound
+        door = Door(self._context, key, self._doors[-1].number + 1)
+        try:
+            door.bind(self._doors[-1].bound)
+        except TransportError:
+            door.close()
+            raise
+        self._doors.append(door)
+        self._watch_door(door)
+        self._bound_changed()
+        return self.bound
+
+    def use_key(self, key: NodeKey) -> None:
+        """Dial under this key from now on; see `Transport.use_key`."""
+        self._dials.key = key
+
+    async def drop_key(self, node: NodeId) -> tuple[str, ...]:
+        """Be nobody under that key any more; see `Transport.drop_key`."""
+        for door in [door for door in self._doors if door.key.id == node and len(self._doors) > 1]:
+            self._doors.remove(door)
+            self._loop.remove_reader(door.fd)
+            freed = door.bound
+            door.unbind()
+            door.close()
+            if door.number < self._doors[-1].number:
+                await self._hand_over(freed)
+        for peer, dial in tuple(self._dials.open.items()):
+            if node == dial.keys[0]:
+                self._dials.hang_up(peer)
+        self._bound_changed()
+        return self.bound
+
+    async def _hand_over(self, addresses: tuple[str, ...]) -> None:
+        """The newest door takes what an older one gave back, which libzmq's thread does a moment later."""
+        for _ in range(_FREED_TRIES):
+            addresses = self._doors[-1].take_over(addresses)
+            if not addresses or self._closed:
+                return
+            await asyncio.sleep(_FREED_S)
+
+    async def close(self) -> None:
+        """End everything; a waiting `receive` raises TransportError. Safe to call twice."""
+        if self._closed:
+            return
+        self._closed = True
+        for door in self._doors:
+            self._loop.remove_reader(door.fd)
+        self._dials.close()
+        for guest in self._guests.values():
+            guest.close()
+        self._guests.clear()
+        for door in self._doors:
+            door.close()
+        if self._waiter and not self._waiter.done():
+            self._waiter.set_result(None)
+        await asyncio.to_thread(self._context.term)  # waits for the authenticator's thread: milliseconds
+
+    # --- who may talk
+
+    def set_peers(
+        self, peers: Mapping[NodeId, Sequence[str]], keys: Mapping[NodeId, tuple[NodeId, ...]] = NO_KEYS
+    ) -> None:
+        """Swap the set of members; see `Transport.set_peers`."""
+        members = self._dials.set_peers(peers, keys)
+        self._names = {key: node for node, peer in members.items() for key in peer.keys}
+        self._tally.set_members(members)
+        self._admit()
+
+    def set_invitations(self, keys: Iterable[NodeId]) -> None:
+        """Swap the set of invitation keys."""
+        self._invitations = frozenset(keys)
+        self._admit()
+
+    def _admit(self) -> None:
+        self._zap.keys = frozenset(bytes.fromhex(key) for key in (*self._names, *self._invitations))
+
+    def refusals(self) -> tuple[Refusal, ...]:
+        """The last keys that were refused, oldest first, for the audit log; each is told once."""
+        told = []
+        while self._zap.refusals:
+            refusal = self._zap.refusals.popleft()
+            told.append(Refusal(refusal.key, plain_host(refusal.address)))
+        return tuple(told)
+
+    def links(self) -> dict[NodeId, Link]:
+        """Each member with what went between us; see `Transport.links`."""
+        now = self._clock()
+        return {node: self._link(node, peer, now) for node, peer in self._dials.peers.items()}
+
+    def _link(self, node: NodeId, peer: Peer, now: float) -> Link:
+        dial = self._dials.open.get(node)
+        waits = peer.not_before - now
+        address = peer.ways[peer.next_way % len(peer.ways)][0] if peer.ways else ""
+        if peer.one_way:
+            return replace(self._tally.of(node).link(LinkState.UP, address, None, now), one_way=True)
+        if dial is not None:
+            state = LinkState.UP if dial.up else LinkState.DIALLING
+            return self._tally.of(node).link(state, dial.address, None, now)
+        state = LinkState.NOWHERE if not address else LinkState.WAITING if waits > 0 else LinkState.IDLE
+        return self._tally.of(node).link(state, address, waits if waits > 0 else None, now)
+
+    def bounds(self) -> Bounds:
+        """Connections made and taken, each with its limit; see `Transport.bounds`."""
+        return Bounds(len(self._dials.open), MAX_DIALS, self._inbound.count(), self._inbound.most)
+
+    def dropped(self, node: NodeId, reason: Drop) -> None:
+        """Count a message that was no use; see `Transport.dropped`."""
+        self._tally.of(node).drop(reason)
+
+    def strangers(self) -> tuple[tuple[Drop, int], ...]:
+        """What was dropped of nobody known."""
+        return tuple(sorted(self._tally.others.dropped.items()))
+
+    # --- sending
+
+    def send(self, to: NodeId, data: bytes) -> bool:
+        """See `Transport.send`. Raises ValueError for more than `MAX_PACKET_BYTES`."""
+        if len(data) > MAX_PACKET_BYTES:
+            raise ValueError(f"a packet of {len(data)} bytes; at most {MAX_PACKET_BYTES}")
+        peer, dial = self._dials.peers.get(to), self._dials.reach(to)
+        counters = self._tally.of(to)
+        try:
+            if peer is None or not (self._send_back(peer, data) or self._send_by(to, dial, data)):
+                self.stats.unsent += 1
+                counters.drop(Drop.WAITING if peer and peer.addresses else Drop.NO_ADDRESS)
+                return False
+        except zmq.ZMQError:  # queue full, or the connection is ending
+            self.stats.unsent += 1
+            counters.drop(Drop.QUEUE_FULL)
+            return False
+        self.stats.sent += 1
+        self.stats.sent_bytes += len(data)
+        counters.sent += 1
+        counters.sent_bytes += len(data)
+        return True
+
+    def _send_by(self, to: NodeId, dial: Dial | None, data: bytes) -> bool:
+        if dial is None or self._closed:
+            return False
+        self._dials.open.move_to_end(to)
+        try:
+            dial.socket.send(data, zmq.NOBLOCK)
+        finally:
+            self._dials.look(to, dial)
+        if not dial.up:
+            dial.early.append(data)
+        return True
+
+    def _send_back(self, peer: Peer, data: bytes) -> bool:
+        """Send by the member's own connection, if it has one and cannot be dialled."""
+        if peer.back is None or not peer.closed or self._closed:
+            return False
+        number, route = peer.back
+        try:
+            if door := self._door(number):
+                door.socket.send_multipart([route, data], zmq.NOBLOCK)
+                return True
+        except zmq.ZMQError as error:
+            if error.errno != zmq.EHOSTUNREACH:
+                raise
+        finally:
+            self._readable()
+        peer.back = None
+        return False
+
+    def _door(self, number: int) -> Door | None:
+        return next((door for door in self._doors if door.number == number), None)
+
+    # --- receiving
+
+    @property
+    def unread_since(self) -> float | None:
+        """See `Transport.unread_since`."""
+        if self._closed or not self._readable():
+            return None
+        if self._busy_since is None:
+            self._busy_since = self._clock()
+        return self._busy_since
+
+    async def receive(self) -> Packet:
+        """See `Transport.receive`."""
+        while True:
+            if self._taken >= _BURST:
+                self._taken = 0
+                await asyncio.sleep(0)
+            if self._closed:
+                raise TransportError("the transport is closed")
+            self._taken += 1
+            door = next((door for door in self._doors if door.readable()), None)
+            if (door is None or self._taken % 2) and (came := self._dials.receive()):
+                if packet := self._accept_back(*came):
+                    return packet
+                continue
+            frames = door.receive() if door else None
+            if door is None or frames is None:
+                self._taken = 0
+                self._busy_since = None
+                waiter = self._waiter = self._loop.create_future()
+                try:
+                    await waiter
+                finally:
+                    if self._waiter is waiter:  # a cancelled call ends after the next one began
+                        self._waiter = None
+                continue
+            if self._busy_since is None:
+                self._busy_since = self._clock()
+            packet = self._accept(door, frames)
+            if packet is not None:
+                return packet
+
+    def _readable(self) -> bool:
+        # libzmq's descriptor tells only of changes: reading EVENTS takes the change in, so it must not be missed.
+        # It is read also while nobody waits, or the loop would spin until somebody does.
+        ready = [door for door in self._doors if door.readable()] or self._dials.unread
+        if ready and self._waiter and not self._waiter.done():
+            self._waiter.set_result(None)
+        return bool(ready)
+
+    def _accept(self, door: Door, frames: list[zmq.Frame]) -> Packet | None:
+        body = frames[-1]
+        try:
+            key = NodeId(str(body.get("User-Id")))
+            address = plain_host(str(body.get("Peer-Address")))
+        except zmq.ZMQError:  # nobody proved who sent this
+            self.stats.dropped += 1
+            self._tally.others.drop(Drop.STRANGER)
+            return None
+        invited = key in self._invitations
+        sender = self._names.get(key, key)
+        peer = self._dials.peers.get(sender) if key in self._names else None
+        if len(frames) != 2 or (peer is None and not invited):
+            self.stats.dropped += 1
+            self._tally.of(sender).drop(Drop.STRANGER if peer is None else Drop.MALFORMED)
+            connection = connection_of(body, address)
+            if connection:
+                shut(connection)
+            return None
+        if peer is not None:
+            back = (door.number, frames[0].bytes) if frames[0].bytes.startswith(TWO_WAY) else None
+            if not (peer.one_way and back == peer.back):
+                peer.not_before = 0.0  # it lives, so it may be dialled again at once
+            peer.back = back
+            self._inbound.heard(int(body.get(zmq.SRCFD)), address)
+            return self._counted(Packet(sender, body.bytes, address))
+        route = door.number.to_bytes(4, "big") + frames[0].bytes
+        self._remember(route, connection_of(body, address))
+        return self._counted(Packet(sender, body.bytes, address, invitation=True, route=route))
+
+    def _accept_back(self, node: NodeId, dial: Dial, frames: list[bytes]) -> Packet | None:
+        """Take a message that came by a connection of ours: the handshake proved the key that we dialled."""
+        if len(frames) != 1 or self._names.get(dial.keys[1]) != node:
+            self.stats.dropped += 1
+            self._tally.of(node).drop(Drop.MALFORMED)
+            self._dials.hang_up(node)
+            return None
+        return self._counted(Packet(node, frames[0], split_address(dial.address)[0]))
+
+    def _counted(self, packet: Packet) -> Packet:
+        self.stats.received += 1
+        self.stats.received_bytes += len(packet.data)
+        counters = self._tally.of(packet.sender)
+        counters.received += 1
+        counters.received_bytes += len(packet.data)
+        counters.heard = self._clock()
+        return packet
+
+    # --- guests with an invitation
+
+    def _remember(self, route: bytes, connection: socket.socket | None) -> None:
+        old = self._guests.pop(route, None)
+        if old:
+            old.close()
+        if connection:
+            self._guests[route] = connection
+        while len(self._guests) > _MAX_GUESTS:
+            shut(self._guests.popitem(last=False)[1])
+
+    def reply(self, packet: Packet, data: bytes, *, cut: bool = False) -> bool:
+        """See `Transport.reply`."""
+        door = self._door(int.from_bytes(packet.route[:4], "big"))
+        if not packet.invitation or self._closed or door is None:
+            return False
+        try:
+            door.socket.send_multipart([packet.route[4:], data], zmq.NOBLOCK)
+        except zmq.ZMQError:
+            return False
+        finally:
+            self._readable()
+        if cut:
+            self._loop.call_later(_CUT_AFTER_S, self.cut, packet)
+        return True
+
+    def cut(self, packet: Packet) -> None:
+        """See `Transport.cut`."""
+        connection = self._guests.pop(packet.route, None)
+        if connection:
+            shut(connection)

@@ -1,0 +1,204 @@
+"""Parser for the answers of `there.sh`.  Another machine sent them, so every value is checked and bounded.  Pure.
+
+Functions raise `ValueError` for nonsense.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Literal
+
+import msgspec
+
+from omcore.common.text import clean
+from omcore.host.linux.proc import PAGE_BYTES, Stat, parse_stat
+from omcore.host.sensors.logins import parse_who
+from omcore.host.sensors.sessions import LOGINS, parse_sockets
+from omcore.types import Connection, LoadSample, replace
+
+MOST_PROCESSES = 20_000
+MOST_NUMBER = 1 << 53
+"""Whatever is counted on a machine is less than this, and whoever reads our JSON can hold it."""
+MOST_CORES = 1 << 16
+
+
+class Machine(msgspec.Struct, frozen=True):
+    """What does not change while the machine runs."""
+
+    cores: int
+    page_bytes: int
+    system: str  # "Linux 6.1.0 x86_64"
+    order: Literal["little", "big"]
+    came: str  # SSH_CONNECTION of our login
+
+
+def machine(lines: Iterable[str]) -> Machine:
+    """Parse the answer to `machine`."""
+    told = dict(line.partition(" ")[::2] for line in lines)
+    return Machine(
+        cores=_between(1, int(told["cores"]), MOST_CORES),
+        page_bytes=_between(1024, int(told["page"]), 1 << 20),
+        system=clean(told["system"], 200),
+        order="little" if told["order"].strip() == "1" else "big",
+        came=told["came"][:200],
+    )
+
+
+def texts(lines: Iterable[str]) -> dict[str, str]:
+    """Return files by path, from lines that each begin with a path."""
+    found: dict[str, list[str]] = {}
+    for line in lines:
+        path, colon, text = line.partition(":")
+        if colon and path.startswith("/"):
+            found.setdefault(path, []).append(text)
+    return {path: "\n".join(rows) for path, rows in found.items()}
+
+
+def bounded(sample: LoadSample) -> LoadSample:
+    """Return the sample if its figures are possible."""
+    figures = [getattr(sample, name) for name in LoadSample.__struct_fields__]
+    if not all(figure is None or 0 <= figure < MOST_NUMBER for figure in figures):
+        raise ValueError("these are no figures of a machine")
+    return sample
+
+
+def processes(lines: Iterable[str], page_bytes: int) -> dict[int, Stat]:
+    """Parse the answer to `processes` by PID; sizes are in pages of this machine."""
+    found: dict[int, Stat] = {}
+    for path, text in texts(lines).items():
+        one = parse_stat(text.encode(errors="surrogateescape"))
+        numbers = (getattr(one, name) for name in Stat.__struct_fields__ if name not in ("comm", "state"))
+        if len(found) == MOST_PROCESSES or len(one.state) != 1 or any(abs(n) >= MOST_NUMBER for n in numbers):
+            raise ValueError("this is no list of processes")
+        found[_pid(path)] = replace(one, rss_pages=one.rss_pages * page_bytes // PAGE_BYTES)
+    return found
+
+
+class Names(msgspec.Struct, frozen=True):
+    """User and command line of some processes."""
+
+    uids: dict[int, int] = {}
+    users: dict[int, str] = {}  # by uid
+    words: dict[int, bytes] = {}  # with blanks where /proc has zeros
+
+
+def names(lines: Iterable[str]) -> Names:
+    """Parse the answer to `names`."""
+    told = Names()
+    for path, text in texts(lines).items():
+        pid = _pid(path)
+        if path.endswith("/cmdline"):
+            told.words[pid] = text.rstrip(" ").encode(errors="surrogateescape")
+        else:
+            uid, _, user = text.partition(" ")
+            told.uids[pid] = _between(0, int(uid), 1 << 32)
+            told.users[told.uids[pid]] = user if user != "UNKNOWN" else uid
+    return told
+
+
+class ToldHost(msgspec.Struct):
+    """A host as its answers describe it (see `omcore.host.sensors.sessions.Host`)."""
+
+    stats: dict[int, Stat]
+    known: Names
+    order: Literal["little", "big"]
+    up_s: float
+    rows: list[str] = []  # of its tables of connections
+    held: dict[int, list[int]] = {}
+    came: dict[int, str] = {}
+    hosts: dict[str, str] = {}
+    typed: dict[str, int] = {}  # Unix seconds, by that machine's clock
+    now: int = 0
+
+    def hear(self, lines: Iterable[str]) -> None:
+        """Take in the answer to `logins`."""
+        for line in lines:
+            path, _, text = line.partition(":")
+            first, _, rest = line.partition(" ")
+            if path.startswith("/proc/net/tcp"):
+                self.rows.append(text)
+            elif path.endswith("/environ"):
+                self.came.setdefault(_pid(path), text.partition("=")[2])
+            elif path.startswith("/dev/pts/"):
+                self.typed[path[5:]] = int(text)
+            elif line.startswith("/proc/") and " -> socket:[" in line:
+                self.held.setdefault(_pid(first), []).append(int(line.rpartition("[")[2].rstrip("]")))
+            elif first == "now":
+                self.now = int(rest)
+            elif first == "who":
+                self.hosts |= parse_who(rest[:400])
+
+    def processes(self) -> dict[int, Stat]:
+        """See `Host`."""
+        return self.stats
+
+    def uid(self, pid: int) -> int | None:
+        """See `Host`."""
+        return self.known.uids.get(pid)
+
+    def user(self, uid: int) -> str:
+        """See `Host`."""
+        return self.known.users.get(uid, str(uid))
+
+    def words(self, pid: int) -> bytes:
+        """See `Host`."""
+        return self.known.words.get(pid, b"")
+
+    def connections(self) -> Mapping[int, Connection]:
+        """See `Host`."""
+        return dict(parse_sockets(self.rows, self.order))
+
+    def sockets(self, pid: int) -> Iterable[int]:
+        """See `Host`."""
+        return self.held.get(pid, ())
+
+    def told(self, pid: int) -> str:
+        """See `Host`."""
+        return self.came.get(pid, "")
+
+    def logins(self) -> Mapping[str, str]:
+        """See `Host`."""
+        return self.hosts
+
+    def idle_s(self, tty: str) -> float | None:
+        """See `Host`."""
+        return float(max(0, self.now - self.typed[tty])) if tty in self.typed else None
+
+    def uptime_s(self) -> float:
+        """See `Host`."""
+        return self.up_s
+
+
+def of_logins(stats: Mapping[int, Stat]) -> tuple[set[int], set[int]]:
+    """Return what must be known to find logins: processes to name, and processes whose connections matter."""
+    holders = {pid for pid, one in stats.items() if one.comm in LOGINS}
+    leaders = {pid for pid, one in stats.items() if one.ppid in holders}
+    clients = {pid for pid, one in stats.items() if one.comm == "ssh"}
+    above = {stats[pid].ppid for pid in holders} & stats.keys()
+    inside = {pid for pid, one in stats.items() if one.tty_nr} | set(_below(stats, leaders))
+    return holders | leaders | clients | above | inside, holders | leaders | clients
+
+
+def _below(stats: Mapping[int, Stat], roots: set[int]) -> Iterator[int]:
+    below: dict[int, list[int]] = {}
+    for pid, one in stats.items():
+        below.setdefault(one.ppid, []).append(pid)
+    seen: set[int] = set()
+    todo = list(roots)
+    while todo:
+        pid = todo.pop()
+        if pid not in seen:
+            seen.add(pid)
+            yield pid
+            todo += below.get(pid, ())
+
+
+def _pid(path: str) -> int:
+    """Return the PID in a path below /proc."""
+    return _between(1, int(path.split("/")[2]), 1 << 32)
+
+
+def _between(least: int, number: int, most: int) -> int:
+    if not least <= number < most:
+        raise ValueError("a number that cannot be")
+    return number

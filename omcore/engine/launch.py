@@ -1,0 +1,338 @@
+"""Starting an engine: in the foreground, in the background, inside the app; and finding the one that runs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import logging
+import math
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from omcore.client import SocketClient, connect
+from omcore.common import paths, startup
+from omcore.common.file_server import deferred
+from omcore.common.patience import patience
+from omcore.config import Config, load_config
+from omcore.errors import ConfigError, EngineUnreachable, OmError
+from omcore.host.linux import procfs, systemd
+from omcore.host.linux.proc import inside_job
+from omcore.setup.local.linger import ALL_ENDS, linger
+from omcore.types import replace
+
+SHUTDOWN_S = 60.0  # on a standard machine
+START_S, START_MOST_S = 60.0, 600.0
+"""How long a new engine that lives may do nothing before it answers, and how long it may take in all: a start that is
+not compiled yet, from a slow disk, on a slow machine."""
+STOP_S = 60.0
+
+
+def log_to(path: Path | None, level: str) -> None:
+    """Send the engine's log to a file (or standard error), one line an event."""
+    handler: logging.Handler
+    if path is None:
+        handler = logging.StreamHandler()
+    else:
+        from logging.handlers import RotatingFileHandler
+
+        handler = RotatingFileHandler(path, maxBytes=5_000_000, backupCount=2)
+        os.chmod(path, 0o600)
+        handler.handle = deferred(handler.handle)  # type: ignore[method-assign, assignment]
+    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s"))
+    root = logging.getLogger("omcore")
+    root.handlers[:] = [handler]
+    root.setLevel(level.upper())
+
+
+def places_of(system: bool) -> paths.Paths:
+    """Where the engine that is meant keeps things; raises `ConfigError` where this user may not run it."""
+    if not system:
+        return paths.find_paths()
+    if os.geteuid():
+        raise ConfigError("Only root can run the engine of all users.", "sudo omview serve --system")
+    return paths.system_paths()
+
+
+def settings(name: str = "", listen: tuple[str, ...] = (), system: bool = False) -> tuple[paths.Paths, Config]:
+    """The places and the configuration, with what the command line overrides; makes the private directories."""
+    places = places_of(system)
+    if inside_job() and os.path.exists(places.state) and not os.access(places.state, os.W_OK):
+        raise ConfigError("A job cannot reach the engine.", "Run this command outside of the job.")
+    if not system and places.socket == paths.system_socket() and _answers(places.socket):
+        # Root's own engine would take its directory away from the users.
+        text = "The engine of all users already answers here, where root's own would."
+        raise ConfigError(text, "Use it: `omview` connects automatically. Or set XDG_RUNTIME_DIR.")
+    config = load_config(places.config)
+    if name:
+        config = replace(config, name=name)
+    if listen:
+        config = replace(config, listen=listen)
+    paths.make_private(places.state)
+    if system:
+        paths.make_public(places.runtime, paths.RUNTIME_MODE)
+    else:
+        paths.make_private(places.runtime)
+    return places, config
+
+
+def _answers(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+        return sock.connect_ex(str(path)) == 0
+
+
+class _Lives:
+    """One engine through its lives: whoever leaves a cluster begins anew, in the same process."""
+
+    def __init__(self, places: paths.Paths, config: Config, kind: str) -> None:
+        self._new = (places, config, kind)
+        self._alive = False
+        self._over = False
+        self.all_ends = False
+        self.told = math.inf  # Unix time
+
+    async def start(self) -> None:
+        """Begin a life."""
+        from omcore.engine.node.node import Node
+
+        self.node = Node(*self._new)
+        await self.node.start()
+        self._alive = True
+
+    async def run(self) -> None:
+        """Live until somebody stops the engine."""
+        while True:
+            await self.node.stopping.wait()
+            if not self.node.restarting or self._over:
+                return
+            await self.close()
+            await self.start()
+            if self._over:  # asked to end between two lives
+                return
+
+    def stop(self) -> None:
+        """End soon, whichever life it is in."""
+        self._over, self.told = True, min(self.told, time.time())
+        self.node.stopping.set()
+
+    def leave(self) -> None:
+        """End soon, and let nothing behind: all that this user runs here ends."""
+        self.all_ends = True
+        self.stop()
+
+    async def close(self) -> None:
+        """End, if it lives."""
+        if self._alive:
+            self._alive = False
+            await self.node.close()
+
+
+async def _serve(places: paths.Paths, config: Config, kind: str) -> None:
+    lives = _Lives(places, config, kind)
+    startup.loading()
+    await lives.start()
+    startup.loaded()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # SIGHUP: the end of a login brings both
+        if signal.getsignal(number) is not signal.SIG_IGN:  # nohup
+            loop.add_signal_handler(number, lives.stop)
+    loop.add_signal_handler(ALL_ENDS, lives.leave)
+    try:
+        await lives.run()
+        if lives.all_ends:
+            await lives.node.drain.leave(await asyncio.to_thread(systemd.leaving_s, shutdown_s(places, config)))
+            await lives.node.drain.end_all()
+        elif await asyncio.to_thread(all_ends, kind):
+            await lives.node.drain.end_all(lives.told)
+    finally:
+        await lives.close()
+
+
+def shutdown_s(places: paths.Paths, config: Config) -> float:
+    """Return how long jobs have to leave this machine when it shuts down."""
+    from omcore.host.sensors.speed import known_speed
+
+    return SHUTDOWN_S * patience(known_speed(places.state)) if config.shutdown_s == "auto" else config.shutdown_s
+
+
+def all_ends(kind: str) -> bool:
+    """Whether this engine ends because the machine goes down, or all that its user runs here; blocking."""
+    if not systemd.BOOTED.is_dir():
+        return False
+    if kind != "system" and "/user@" in Path("/proc/self/cgroup").read_text() and systemd.goes_down(user=True):
+        return True
+    return systemd.goes_down(user=False)
+
+
+def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, system: bool = False) -> str:
+    """Run an engine until SIGTERM or ^C; with `daemon` return once one answers in the background.
+
+    `system`: that of all users of this machine, as root.  Returns a sentence if one of another version answers.
+
+    Raises `OmError` in the foreground; in the background `EngineUnreachable` with the end of its log.
+    """
+    if daemon:
+        return asyncio.run(_start_background(name, listen, system)).other_version
+    # The first `omview run` starts the engine, and what its caller has set would last as long as the engine does.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    places, config = settings(name, listen, system)
+    log_to(None if sys.stderr.isatty() else places.engine_log, config.log_level)
+    asyncio.run(_serve(places, config, "system" if system else "user"))
+    return ""
+
+
+def _spawn(
+    log_path: Path, name: str, listen: tuple[str, ...], system: bool, before: tuple[str, ...]
+) -> tuple[subprocess.Popen[bytes], int]:
+    """Start `omview serve` in a session of its own; also where its log begins."""
+    words = [*before, sys.executable, "-c", "from omview.__main__ import main; main()", "serve"]
+    words += ["--system"] if system else []
+    words += ["--name", name] if name else []
+    for address in listen:
+        words += ["--listen", address]
+    with open(log_path, "ab") as output:
+        mark = output.tell()
+        child = subprocess.Popen(
+            words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"
+        )
+    return child, mark
+
+
+async def _start_background(
+    name: str = "", listen: tuple[str, ...] = (), system: bool = False, before: tuple[str, ...] | None = None
+) -> SocketClient:
+    places, _ = settings(name, listen, system)
+    if before is None:
+        before = () if system else (await asyncio.to_thread(linger)).words
+    child, mark = _spawn(places.engine_log, name, listen, system, before)
+    last = time.monotonic() + START_MOST_S
+    deadline, worked, again = 0.0, -1.0, True
+    while (now := time.monotonic()) < last:
+        if worked < (worked := _cpu_seconds(child.pid)):
+            deadline = now + START_S
+        elif now > deadline:
+            break
+        with contextlib.suppress(EngineUnreachable):
+            return await connect(places.socket)
+        if child.poll() is not None and not _locked(places.state):
+            if not again:
+                break
+            # It may have met another one: either that one answers now, or it was on its way out and ours can start.
+            child, mark = _spawn(places.engine_log, name, listen, system, before)
+            again = False
+        await asyncio.sleep(0.05)
+    lines = places.engine_log.read_bytes()[mark:].decode(errors="replace").strip().splitlines()
+    said = [line.removeprefix("omview: ") for line in lines if line.startswith("omview: ")] or lines
+    said = said or [f"it has said nothing in {START_S:g} s" if child.poll() is None else "it ended without a word"]
+    hints = [line.removeprefix("  hint: ") for line in lines[-1:] if line.startswith("  hint: ")]
+    hint = hints[0] if hints else f"Its log: {places.engine_log}"
+    raise EngineUnreachable(f"The engine did not start: {' '.join(said[-1:])[-300:]}", hint)
+
+
+def _cpu_seconds(pid: int) -> float:
+    """What a child of ours has computed so far; 0 once it has ended."""
+    return sum(child.busy for child in procfs.stats([pid])) / os.sysconf("SC_CLK_TCK")
+
+
+async def wait_until_ended(system: bool = False) -> None:
+    """Return when the engine that was told to stop has let go of everything, so that another one can start."""
+    places = places_of(system)
+    deadline = time.monotonic() + STOP_S
+    while _locked(places.state):
+        if time.monotonic() > deadline:
+            raise OmError("The engine has not ended yet.", f"Its log: {places.engine_log}")
+        await asyncio.sleep(0.02)
+
+
+def _locked(state: Path) -> bool:
+    """Whether an engine holds this state directory."""
+    try:
+        with open(state / "lock", "rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except OSError:
+        pass
+    return False
+
+
+async def connect_or_start(*, here: bool = False) -> SocketClient:
+    """The engine that runs, or a new one in the background; `here`: on this machine, wherever front ends look."""
+    try:
+        return await connect(here=here)
+    except EngineUnreachable:
+        return await _start_background()
+
+
+async def connect_or_stay() -> tuple[SocketClient, str]:
+    """The same for an engine that shall outlive this login; also why it will not, in words ("": it will).
+
+    An engine of another release that `omview add` installed here ends first: ours takes over, and its jobs.
+    """
+    lingering = await asyncio.to_thread(linger)
+    try:
+        if not await _end_other_release():
+            return await connect(), lingering.note
+    except EngineUnreachable:
+        pass
+    return await _start_background(before=lingering.words), lingering.note
+
+
+async def _end_other_release() -> bool:
+    """End the engine that runs, if it is one of another release; jobs outlive it and are found by the next."""
+    places = paths.find_paths()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+        if sock.connect_ex(str(places.socket)):
+            return False
+        pid, uid, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    if uid != os.geteuid():
+        return False
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")  # noqa: ASYNC240
+    except OSError:
+        return False
+    program = Path(os.fsdecode(words[0]))
+    releases = places.data / "releases"
+    if b"serve" not in words or releases not in program.parents or program.parent == Path(sys.executable).parent:
+        return False
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGTERM)
+    await wait_until_ended()
+    return True
+
+
+@contextlib.asynccontextmanager
+async def engine() -> AsyncIterator[str]:
+    """Make sure that an engine answers while the block runs: "user" if there was one, else "embedded" in us."""
+    try:
+        await (await connect()).close()
+    except EngineUnreachable:
+        pass
+    else:
+        yield "user"
+        return
+    async with engine_inside(*settings(), "embedded"):
+        yield "embedded"
+
+
+@contextlib.asynccontextmanager
+async def engine_inside(places: paths.Paths, config: Config, kind: str = "user") -> AsyncIterator[None]:
+    """Run an engine in this process while the block runs."""
+    log_to(places.engine_log, config.log_level)
+    lives = _Lives(places, config, kind)
+    await lives.start()
+    living = asyncio.create_task(lives.run())
+    try:
+        yield
+    finally:
+        living.cancel()
+        await asyncio.gather(living, return_exceptions=True)
+        await lives.close()

@@ -1,0 +1,1 @@
+"""The node: makes all parts, takes packets and requests, wakes the parts once a second."""

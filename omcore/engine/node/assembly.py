@@ -1,0 +1,277 @@
+"""All parts of an engine, made lowest first: each gets the context, and of the others only what it needs."""
+
+from __future__ import annotations
+
+import random
+import secrets
+from abc import ABC, abstractmethod
+from pathlib import Path
+
+from omcore.adoption.process_requests import ProcessRequests
+from omcore.cluster.discovery.finder import Finder
+from omcore.cluster.keys.guard import Guard
+from omcore.cluster.keys.passes import Role
+from omcore.cluster.membership.address_lookup import Introductions
+from omcore.cluster.membership.cluster_key import ClusterKeyRotation
+from omcore.cluster.membership.greeting import Greeting
+from omcore.cluster.membership.joining import Joining
+from omcore.cluster.membership.keyholder import ClusterSigner
+from omcore.cluster.membership.members import Membership
+from omcore.cluster.membership.node_key import NodeKeyRenewal
+from omcore.cluster.membership.pass_renewal import PassRenewal
+from omcore.cluster.membership.peers import Peers
+from omcore.cluster.membership.roster_freshness import RosterFreshness
+from omcore.cluster.membership.roster_news import RosterNews
+from omcore.cluster.membership.signers import Signers
+from omcore.cluster.membership.ssh_join import SshJoin
+from omcore.cluster.transport.listen_addresses import Listening
+from omcore.cluster.transport.zmq_transport import ZmqTransport
+from omcore.common.paths import Paths
+from omcore.config import Config
+from omcore.engine.node.gossip_loop import GossipLoop
+from omcore.engine.node.job_manager import JobManager
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Answers, Handlers
+from omcore.host.criu import Criu
+from omcore.host.sensors.host import HostSensor
+from omcore.host.sensors.processes import ProcessSensor
+from omcore.host.users.permissions import Permissions
+from omcore.jobs.attach import Attach
+from omcore.language.alert_rules import Rule
+from omcore.monitor.alerts import Alerting
+from omcore.monitor.busiest import LookingBack
+from omcore.monitor.decisions import Decisions
+from omcore.monitor.diagnostics import Insight
+from omcore.monitor.follow import Follow
+from omcore.monitor.gauges import Gauging
+from omcore.monitor.hardware import Hardware
+from omcore.monitor.history import Past, Recorder
+from omcore.monitor.journal import Journal
+from omcore.monitor.local import LocalView
+from omcore.monitor.move_counts import MoveCounts
+from omcore.monitor.news import News
+from omcore.monitor.one_process import OneProcess
+from omcore.monitor.output import JobOutputs
+from omcore.monitor.overview import Overview
+from omcore.monitor.processes import ProcessLists
+from omcore.monitor.sessions import Sessions
+from omcore.moves.driver.reachability import Reachability
+from omcore.moves.driver.to_home import ToHome
+from omcore.scheduling.driver.balancer import Balancing
+from omcore.scheduling.driver.drain import Draining
+from omcore.scheduling.driver.matrix import Machines
+from omcore.scheduling.driver.node_settings import NodeSettingsStore
+from omcore.scheduling.driver.placement import Placement
+from omcore.scheduling.driver.rebalance import Rebalancing
+from omcore.scheduling.queue.lending import Lending
+from omcore.types import (
+    NodeId,
+    NodeInfo,
+)
+
+
+class Parts(ABC):
+    """Makes the parts and joins them; `Node` lets them live."""
+
+    context: Context
+    transport: ZmqTransport
+    host: HostSensor
+    images: Path  # where those of jobs on their way lie
+
+    def __init__(self, places: Paths, config: Config, kind: str) -> None:
+        self.places = places
+        self.config = config
+        self.kind = kind
+        self.criu: Criu | None = None
+        self.rng = random.Random(secrets.randbits(64))
+        self.recorder, self.past = Recorder(), Past(places.state)
+        self.guard = Guard(lambda node: self.context.role(node), Role.LOOK if config.share == "look" else Role.WORK)
+        self.permissions = Permissions(kind == "system", config)
+        self.answers = Answers()
+
+    @abstractmethod
+    def numbered(self) -> None:
+        """Our own entry in the roster may be new: number, info, and what is built on the number."""
+
+    @abstractmethod
+    def restart(self) -> None:
+        """Begin a new life soon."""
+
+    @abstractmethod
+    def heard_of_me(self, teller: NodeId, info: NodeInfo) -> None:
+        """What others say of this node."""
+
+    @abstractmethod
+    def handlers(self) -> Handlers:
+        """What the node itself answers."""
+
+    def make(self, rules: tuple[Rule, ...]) -> None:
+        """Make all parts; `rules`: the alerts of config.toml."""
+        self._make_membership()
+        self.gossip_loop = GossipLoop(self.context, self.transport, self.greeting.greet)
+        self.reachability = Reachability(self.context, self.transport)
+        self.jobs = JobManager(
+            self.context,
+            self.permissions,
+            self.host,
+            self.images,
+            self.criu,
+            self.reachability,
+            place=lambda *wished: self.placement.find(*wished),  # another number makes another one
+        )
+        self.lending = Lending(self.jobs.jobs, self.node_settings, self.jobs.evictions)
+        self._look_around(rules)
+        self.build_on_number()
+        self._answer_by()
+
+    def _make_membership(self) -> None:
+        """Make what deals with the other members and with keys, lowest first."""
+        context, transport, guard = self.context, self.transport, self.guard
+        listening = self.listening = Listening(context, transport, lambda: self.membership.changed())
+        signers = self.signers = Signers(context)
+        news = self.roster_news = RosterNews(context, signers, heed=lambda: self.membership.changed())
+        greeting = self.greeting = Greeting(context, head=lambda: self.roster_freshness.head)
+        folder = self.places.config.parent
+        finder = self.finder = Finder(context.me, context.config, folder, lambda: self.peers.set(), greeting.met)
+        self.peers = Peers(context, transport, guard, finder, listening)
+        self.roster_freshness = RosterFreshness(context, guard, news, greeting)
+        self.cluster_key = ClusterKeyRotation(context, signers, news)
+        self.node_key = NodeKeyRenewal(context, transport, listening, signers, news, greeting, self.numbered)
+        self.membership = Membership(
+            context,
+            listening,
+            self.peers,
+            greeting,
+            news,
+            self.roster_freshness,
+            self.node_key,
+            self.numbered,
+            self.heard_of_me,
+        )
+        self.keyholder = ClusterSigner(
+            context,
+            guard,
+            signers,
+            news,
+            self.roster_freshness,
+            self.node_key,
+            self.cluster_key,
+            counts=lambda: self.jobs.jobs.counts(),
+            restart=self.restart,
+        )
+        self.joining = Joining(
+            context, transport, listening, finder, signers, news, greeting, self.keyholder, self.restart
+        )
+        self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart)
+        self.pass_renewal = PassRenewal(context, signers, news)
+        self.address_lookup = Introductions(context)
+        self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
+
+    def _look_around(self, rules: tuple[Rule, ...]) -> None:
+        """Make what people look at."""
+        context, jobs = self.context, self.jobs
+        self.overview = Overview(context, jobs.jobs, jobs.examining, jobs.moving, jobs.heirs)
+        self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
+        self.matrix = Machines(context, jobs.jobs, self.reachability)
+        self.drain = Draining(
+            context, jobs.jobs, jobs.home_files, jobs.heirs, jobs.at_home, self.overview, self.node_settings
+        )
+        self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
+        self.move_counts = MoveCounts(jobs.jobs, jobs.moving)
+        self.hardware = Hardware(context, self.host)
+        self.journal = Journal(context, self.past, self.recorder, jobs.moving.moves)
+        self.gauging = Gauging(context, jobs.jobs.roots)
+        self.news = News(
+            context,
+            self.permissions,
+            self.journal,
+            self.gauging,
+            self.sessions.users,
+            queue=lambda: (jobs.reservations.reserved(), jobs.queue.waiting()),
+        )
+        self.busiest = LookingBack(context, self.permissions, self.past, self.recorder, jobs.jobs, self.journal)
+        self.diagnostics = Insight(
+            context,
+            self.transport,
+            self.listening,
+            self.finder,
+            self.guard,
+            self.reachability,
+        )
+        self.decisions = Decisions(context, self.journal, lambda: self.balancer.decisions())
+        self.alerts = Alerting(
+            context,
+            rules,
+            jobs.jobs,
+            jobs.moving,
+            self.overview,
+            self.past,
+            follow=lambda *wished: self.lists.follow(*wished),
+            best_of=self.rebalance.best_of,
+        )
+
+    def _answer_by(self) -> None:
+        """Take up what each part answers; `_build_on_number` does so for those that are made anew."""
+        context, permissions, jobs = self.context, self.permissions, self.jobs
+        to_home = ToHome(jobs.jobs, jobs.at_home, jobs.heirs, self.overview)
+        self.attach = Attach(jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name)
+        self.answers.add(
+            self,
+            self.membership,
+            self.joining,
+            self.ssh_join,
+            self.keyholder,
+            self.address_lookup,
+            self.node_settings,
+            self.drain,
+            self.matrix,
+            jobs.jobs.ways,
+            self.rebalance,
+            self.overview,
+            Follow(context, self.overview, self.alerts, self.news, self.journal, self.rebalance.best),
+            self.news,
+            JobOutputs(jobs.jobs, self.overview),
+            LocalView(jobs.jobs, self.overview, self.sessions.stand_ins),
+            self.move_counts,
+            self.finder,
+            OneProcess(context, permissions),
+            self.sessions,
+            self.hardware,
+            self.busiest,
+            self.diagnostics,
+            self.decisions,
+            self.alerts,
+            to_home,
+            self.attach,
+            ProcessRequests(jobs.jobs, jobs.deputies, jobs.adopting, to_home),
+            *jobs.parts(),
+        )
+
+    def build_on_number(self) -> None:
+        """What knows this node by its number is made anew when that changes."""
+        number = self.context.info.number
+        context, jobs = self.context, self.jobs
+        self.placement = Placement(context, random.Random(self.rng.getrandbits(64)), jobs.job_settings)
+        rng = random.Random(self.rng.getrandbits(64))
+        self.balancer = Balancing(
+            context,
+            rng,
+            jobs.jobs,
+            jobs.moving,
+            jobs.parting,
+            jobs.part_runner,
+            jobs.adopting,
+            self.overview,
+            self.node_settings,
+            self.decisions.keep,
+        )
+        self.processes = ProcessSensor(number, self.gauging.gpus)
+        self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)
+        self.lists.everybody = lambda: self.permissions.sight(None).eye
+        self.answers.add(self.placement, self.balancer, self.lists)
+
+    def _listed(self) -> dict[int, NodeId]:
+        """The other nodes whose processes may be looked at: none, where this one is a member that may only look."""
+        if self.context.role(self.context.me) is not Role.WORK:
+            return {}
+        return {number: node for number, node in self.context.cluster.numbers.items() if node != self.context.me}

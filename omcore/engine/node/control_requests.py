@@ -1,0 +1,48 @@
+"""What front ends ask of the engine: checked by the table of requests, noted, answered by the part that names it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from omcore.cluster.protocol import requests
+from omcore.engine.node import stalls
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.control_socket import Channel
+from omcore.engine.runtime.handlers import Answers, Caller
+from omcore.errors import Refused
+from omcore.host.users.permissions import Permissions
+from omcore.host.users.rules import ROOT
+from omcore.types import Actor
+
+
+class FrontEnds:
+    """Takes all requests that come by the control socket."""
+
+    def __init__(self, context: Context, permissions: Permissions, answers: Answers) -> None:
+        self._context = context
+        self._permissions = permissions
+        self._answers = answers
+
+    async def handle(self, request: Any, channel: Channel) -> None:
+        """Answer one request; errors are told by the caller."""
+        actor = self._permissions.actor(channel.uid)
+        caller = Caller(actor, channel, self._permissions.sight(actor, channel.confinement.blind))
+        user = channel.share.user if channel.share.limited else None
+        with self._context.audit.request(actor, request):
+            self._allow(actor, request, channel.confinement.sandbox)
+            async with stalls.answering(self._context, request):
+                await self._context.cpu.run(user, self._answers.to_front_end(caller, request))
+
+    def _allow(self, actor: Actor, request: Any, sandbox: str) -> None:
+        """Whether this user may ask that of a system engine at all; raises `Refused`."""
+        if isinstance(request, requests.Drain) and request.what == "look":
+            return  # it only tells
+        who = requests.who_may(type(request))
+        if self._permissions.system and actor.uid != ROOT and who is requests.Who.ROOT:
+            text = f"Only root may do that: this is the engine of all users of {self._context.info.name}."
+            raise Refused(text, "Run it with sudo; or run an engine of your own: omview serve --daemon")
+        if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
+            text = f"This program {sandbox}, so the engine of all users lets it only look."
+            raise Refused(text, "Run the command in an ordinary login.")
+        if isinstance(request, requests.Run | requests.SubmitList | requests.Adopt):
+            self._permissions.check_runs(actor)

@@ -1,0 +1,290 @@
+"""The door for deputies in place: each is seated at its job's terminal as any other deputy, in frames of its own.
+
+Who may come is known beforehand: the very process that was written down when its program was adopted, which the
+kernel vouches for.  The deputy of a part comes through a tunnel, and the runner of its job vouches for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import socket
+import struct
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from omcore.adoption import deputy_frames as wire
+from omcore.adoption.deputy_registry import DeputyRegistry
+from omcore.cluster.protocol import frames, requests
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.cluster.protocol.messages import MOST_PARTS, DeputyBytes
+from omcore.engine.runtime.control_socket import peer_pid
+from omcore.errors import RemoteProtocolError
+from omcore.jobs.attach import Attach
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import valid_job_id
+from omcore.moves.parts.deputy_watch import DeputyWatch
+from omcore.moves.parts.tunnel import Tunnels
+from omcore.types import JobId, NodeId
+
+log = logging.getLogger(__name__)
+
+MAX_DEPUTIES = 512
+SPARE_CONNECTIONS = 8  # of a job: for deputies whose parts this home does not know
+SPARE_OF_USER = 64  # for all jobs of one user together
+GREET_S = 10.0
+READ = 65536
+
+
+class Deputies:
+    """Listens for deputies as long as the engine lives."""
+
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, watch: DeputyWatch, attach: Attach) -> None:
+        self._jobs = jobs
+        self._deputies = deputies
+        self._attach = attach
+        self._path: Path = deputies.socket
+        self._server: asyncio.Server | None = None
+        self._writers: set[asyncio.StreamWriter] = set()
+        self._watch = watch
+        self.tunnels = Tunnels(jobs.context, to_home=False)
+
+    async def start(self) -> None:
+        """Bind the socket; the engine's lock says that nobody else is there."""
+        self._path.unlink(missing_ok=True)
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        mask = os.umask(0o111 if self._jobs.permissions.system else 0o177)  # those of its users are theirs
+        try:
+            sock.bind(str(self._path))
+        finally:
+            os.umask(mask)
+        self._server = await asyncio.start_unix_server(self._serve, sock=sock)
+
+    def tunnelled(self, sender: NodeId, piece: DeputyBytes) -> None:
+        """Take a piece of the connection of a part's deputy; the first one comes from the runner of its job only."""
+        whole = self._jobs.homes.get(piece.job)
+        new = piece.number == 0 and not piece.last and (sender, piece.line) not in self.tunnels.open
+        if new and whole is not None and whole.owner == sender and self._has_room(whole):
+            ours, theirs = socket.socketpair()
+            self.tunnels.add(theirs, sender, whole.id, piece.line, whole.meta.uid)
+            self._jobs.context.spawn(self._serve_part(ours, whole.id))
+        self.tunnels.received(sender, piece)
+
+    def _has_room(self, whole: HomeJob) -> bool:
+        """Two connections for each part, because that of a killed engine counts until its silence is noticed."""
+        uid, homes = whole.meta.uid, self._jobs.homes.values()
+        parts = sum(bool(home.meta.part_of and home.meta.uid == uid and home.terminal.awaited) for home in homes)
+        spare = sum(end.user == uid for end in self.tunnels.open.values()) - parts
+        if self._jobs.permissions.system and spare >= SPARE_OF_USER:
+            return False
+        most = min(2 * len(self._jobs.parts_of(whole.id)) + SPARE_CONNECTIONS, MOST_PARTS)
+        return sum(end.peer == whole.owner for end in self.tunnels.of(whole.id)) < most
+
+    async def close(self) -> None:
+        """Hang up: deputies wait for the next engine."""
+        self.tunnels.close()
+        if self._server:
+            self._server.close()
+            self._path.unlink(missing_ok=True)
+        for writer in tuple(self._writers):
+            writer.close()
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        stranger = self._deputies.job_of(peer_pid(writer.get_extra_info("socket"))) is None
+        closed = self._server is None or not self._server.is_serving()
+        if stranger or closed or len(self._writers) >= MAX_DEPUTIES:  # or a moment too early: then it comes again
+            writer.close()
+            return
+        self._writers.add(writer)
+        try:
+            with _serving(writer):
+                line = _Line(reader, writer)
+                job, offsets = await line.greeting()
+                home = self._jobs.homes.get(job)
+                if home is not None and self._deputies.job_of(line.pid) == job:
+                    line.muted = lambda: self._deputies.stopped_itself(job)
+                    await self._stand(home, line, offsets)
+        finally:
+            self._writers.discard(writer)
+
+    async def _serve_part(self, sock: socket.socket, whole: JobId) -> None:
+        """Serve a deputy that stands in the job `whole`, wherever that runs."""
+        reader, writer = await asyncio.open_unix_connection(sock=sock)
+        with _serving(writer):
+            line = _PartLine(reader, writer)
+            job, offsets = await line.greeting()
+            if home := self._jobs.part_known_as(whole, job):
+                line.part = home
+                await self._stand(home, line, offsets)
+            elif self._jobs.is_stored(job):
+                return
+            else:  # its part had another home, which is gone: the parent must not wait for ever
+                line.write(requests.JobEnded(None, ""))
+            while True:  # the deputy hangs up when it has read all
+                await line.next()
+        self._watch.ask_soon(whole)
+
+    async def _stand(self, home: HomeJob, line: _Line, offsets: tuple[int, int, int]) -> None:
+        line.write(requests.Attached(home.id, home.terminal.next_typed, home.meta.tty, home.meta.name))
+        seated = asyncio.create_task(self._attach.sit(home, line, offsets, 0))
+        hearing = asyncio.create_task(line.hear())
+        try:
+            await asyncio.wait({hearing, seated}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in (hearing, seated):
+                task.cancel()
+            results = await asyncio.gather(hearing, seated, return_exceptions=True)
+        for result in results:
+            if isinstance(result, Exception):
+                raise result
+
+
+@contextlib.contextmanager
+def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
+    """Hang up on a deputy afterwards, however its connection ends."""
+    try:
+        yield
+    except (ConnectionError, TimeoutError, asyncio.CancelledError):
+        pass
+    except (RemoteProtocolError, ValueError, KeyError, TypeError, IndexError, struct.error) as error:
+        log.warning("deputy nonsense error=%s", error)
+    finally:
+        writer.close()
+
+
+class _Line:
+    """One deputy's connection, as the terminal of a job wants to see it (`omcore.engine.runtime.control_socket.Channel`)."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._splitter = frames.Splitter()
+        self._ready: list[tuple[int, bytes]] = []
+        self._inbox: asyncio.Queue[Any] = asyncio.Queue(256)
+        self.muted: Callable[[], bool] = lambda: False  # the job was stopped because the deputy was: it knows
+
+    @property
+    def pid(self) -> int:
+        """The deputy's process."""
+        return peer_pid(self._writer.get_extra_info("socket"))
+
+    async def next(self) -> tuple[int, bytes]:
+        """The next frame; raises ConnectionError at the end."""
+        while not self._ready:
+            data = await self._reader.read(READ)
+            if not data:
+                raise ConnectionResetError("the deputy hung up")
+            self._ready = list(self._splitter.feed(data))
+        return self._ready.pop(0)
+
+    async def greeting(self) -> tuple[JobId, tuple[int, int, int]]:
+        """Return the job that the deputy stands for, and how much of its output it has."""
+        async with asyncio.timeout(GREET_S):
+            kind, payload = await self.next()
+        if kind != wire.K_HELLO or not valid_job_id((hello := frames.unpack(payload))["job"]):
+            raise RemoteProtocolError("no greeting")
+        out, err, tty = map(int, hello["offsets"])
+        return JobId(hello["job"]), (out, err, tty)
+
+    async def hear(self) -> None:
+        """Put what the deputy says where `receive` finds it."""
+        while True:
+            kind, payload = await self.next()
+            await self._inbox.put(_request(kind, payload))
+
+    async def receive(self) -> Any:
+        """The next message of the deputy."""
+        return await self._inbox.get()
+
+    def write(self, message: object) -> None:
+        """Queue a message without waiting."""
+        if not self._writer.is_closing() and not (isinstance(message, requests.Stopped) and self.muted()):
+            self._writer.write(_said(message))
+
+    async def send(self, message: object) -> None:
+        """Send a message."""
+        self.write(message)
+        with contextlib.suppress(ConnectionError):
+            await self._writer.drain()
+
+
+class _PartLine(_Line):
+    """The connection of a part's deputy.  It breaks with every move of the job, so signals are numbered."""
+
+    part: HomeJob
+
+    @property
+    def pid(self) -> int:
+        return 0
+
+    async def hear(self) -> None:
+        while True:
+            kind, payload = await self.next()
+            if kind != wire.K_SIGNALLED:
+                await self._inbox.put(_request(kind, payload))
+                continue
+            number, signum = frames.SIGNAL.unpack(payload)
+            if number != self.part.deputy_signals and self.part.end is None and 1 <= signum & ~frames.ALONE <= 64:
+                self.part.deputy_signals = number
+                self.part.signal(signum)
+            self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
+            await self._writer.drain()
+
+    def write(self, message: object) -> None:
+        if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # the deputy was stopped first
+            return
+        if isinstance(message, requests.JobEnded) and message.text:  # lost or given up: to its parent it was killed
+            message = requests.JobEnded(None, "")
+        super().write(message)
+        if isinstance(message, requests.InputState) and message.typed >= 0:
+            self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))
+        if isinstance(message, requests.InputState) and max(message.closed) >= 0:
+            self._writer.write(frames.frame(wire.K_CLOSED, wire.CLOSED.pack(*message.closed)))
+
+
+def _request(kind: int, payload: bytes) -> object:
+    """What a frame of a deputy means; raises ValueError or KeyError for none."""
+    if kind == wire.K_TYPED:
+        (offset,) = frames.IN.unpack_from(payload)
+        return requests.Input(offset, payload[frames.IN.size :])
+    if kind == wire.K_TYPED_EOF:
+        (offset,) = frames.IN.unpack(payload)
+        return requests.Input(offset, b"", True)
+    if kind == wire.K_WROTE:
+        number, offset = frames.OUT.unpack(payload)
+        return requests.Consumed(STREAMS[number], offset)
+    if kind == wire.K_SIGNALLED:
+        return requests.SendSignal(payload[0])
+    if kind == wire.K_WINDOW:
+        return requests.Resize(*frames.SIZE.unpack(payload))
+    if kind == wire.K_BROKEN:
+        return requests.CloseOutput(STREAMS[payload[0]])
+    raise ValueError(f"a frame of kind {kind}")
+
+
+def _said(message: object) -> bytes:
+    """The frame for what a job's terminal tells its deputies."""
+    match message:
+        case requests.Attached():
+            return frames.frame(wire.K_ATTACHED, frames.pack({"typed": message.typed}))
+        case requests.Output():
+            head = frames.OUT.pack(STREAMS.index(message.stream), message.offset)
+            return frames.frame(wire.K_PRINTED, head, message.data)
+        case requests.Rewound():
+            return frames.frame(wire.K_REWOUND, frames.OUT.pack(STREAMS.index(message.stream), message.offset))
+        case requests.InputState():
+            state = wire.INPUT.pack(message.taken, message.typed, message.again)
+            return frames.frame(wire.K_INPUT, state)
+        case requests.Stopped():
+            return frames.frame(wire.K_JOB_STOPPED, bytes((message.signum,)))
+        case requests.Notice():
+            return frames.frame(wire.K_NOTICE, message.text.encode("utf-8", "replace"))
+        case requests.JobEnded():
+            return frames.frame(wire.K_JOB_ENDED, frames.pack({"status": message.status, "text": message.text}))
+        case _:
+            raise TypeError(f"a deputy is not told of {type(message).__name__}")

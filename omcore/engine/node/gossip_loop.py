@@ -1,0 +1,113 @@
+"""The gossip at work: ticked when it is due, given what comes, and what it says is carried out."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Iterator
+
+from omcore.cluster.gossip.codec import without_gpus
+from omcore.cluster.gossip.look_only import modest
+from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
+from omcore.cluster.keys.passes import Role
+from omcore.cluster.protocol.messages import GOSSIP_KIND
+from omcore.cluster.transport.base import Transport
+from omcore.common.file_server import Stalled
+from omcore.engine.runtime.context import Context
+from omcore.types import KNOWS_GPUS, NodeId
+
+log = logging.getLogger(__name__)
+
+GOODBYES, GOODBYE_S = 4, 0.1
+LEAST_S = 0.02  # between two ticks
+UNREAD_S = 0.1  # to the next look, while messages wait to be read: nothing is due before they are
+
+
+class GossipLoop:
+    """Between the gossip, which decides, and the network."""
+
+    def __init__(self, context: Context, transport: Transport, greet: Callable[[list[NodeId]], None]) -> None:
+        """`greet`: says hello to nodes that are back."""
+        self._context = context
+        self._transport = transport
+        self._greet = greet
+        self._sooner = asyncio.Event()
+        self._wakes = 0.0
+
+    def came(self, sender: NodeId, data: bytes) -> None:
+        """A member told us something."""
+        number = self._context.cluster.number(sender)
+        if not number:
+            return  # a member whose number another one has: it will get a new one
+        some = modest(data, number) if self._context.role(sender) is Role.LOOK else data
+        if some is not None:
+            self._context.gossip.unread(self._transport.unread_since)
+            self.perform(self._context.gossip.receive(some, number, self._context.now()))
+
+    def failed(self, node: NodeId) -> None:
+        """A node could not be reached: it is asked after sooner."""
+        number = self._context.cluster.number(node)
+        if number:
+            self.perform(self._context.gossip.failed(number, self._context.now()))
+
+    def perform(self, outputs: list[Output]) -> None:
+        """Carry out what the gossip says."""
+        for output in outputs:
+            match output:
+                case Send(to, data):
+                    node = self._context.cluster.numbers.get(to)
+                    if node is not None and not self._context.cluster.other_version(node):
+                        older = self._context.cluster.infos[node].knows < KNOWS_GPUS
+                        self._transport.send(node, bytes((GOSSIP_KIND,)) + (without_gpus(data) if older else data))
+                case NodeLost(number):
+                    self._event("lost", number, "not responding; its jobs are not started again")
+                case NodeBack(number, after_loss):
+                    if after_loss:
+                        self._event("back", number, "responding again")
+                        self._greet([self._context.cluster.numbers[number]])
+                case NodeLeft(number):
+                    self._event("left", number, "its engine was stopped")
+                case NodeJoined() | NodeSuspected():
+                    pass
+        if self._context.gossip.deadline < self._wakes - LEAST_S:
+            self._sooner.set()
+
+    def _event(self, kind: str, number: int, text: str) -> None:
+        log.info("%s node=%d", kind, number)
+        self._context.cluster.event(kind, self._context.cluster.name(number), text)
+        self._context.changed()
+
+    async def run(self) -> None:
+        """Tick the gossip when it is due, also where a message that came brought that forward."""
+        while True:
+            unread = self._transport.unread_since
+            wait_s = UNREAD_S if unread else max(LEAST_S, self._context.gossip.deadline - self._context.now())
+            self._wakes = self._context.now() + wait_s
+            self._sooner.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._sooner.wait()
+            with going_on("gossip"):
+                self._context.gossip.unread(self._transport.unread_since)
+                self.perform(self._context.gossip.tick(self._context.now()))
+
+    async def say_goodbye(self) -> None:
+        """Tell the others that we leave, and give the words a moment to go out."""
+        self._context.gossip.unread(None)  # nobody reads any more
+        self.perform(self._context.gossip.leave(self._context.now()))
+        if len(self._context.cluster.numbers) > 1:
+            for _ in range(GOODBYES):
+                await asyncio.sleep(GOODBYE_S)
+                self.perform(self._context.gossip.tick(self._context.now()))
+
+
+@contextlib.contextmanager
+def going_on(what: str) -> Iterator[None]:
+    """One round that fails is logged; the next one comes all the same."""
+    try:
+        yield
+    except Stalled:
+        pass
+    except Exception:
+        log.exception("%s failed", what)

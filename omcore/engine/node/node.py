@@ -1,0 +1,485 @@
+"""The engine: one node of the cluster.  Machines' outputs become I/O here, I/O becomes inputs.
+
+One asyncio loop, a few tasks: receive packets, tick once a second, gossip at its own deadlines.  What they wake is made
+in `parts.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import platform
+import socket
+import time
+from typing import Any
+
+from omcore import __version__
+from omcore.cluster.discovery.map_file import find_map
+from omcore.cluster.gossip.gossip import Gossip
+from omcore.cluster.keys import own_key
+from omcore.cluster.keys.guard import Verdict
+from omcore.cluster.keys.keys import NODE_KEY
+from omcore.cluster.keys.state import State, open_state
+from omcore.cluster.membership.copied_state import lock_state, refuse_copy, unlock_state
+from omcore.cluster.membership.duplicate_key import Twin, Twins
+from omcore.cluster.protocol import messages, requests
+from omcore.cluster.protocol.codec import PROTO
+from omcore.cluster.protocol.messages import PEER
+from omcore.cluster.transport.base import Failure
+from omcore.cluster.transport.zmq_transport import ZmqTransport
+from omcore.common import file_server
+from omcore.common.audit import Audit
+from omcore.common.paths import RUNTIME_MODE, Paths, claim_images, make_images, make_private, make_public
+from omcore.common.text import clean
+from omcore.config import Config, open_ports
+from omcore.engine.node import stalls
+from omcore.engine.node.assembly import Parts
+from omcore.engine.node.control_requests import FrontEnds
+from omcore.engine.node.deputy_server import Deputies
+from omcore.engine.node.gossip_loop import going_on
+from omcore.engine.node.gossip_settings import gossip_config
+from omcore.engine.node.packets import Packets
+from omcore.engine.runtime.audit_trail import Trail
+from omcore.engine.runtime.cluster import MAX_ADDRESSES, Cluster
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.control_socket import ControlServer
+from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.rpc import Calls
+from omcore.host.criu import Criu, find_criu
+from omcore.host.linux.firewall import firewall_here
+from omcore.host.processor.cpuid import this_kind
+from omcore.host.sensors.gpus import cuda_devices
+from omcore.host.sensors.host import HostSensor
+from omcore.host.sensors.speed import known_speed
+from omcore.jobs.rename_node import rename_node
+from omcore.language.node_names import usable_name
+from omcore.monitor.alerts import configured_rules
+from omcore.monitor.history import Figures
+from omcore.monitor.metrics import MetricsServer
+from omcore.pods.control import crowd_group
+from omcore.pods.shim.forwarding import fuse, holdings
+from omcore.scheduling.driver.crowding import Crowding
+from omcore.types import (
+    KNOWS_QUEUE,
+    Drop,
+    LoadSample,
+    NodeId,
+    NodeInfo,
+    NodeSettings,
+    NodeState,
+    replace,
+)
+
+log = logging.getLogger(__name__)
+
+RESTART_S = 0.1  # so that this moment's answers get out
+NO_CRIU = "no CRIU here: jobs start but cannot move. omview doctor --fix gets it"
+NO_SETTINGS = NodeSettings()
+CRIU_S = 5.0  # between two looks for it, where there is none
+TWIN = "another engine uses this node's key: on a copied disk, remove the state directory before the first start"
+DROPS = {
+    Verdict.UNKNOWN: Drop.MALFORMED,
+    Verdict.MALFORMED: Drop.MALFORMED,
+    Verdict.RATE: Drop.TOO_MANY,
+}
+"""What `omview net` calls the guard's verdicts; the rest is not allowed."""
+IDLE_TASKS, IDLE_PERIOD_S = 0.5, 4
+"""A node with many sleeping jobs and fewer runnable tasks than this measures and tends them only this often."""
+
+
+class Node(Parts):
+    """One engine.  `start`, then wait for `stopping`, then `close`."""
+
+    def __init__(self, places: Paths, config: Config, kind: str) -> None:
+        super().__init__(places, config, kind)
+        self.stopping = asyncio.Event()
+        self.restarting = False
+        self.duplicate_key = Twins()
+        self.guard.on_drop = lambda node, why: self.transport.dropped(node, DROPS.get(why, Drop.NOT_ALLOWED))
+        self.guard.on_cut = self._cut_off
+        self.speed = 1.0  # of a core, as measured
+        self._skipped = 0  # seconds since an idle node last measured
+        self._watching = contextlib.ExitStack()
+
+    # -- life
+
+    async def start(self) -> None:
+        """Open state, sockets and sensors; find the jobs that went on without us.  Raises `OmError`."""
+        # Before anything is begun: a wrong line must be mended.
+        find_map(self.config, self.places.config.parent)
+        rules = configured_rules(self.config)
+        self._lock()
+        self.places = claim_images(self.places)
+        await asyncio.to_thread(self._renew)
+        self.context = await self._make_context()
+        self.speed = await asyncio.to_thread(known_speed, self.places.state)
+        self.images = make_images(self.places, self.permissions.system)
+        self.transport = ZmqTransport(self.state.key)
+        self.transport.on_failed = self._unreachable
+        await self.transport.start()
+        self.host = HostSensor()
+        self.make(rules)
+        crowd_group.remove()
+        self._crowding = Crowding(self.jobs.jobs)
+        self.packets = Packets(
+            self.context, self.transport, self.guard, self.gossip_loop, self.joining.joins, self._dispatch
+        )
+        self.cluster.on_address = self.membership.addressed
+        self.journal.start()
+        self.cluster.on_event = self.journal.note
+        self.gauging.tick(self.now())
+        self.pass_renewal.start()
+        self.roster_freshness.start()
+        self.roster_news.warn()
+        await self.membership.changed()
+        self._sense()
+        await self.jobs.start()
+        front_ends = FrontEnds(self.context, self.permissions, self.answers)
+        self.control = ControlServer(
+            self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up, self.context.cpu
+        )
+        await self.control.start()
+        self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
+        await self.deputies.start()
+        self.gossip_loop.perform(self.gossip.arrive(self.now()))  # before any answer: who answers is not lost
+        for work in (
+            self.packets.receive(),
+            self._tick(),
+            self.gossip_loop.run(),
+            self.listening.follow(),
+            self.drain.take_up(),
+            *self.finder.work(),
+        ):
+            self.context.spawn(work)
+        if self.criu is None:
+            self.context.spawn(self._await_criu())
+        if self.config.metrics:
+            self.context.spawn(MetricsServer(self.context, self.news).run())
+        self._watching.enter_context(file_server.watching(stalls.places_on_servers(self.places)))
+        log.info("started name=%s number=%d kind=%s", self.info.name, self.info.number, self.kind)
+
+    def handlers(self) -> Handlers:
+        return Handlers(front_ends={requests.Stop: lambda _, __: self.stopping.set()})
+
+    async def _make_context(self) -> Context:
+        """What all parts share, as the disk has it."""
+        places, config = self.places, self.config
+        first = not (places.state / NODE_KEY).exists()
+        state = await asyncio.to_thread(open_state, places.state, time.time())
+        await refuse_copy(state)
+        self.criu = await asyncio.to_thread(self._find_criu)
+        info = own_info(state, config, self.criu, int(time.time()), system=self.permissions.system)
+        self.duplicate_key.said(info.serial)
+        cluster = Cluster(info, places.state)
+        audit = Trail(state, cluster, Audit(places.state))
+        if first:
+            audit.note("key made", key=audit.key(state.me))
+        await asyncio.to_thread(audit.rights, config)
+        gossip = self._new_gossip(info.number)
+        context = Context(self.kind, config, places, state, cluster, gossip, audit, self._post, self._answer)
+        if self.criu is None:
+            context.warnings = (NO_CRIU,)
+        if config.name not in ("", info.name):
+            context.warnings += (f"{config.name} cannot be a node's name, so this one is called {info.name}",)
+        return context
+
+    def _find_criu(self) -> Criu | None:
+        return find_criu(None, self.places.criu if self.permissions.system else None)
+
+    async def _await_criu(self) -> None:
+        """Take up the CRIU that somebody gets while we run, as the warning tells them to; for jobs that run, too."""
+        while self.criu is None:
+            await asyncio.sleep(CRIU_S)
+            self.criu = await asyncio.to_thread(self._find_criu)
+        log.info("criu found version=%s", self.criu.version)
+        self.context.warnings = tuple(text for text in self.context.warnings if text != NO_CRIU)
+        self.jobs.equip(self.criu)
+        self.node_settings.tell()
+        self.context.changed()
+
+    def _lock(self) -> None:
+        """Two engines must never load one key: the kernel's lock on the state directory says who is first."""
+        make_private(self.places.state)
+        if self.permissions.system:
+            make_public(self.places.runtime, RUNTIME_MODE)
+        else:
+            make_private(self.places.runtime)
+        self._lock_fd = lock_state(self.places.state)
+
+    def _renew(self) -> None:
+        """Finish what a leave, a join or a rotation of our key began: this node may have another name, or key."""
+        state = self.places.state
+        own_key.take_signed(state)
+        for pending, finish in ((own_key.pending, own_key.finish), (own_key.renamed, own_key.drop_name)):
+            names = pending(state)
+            if names is not None:
+                rename_node(self.places, *names)
+                finish(state)
+
+    def restart(self) -> None:
+        """Begin a new life soon, when this moment's answers are out: `stopping` is set, `restarting` says why."""
+        self.restarting = True
+        asyncio.get_running_loop().call_later(RESTART_S, self.stopping.set)
+
+    async def close(self) -> None:
+        """Stop: peers see us leave, shims and jobs go on."""
+        await file_server.answers(math.inf)  # the rest writes files, and until then the others must hear us
+        self._watching.close()
+        self.jobs.queue.stop()
+        await self.control.close()
+        await self.deputies.close()
+        await self.context.tasks.end()
+        self.calls.close()
+        await self.jobs.close()
+        self.permissions.close()
+        await self.gossip_loop.say_goodbye()
+        await asyncio.to_thread(self.past.write, *self.recorder.rest())
+        self.past.close()
+        await self.journal.close()
+        if self.guard.sure:
+            self.roster_freshness.mark()
+        await self.transport.close()
+        self.jobs.records.tidy()
+        self.host.close()
+        crowd_group.remove()
+        unlock_state(self._lock_fd)
+        log.info("stopped")
+
+    # -- short words for those who look at an engine from outside
+
+    @property
+    def me(self) -> NodeId:
+        return self.context.me
+
+    @property
+    def info(self) -> NodeInfo:
+        return self.context.info
+
+    @property
+    def state(self) -> State:
+        return self.context.state
+
+    @property
+    def cluster(self) -> Cluster:
+        return self.context.cluster
+
+    @property
+    def gossip(self) -> Gossip:
+        return self.context.gossip
+
+    @property
+    def calls(self) -> Calls:
+        return self.context.calls
+
+    @property
+    def sample(self) -> LoadSample:
+        return self.context.sample
+
+    def now(self) -> float:
+        return self.context.now()
+
+    def post(self, node: NodeId, message: object) -> None:
+        self.context.post(node, message)
+
+    # -- who we are and who the others are
+
+    def numbered(self) -> None:
+        """Our own entry in the roster may be new: number, info, and what is built on the number."""
+        context, old = self.context, self.context.info
+        serial = max(old.serial + 1, int(time.time()))
+        settings, addresses = self.node_settings.told, self.listening.addresses
+        info = own_info(context.state, context.config, self.criu, serial, settings, addresses, self.permissions.system)
+        self.duplicate_key.said(serial)
+        context.cluster.update_me(info)
+        if info.number != old.number:
+            context.gossip = self._new_gossip(info.number)
+            self.build_on_number()
+
+    def _new_gossip(self, number: int) -> Gossip:
+        return Gossip(number, gossip_config(self.config.gossip), self.rng, int(time.time()))
+
+    # -- packets
+
+    def _post(self, node: NodeId, message: object) -> None:
+        """Send a message of the peer table to a node, ourselves included; it may be lost."""
+        if node == self.me:
+            asyncio.get_running_loop().call_soon(self._dispatch, node, message)
+        elif self.cluster.cannot_hear(node, message):
+            self.transport.dropped(node, Drop.VERSION)
+        else:
+            self.transport.send(node, PEER.encode(message))
+
+    def heard_of_me(self, teller: NodeId, info: NodeInfo) -> None:
+        """Hearsay about this node: where it is of another engine under our key, both say so and the later one stops."""
+        twin = self.duplicate_key.judge(teller, info)
+        if twin is Twin.NONE or self.stopping.is_set():
+            return
+        where = clean(", ".join(info.addresses[:4]), 200)
+        text = f"another engine uses this node's key, at {where}: was its disk copied?"
+        if TWIN not in self.context.warnings:
+            self.context.warnings += (TWIN,)
+            self.cluster.event("error", self.info.name, text)
+            self.context.audit.note(
+                "key twice", key=self.context.audit.key(self.me), address=where, stops=twin is Twin.EARLIER
+            )
+            log.error("key twice address=%s", where)
+        if twin is Twin.EARLIER:
+            self.stopping.set()
+
+    def _cut_off(self, node: NodeId) -> None:
+        self.cluster.event("error", self.cluster.name(node), "sent nonsense again and again: cut off for a minute")
+        self.context.audit.note(
+            "limit", node=self.cluster.name(node), key=self.context.audit.key(node), what="cut off for a minute"
+        )
+        self.peers.set()
+
+    def _dispatch(self, sender: NodeId, message: Any) -> None:
+        match message:
+            case messages.Call() | messages.Answer():
+                self.calls.received(sender, message)
+            case messages.Hello():
+                self.membership.hello(sender, message)
+            case messages.WatchProcesses():
+                if self.lists.watched_by(sender, message, self.now()):
+                    self.context.spawn(self.lists.begin(sender, self.now()))
+            case messages.Processes():
+                self.lists.page(sender, message)
+            case messages.DeputyBytes(to_home=True):
+                self.deputies.tunnelled(sender, message)
+            case messages.DeputyBytes():
+                self.jobs.part_runner.doors.tunnels.received(sender, message)
+            case _:
+                with contextlib.suppress(file_server.Stalled):  # its sender repeats it
+                    self.jobs.received(sender, message)
+
+    def _unreachable(self, failure: Failure) -> None:
+        self.signers.refusing[failure.node] = failure.refused
+        if failure.refused:
+            self.node_key.refused()
+        self.gossip_loop.failed(failure.node)
+
+    # -- once a second
+
+    async def _tick(self) -> None:
+        loop = asyncio.get_running_loop()
+        due = loop.time()
+        while True:
+            due = max(due + 1.0, loop.time())
+            await asyncio.sleep(due - loop.time())
+            with going_on("tick"):
+                await self._second(loop.time())
+
+    async def _second(self, now: float) -> None:
+        """What is done once a second."""
+        self.context.cpu.tick(now)
+        idle = self.jobs.asleep and self.host.raw_load * self.host.limits.cores < IDLE_TASKS
+        self._skipped = (self._skipped + 1) % IDLE_PERIOD_S if idle else 0
+        if self._skipped:
+            self.gossip.refresh(self.sample, self.now())
+        else:
+            self._sense()
+        heard = [
+            (number, None if state is NodeState.LOST else sample) for number, state, sample, _ in self.gossip.view(now)
+        ]
+        self.cluster.record((number, sample.load if sample else None) for number, sample in heard)
+        numbers = self.cluster.numbers
+        self.context.speeds = {
+            numbers[number]: sample.speed for number, sample in heard if sample and number in numbers
+        }
+        self._record(now)
+        self.deputies.tunnels.tick(now)
+        self.peers.tick(now)
+        self.greeting.tick(now)
+        self.roster_news.tick()
+        self.address_lookup.tick(now)
+        stalls.tick(self.context)
+        if not file_server.stalled():  # these read the cluster key
+            self.roster_freshness.tick(now)
+            self.pass_renewal.tick(now)
+        for refusal in self.transport.refusals():
+            self.context.audit.refused(refusal.key, refusal.address)
+        self.context.audit.dropped(self.guard.dropped)
+        await self._crowding.tick(self.node_settings.balances, now)
+        self.lending.tick()
+        self.balancer.tick(now)
+        self.alerts.tick(now)
+        self.sessions.tick(now)
+        self.hardware.tick(now)
+        self.news.tick(now)
+        self.move_counts.tick(now)
+        if not self._skipped:
+            self.jobs.tick(now)  # after those: it writes, and a full disk must not keep them from their turn
+            self.processes.mark(self.jobs.jobs.roots())
+        await self.lists.tick(now)
+
+    def _record(self, now: float) -> None:
+        """Keep the figures for the charts of days; a minute is written beside the loop."""
+        gpus = {self.cluster.number(node): gauges.gpu_percent for node, gauges in self.context.gauges.items()}
+        board = self.gossip.view(now)
+        gpus |= {number: sample.gpu.busy_percent for number, _, sample, _ in board if sample and sample.gpu}
+        figures = [
+            Figures(
+                number,
+                sample.load if sample and state is not NodeState.LOST else None,
+                sample.cpu_percent if sample else 0.0,
+                100.0 * sample.mem_used_bytes / sample.mem_total_bytes if sample and sample.mem_total_bytes else 0.0,
+                sample.jobs_here if sample else 0,
+                sample.jobs_guest if sample else 0,
+                gpus.get(number) if state is not NodeState.LOST else None,
+            )
+            for number, state, sample, _ in board
+        ]
+        over = self.recorder.add(time.time(), figures)
+        if over is not None:
+            self.context.spawn(self.busiest.keep(*over))
+
+    def _sense(self) -> None:
+        now = self.now()
+        own, guests = self.jobs.jobs.held_roots()
+        here, guest, away = len(own), len(guests), self.jobs.jobs.away()
+        sample = self.host.sample(now, own, guests)
+        speed = self.context.settings.speed or self.speed
+        gpu = gauges.gpu if (gauges := self.gauging.latest) else None
+        self.context.sample = replace(sample, speed=speed, gpu=gpu, jobs_here=here, jobs_guest=guest, jobs_away=away)
+        self.gossip.refresh(self.sample, now)
+
+    # -- answers to other nodes
+
+    async def _answer(self, sender: NodeId, question: Any) -> object:
+        with self.context.audit.order(sender, question):
+            async with stalls.answering(self.context, question):
+                return await self.answers.to_node(sender, question)
+
+
+def own_info(
+    state: State,
+    config: Config,
+    criu: Criu | None,
+    serial: int,
+    settings: NodeSettings = NO_SETTINGS,
+    addresses: tuple[str, ...] = (),
+    system: bool = False,
+) -> NodeInfo:
+    """What others hear of this node.  A `system` engine cannot tell whether each of its users may open /dev/fuse."""
+    entry = state.roster.entry(state.me)
+    return NodeInfo(
+        id=state.me,
+        number=entry.number if entry else 1,
+        name=usable_name(config.name or socket.gethostname().split(".")[0] or "node"),
+        addresses=addresses[:MAX_ADDRESSES],
+        version=__version__,
+        proto=PROTO,
+        criu=criu.version if criu else (),
+        kernel=platform.release(),
+        arch=platform.machine(),
+        serial=serial,
+        settings=settings,
+        ports=open_ports(config, addresses),
+        firewall=firewall_here(),
+        knows=KNOWS_QUEUE,
+        queue_gpus=len(cuda_devices(config.queue_gpus)),
+        live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
+        processor=str(this_kind() or ""),
+    )

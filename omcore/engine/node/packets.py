@@ -1,0 +1,109 @@
+"""What comes from other nodes: judged before it is looked into, then handed to whom it concerns."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from omcore.cluster.keys.guard import Guard, Verdict
+from omcore.cluster.protocol import messages
+from omcore.cluster.protocol.codec import UPDATE
+from omcore.cluster.protocol.messages import GOSSIP_KIND, PEER
+from omcore.cluster.transport.base import Packet, Transport
+from omcore.common.text import clean
+from omcore.engine.node.gossip_loop import GossipLoop
+from omcore.engine.runtime.cluster import VERSION_LIMIT, too_old
+from omcore.engine.runtime.context import LOOK_ONLY, Context
+from omcore.errors import NotTrusted, PeerUnreachable, ProtocolError
+from omcore.types import Drop, NodeId
+
+log = logging.getLogger(__name__)
+
+HELLO = bytes((PEER.number(messages.Hello),))
+"""How a greeting begins: all that is taken from a node that speaks another version, for it may be updated."""
+NO = {
+    Verdict.ROLE: "{name} lets your node look only.",
+    Verdict.SHARE: "{name} lets other nodes look only (share = look).",
+    Verdict.UNSURE: "{name} was started a moment ago and does not know yet whether its roster is current.",
+}
+NO_HINT = {
+    Verdict.ROLE: LOOK_ONLY,
+    Verdict.SHARE: "Its owner can change that in its config.toml.",
+    Verdict.UNSURE: "Try again when a keyholder is up: omview key show",
+}
+
+
+class Packets:
+    """Takes packets off the transport."""
+
+    def __init__(
+        self,
+        context: Context,
+        transport: Transport,
+        guard: Guard,
+        gossip: GossipLoop,
+        joins: Callable[[Packet], None],
+        dispatch: Callable[[NodeId, Any], None],
+    ) -> None:
+        """`joins`: hears a newcomer with an invitation; `dispatch`: takes a member's message that is no question."""
+        self._context = context
+        self._transport = transport
+        self._guard = guard
+        self._gossip = gossip
+        self._joins = joins
+        self._dispatch = dispatch
+
+    async def receive(self) -> None:
+        """As long as the engine lives."""
+        while True:
+            packet = await self._transport.receive()
+            try:
+                if packet.invitation:
+                    self._joins(packet)
+                else:
+                    self._take(packet.sender, packet.data)
+            except Exception:  # a full disk, or a bug: that packet is lost, but the engine must not become deaf
+                log.exception("packet failed from=%s", self._context.cluster.name(packet.sender))
+
+    def _take(self, sender: NodeId, data: bytes) -> None:
+        """A message of a member: judged before it is looked into."""
+        if self._context.cluster.other_version(sender) and data[:1] != HELLO:
+            self._transport.dropped(sender, Drop.VERSION)
+            return
+        kind = messages.Gossip if data[:1] == bytes((GOSSIP_KIND,)) else PEER.kinds.get(data[0]) if data else None
+        try:
+            if kind is messages.Call:
+                call = PEER.decode(data)
+                if self._may_ask(sender, call):
+                    self._context.calls.received(sender, call)
+            elif kind is None and self._excused(sender):
+                self._transport.dropped(sender, Drop.VERSION)
+            elif self._guard.judge(sender, kind, self._context.now()) is not Verdict.OK:
+                return
+            elif kind is messages.Gossip:
+                self._gossip.came(sender, data[1:])
+            else:
+                self._dispatch(sender, PEER.decode(data))
+        except ProtocolError as error:
+            self._guard.drop(sender, Verdict.MALFORMED, self._context.now())
+            log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
+
+    def _excused(self, sender: NodeId) -> bool:
+        """Whether a message of an unknown kind may be an honest one of a later version."""
+        info, ours = self._context.cluster.infos.get(sender), self._context.info
+        other = info is not None and info.version not in ("", clean(ours.version, VERSION_LIMIT))
+        return other and self._guard.judge(sender, messages.Answer, self._context.now()) is Verdict.OK
+
+    def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
+        """Whether to work on a question; a no is told where the one who asks may be an honest engine."""
+        kind = PEER.kinds.get(call.body[0]) if call.body else None
+        if kind is None and self._excused(sender):
+            text = too_old(self._context.info.name, self._context.info.version)
+            self._context.post(sender, messages.Answer(call.number, b"", PeerUnreachable.__name__, text, UPDATE))
+            return False
+        verdict = self._guard.judge(sender, kind, self._context.now(), question=True)
+        if verdict in NO:
+            text = NO[verdict].format(name=self._context.info.name)
+            self._context.post(sender, messages.Answer(call.number, b"", NotTrusted.__name__, text, NO_HINT[verdict]))
+        return verdict is Verdict.OK

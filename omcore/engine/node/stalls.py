@@ -1,0 +1,78 @@
+"""What an engine does about a file server that stalls: which requests wait for it, and what people are told."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import sys
+from collections.abc import AsyncIterator
+
+import omcore
+from omcore.cluster.protocol import messages, requests
+from omcore.common import file_server
+from omcore.common.paths import Paths
+from omcore.engine.runtime.context import Context
+from omcore.errors import Refused
+from omcore.moves.transfer import compression
+from omcore.pods.shim.caches.network_mounts import NetworkMounts
+
+WAIT_S = 45.0
+"""A command gives up after a minute, and should hear the reason before that."""
+WARNING = "the file server does not answer: jobs run on, but their output, starts and moves wait for it"
+NEED_FILES = frozenset((
+    requests.AcceptKey, requests.AdmitKey, requests.Adopt, requests.AskKeys, requests.AskLogs, requests.AskPlan,
+    requests.Carry, requests.Checkpoint, requests.ExportKey, requests.Forget, requests.ImportKey, requests.Invite,
+    requests.Join, requests.Leave, requests.Lock, requests.Migrate, requests.MovePart, requests.Resolve,
+    requests.Restore, requests.RevokeInvitations, requests.RotateKey, requests.Run, requests.SetJob, requests.SetMap,
+    requests.ShareKey, requests.TakeSeat, requests.Save, requests.Suspend, requests.Resume, requests.ResumeFile,
+    messages.AskAdmit, messages.AskForget, messages.BeginPart, messages.BringFiles, messages.CheckNeeds,
+    messages.KeepCheckpoint, messages.Launch, messages.OfferHome, messages.ParkImages, messages.PrepareRestart,
+    messages.SendCheckpoint, messages.SendFiles, messages.SumFiles, messages.TakeCheckpoint, messages.TakeFiles,
+    messages.TakeKey, requests.SubmitList, requests.AskTasks, requests.AskTaskOutput, requests.Retry,
+))  # fmt: skip
+_LOADED_LATE = (
+    "cryptography.exceptions",
+    "cryptography.hazmat.backends.openssl.backend",
+    "cryptography.hazmat.primitives.asymmetric.ed25519",
+    "cryptography.hazmat.primitives.ciphers.aead",
+    "encodings.idna",
+    "psutil",
+    "zstandard",
+)
+
+
+def places_on_servers(paths: Paths) -> list[str]:
+    """Return the engine's directories on the network.  If its code is there, load now what it would import later."""
+    mounts = NetworkMounts()
+    state, code = (
+        [path for path in map(os.path.realpath, places) if mounts.kind_at(path)]
+        for places in ([str(paths.state)], [os.path.dirname(omcore.__file__), sys.prefix])
+    )
+    for name in _LOADED_LATE if code else ():
+        with contextlib.suppress(ImportError):
+            importlib.import_module(name)
+    compression.known()  # it remembers what it found
+    return [*state, *code[:1]]
+
+
+@contextlib.asynccontextmanager
+async def answering(context: Context, asked: object) -> AsyncIterator[None]:
+    """Hold a request back until it can have its files; raises `Refused` if that takes too long."""
+    try:
+        if type(asked) in NEED_FILES:
+            await file_server.answers(WAIT_S)
+        yield
+    except file_server.Stalled as error:
+        text = f"The file server of {context.info.name} does not answer."
+        raise Refused(text, "Try again when it is back. Jobs run on meanwhile.") from error
+
+
+def tick(context: Context) -> None:
+    """Once a second: show or take back the warning."""
+    file_server.tick()
+    if (stalled := file_server.stalled()) != (WARNING in context.warnings):
+        context.warnings = (*(text for text in context.warnings if text != WARNING), *[WARNING] * stalled)
+        kind, text = ("error", WARNING) if stalled else ("back", "the file server answers again")
+        context.cluster.event(kind, context.info.name, text)
+        context.changed()

@@ -1,0 +1,56 @@
+"""All nodes as this one knows them, for people and for choosing where jobs go."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from omcore.engine.runtime.context import Context
+from omcore.types import JobView, LoadSample, NodeId, NodeInfo, NodeState, NodeView
+
+
+def node_views(context: Context, jobs: Iterable[JobView] = ()) -> tuple[NodeView, ...]:
+    """Return all nodes by number; `jobs` are counted if they are locked."""
+    locked = Counter(job.node for job in jobs if job.locked)
+    names = context.cluster.names()
+    seen = {number: (state, sample, age) for number, state, sample, age in context.gossip.view(context.now())}
+    return tuple(
+        _view(context, number, node, names[node], seen.get(number), locked[number])
+        for number, node in sorted(context.cluster.numbers.items())
+    )
+
+
+def _view(
+    context: Context,
+    number: int,
+    node: NodeId,
+    name: str,
+    seen: tuple[NodeState, LoadSample | None, float | None] | None,
+    locked: int,
+) -> NodeView:
+    info = context.cluster.infos[node]
+    state, sample, age = seen or (NodeState.STALE, None, None)
+    if node == context.me:
+        state, sample, age = NodeState.UP, context.sample, max(0.0, age or 0.0)
+    why = no_guests(info)
+    return NodeView(
+        id=node,
+        number=number,
+        name=name,
+        state=state,
+        me=node == context.me,
+        age_s=age,
+        sample=sample or LoadSample(),
+        info=info,
+        locked_jobs=locked,
+        can_guest=not why,
+        why_not=why,
+        gauges=None if state is NodeState.LOST else context.gauges.get(node),
+    )
+
+
+def no_guests(info: NodeInfo) -> str:
+    """Return why a node takes no guests, as it says itself; "" if it does."""
+    if not info.criu and info.serial:
+        return "it has no CRIU. Run there: omview doctor --fix"
+    return info.settings.guests_why_not

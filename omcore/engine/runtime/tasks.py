@@ -1,0 +1,49 @@
+"""Background work of an engine: each task lives as long as the engine, and ends with it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from typing import Any
+
+from omcore.engine.runtime.user_shares import working_for
+
+log = logging.getLogger(__name__)
+
+CLOSE_TRIES, CLOSE_S = 3, 5.0
+
+
+class Tasks:
+    """Holds the engine's tasks: asyncio itself keeps only weak references, and may drop one that runs."""
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run `work` as long as the engine lives; what it did not foresee is logged, not swallowed."""
+        with working_for(None):
+            task = asyncio.create_task(work)
+        self.keep(task)
+        task.add_done_callback(_log_failure)
+        return task
+
+    def keep(self, task: asyncio.Task[Any]) -> None:
+        """Let a task live as long as the engine; its failure is somebody else's matter."""
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def end(self) -> None:
+        """Cancel all tasks.  One that misses its cancel, as some library's may, is told again, then left behind."""
+        for _ in range(CLOSE_TRIES):
+            for task in tuple(self._tasks):
+                task.cancel()
+            if self._tasks:
+                await asyncio.wait(tuple(self._tasks), timeout=CLOSE_S)
+        for task in self._tasks:
+            log.error("task does not end: %r", task.get_coro())
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()) is not None:
+        log.error("task failed", exc_info=error)

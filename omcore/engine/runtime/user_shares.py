@@ -1,0 +1,132 @@
+"""What one user may take of an engine that serves all: memory at its socket, requests, questions to other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Hashable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.codec import CHUNK, MAX_CONTROL_BYTES
+from omcore.errors import RemoteProtocolError
+
+BURST, PER_S = 200.0, 50.0
+OPEN_REQUESTS = 256
+HELD_BYTES = 16 << 20
+UNREAD_BYTES = 32 << 20
+"""Answers that wait for a user: enough for the windows of all his terminals."""
+ITEM_BYTES = 80  # what Python needs for a short string in a tuple
+_LARGE: dict[type, int] = {
+    requests.Run: MAX_CONTROL_BYTES,
+    requests.SubmitList: MAX_CONTROL_BYTES,
+    requests.Input: 1 << 20,
+    requests.Piece: 1 << 20,
+}
+
+asking: ContextVar[list[int] | None] = ContextVar("asking", default=None)
+"""Holds the user for whom this task works; see `working_for`."""
+
+
+def room_for(own: int, free: int, share: float) -> int:
+    """Return how much more a user gets of something that all use: his `share` of what the others have left."""
+    return int(share * (own + free)) - own
+
+
+class Bucket:
+    """Limits how fast somebody may ask: `most` at once, then `per_s` a second.  Time in seconds is an argument."""
+
+    def __init__(self, most: float, per_s: float) -> None:
+        self._ahead_s, self._each_s = most / per_s, 1.0 / per_s
+        self._due = float("-inf")  # when the next would be asked at an even pace
+
+    def take(self, now: float, count: float = 1) -> float:
+        """Count requests; return the seconds that they have to wait."""
+        self._due = max(self._due, now - self._ahead_s) + count * self._each_s
+        return max(0.0, self._due - now)
+
+    def is_full(self, now: float) -> bool:
+        """True if it is as if nobody had asked."""
+        return self._due <= now - self._ahead_s
+
+
+class Share:
+    """What one user has at the control socket, over all his connections.  Root's is not `limited`."""
+
+    def __init__(self, user: int, limited: bool) -> None:
+        self.user = user
+        self.limited = limited
+        self.writers: set[asyncio.StreamWriter] = set()
+        self.pace = Bucket(BURST, PER_S)
+        self.requests = 0
+        self.held_bytes = 0
+
+    async def wait_turn(self, count: int = 1) -> None:
+        """Count requests, and wait if he asks too fast."""
+        if self.limited:
+            await asyncio.sleep(self.pace.take(asyncio.get_running_loop().time(), count))
+
+    def longest(self, kind: type) -> int:
+        """Return how many bytes a frame of this kind may have."""
+        return _LARGE.get(kind, CHUNK) if self.limited else MAX_CONTROL_BYTES
+
+    @contextmanager
+    def holding(self, size: int) -> Iterator[None]:
+        """Count bytes as his during a block; raises `RemoteProtocolError` if they are more than he may have."""
+        if self.limited and self.held_bytes + size > HELD_BYTES:
+            raise RemoteProtocolError("more waits in the engine than one user may leave there")
+        self.held_bytes += size
+        try:
+            yield
+        finally:
+            self.held_bytes -= size
+
+    def wrote(self) -> None:
+        """Hang up on his slowest reader if too many answers wait for him."""
+        if self.limited and sum(map(_unread, self.writers)) > UNREAD_BYTES:
+            max(self.writers, key=_unread).transport.abort()
+
+
+def _unread(writer: asyncio.StreamWriter) -> int:
+    return writer.transport.get_write_buffer_size()
+
+
+def decoded_bytes(message: object) -> int:
+    """Estimate what a message needs beyond its frame: short words take twenty times their length in memory."""
+    if isinstance(message, tuple):
+        return ITEM_BYTES * len(message)
+    return sum(decoded_bytes(getattr(message, name)) for name in getattr(message, "__struct_fields__", ()))
+
+
+@contextmanager
+def working_for(user: int | None) -> Iterator[None]:
+    """Count this block's questions to other nodes as that user's; None: as nobody's."""
+    held = [] if user is None else [user]
+    token = asking.set(held)
+    try:
+        yield
+    finally:
+        held.clear()  # tasks that began in the block have copied the variable, and may outlive it
+        asking.reset(token)
+
+
+@asynccontextmanager
+async def for_all(lock: asyncio.Lock) -> AsyncIterator[None]:
+    """Hold a lock that all users need: whoever has it must not wait for one user's turn."""
+    with working_for(None):
+        async with lock:
+            yield
+
+
+class Turns:
+    """Divides what another node lets this one ask among the users who ask now, and one more who may come."""
+
+    def __init__(self) -> None:
+        self._lines: dict[Hashable, dict[int, Bucket]] = {}
+
+    def take(self, line: Hashable, rate: tuple[float, float], user: int, now: float) -> float:
+        """Count a question on a line that takes `rate` (at once, a second); return the seconds that it has to wait."""
+        busy = {who: bucket for who, bucket in self._lines.get(line, {}).items() if not bucket.is_full(now)}
+        self._lines[line] = busy
+        own = busy.setdefault(user, Bucket(*rate))
+        return own.take(now, len(busy) + 1)

@@ -1,0 +1,1 @@
+"""This machine: its kernel, processor, sensors, accounts and CRIU."""

@@ -1,0 +1,338 @@
+"""CRIU: where it is, how it is called, and what its errors mean in plain words.  It is run by a pod's PID 1 only."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
+from omcore.common.paths import find_paths
+from omcore.errors import IN_A_MOMENT, OTHER_FILES
+from omcore.host.get_criu import MINIMUM, prefix_command
+
+SAME_VERSION = "Install the same version on both nodes."
+SAME_FILES = "Have the same files on both nodes: same system, shared home."
+COMMON = (
+    "--no-default-config",
+    "-v2",
+    "--manage-cgroups=ignore",
+    "--leave-stopped",
+    "--file-locks",
+    "--link-remap",
+    "--ghost-limit=256M",
+    # Who keeps connections cuts the link of the job's own network instead, and both ends of one inside the job stand
+    # still; setting up nftables costs 10 ms a call, and CRIU would leave its rules with the stopped source.
+    "--network-lock=skip",
+)
+TCP = {"": (), "close": ("--tcp-close", "--skip-in-flight"), "keep": ("--tcp-established",), "inner": ("--tcp-close",)}
+"""What becomes of TCP connections: none may be open; those that are break; they go along; the pod opens them again."""
+_SYSTEM_PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
+
+
+class Criu(msgspec.Struct, frozen=True):
+    """How to run one CRIU: the words before its own arguments, and its version, (4, 2, 1)."""
+
+    command: tuple[str, ...]
+    version: tuple[int, ...]
+
+
+class Stdio(msgspec.Struct, frozen=True):
+    """What of a dumped job's stdio must be handed to CRIU again at the restore; read from relay.img."""
+
+    tty: tuple[int, ...] = ()
+    inodes: tuple[int | str, ...] = (0, 0, 0)  # of the pipes at the source, or paths of files; 0: that one is the pty
+    key: str = ""  # the pty's slave: hexadecimal rdev:dev
+    at_end: tuple[int, ...] = ()  # pipes that no task has open any more
+    tcp: str = ""  # what the dump did with TCP connections, see `TCP`
+    lazy: bool = False  # most pages are not in the images: they come when they are asked for
+
+
+def find_criu(environ: Mapping[str, str] | None = None, private: Path | None = None) -> Criu | None:
+    """The first CRIU that runs: $OMVIEW_CRIU (a program, or a prefix with root/ in it), the user's own, the system's.
+
+    `private`: where our own lies, if not where it is for this user.  Runs `criu --version` once per candidate (10 ms).
+    A set but useless $OMVIEW_CRIU gives None: no surprise.
+    """
+    env = os.environ if environ is None else environ
+    if named := env.get("OMVIEW_CRIU"):
+        return _try(_command(Path(named)))
+    for command in _candidates(env, private or find_paths(env).criu):
+        if found := _try(command):
+            return found
+    return None
+
+
+def _candidates(env: Mapping[str, str], private: Path) -> Iterator[tuple[str, ...]]:
+    yield prefix_command(private)
+    path = os.pathsep.join(("/usr/local/sbin", "/usr/local/bin", env.get("PATH", ""), *_SYSTEM_PLACES))
+    if program := shutil.which("criu", path=path):
+        yield (program,)
+
+
+def _command(place: Path) -> tuple[str, ...]:
+    """How to run what a path names: a prefix through its own loader, else the program itself."""
+    if place.is_dir():
+        return prefix_command(place)
+    prefix = place.parents[3] if len(place.parents) > 3 and place.parts[-4:-1] == ("root", "usr", "sbin") else None
+    return (prefix and prefix_command(prefix)) or (str(place),)
+
+
+def _try(command: tuple[str, ...]) -> Criu | None:
+    found = version(command)
+    return Criu(command, found) if found else None
+
+
+def version(command: Sequence[str]) -> tuple[int, ...]:
+    """What `criu --version` says; () when it does not run."""
+    if not command:
+        return ()
+    try:
+        done = subprocess.run([*command, "--version"], capture_output=True, text=True, timeout=20, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return ()
+    found = re.search(r"^Version: (\d+(?:\.\d+)*)", done.stdout, re.MULTILINE)
+    return tuple(int(part) for part in found[1].split(".")) if found and done.returncode == 0 else ()
+
+
+def check(criu: Criu) -> list[str]:
+    """Problems of this CRIU on this kernel, in words; empty: none known.
+
+    `criu check` needs root; for other users the version and the user namespaces are all that can be asked.
+    """
+    problems = []
+    if criu.version < MINIMUM:
+        wanted, have = (".".join(map(str, numbers)) for numbers in (MINIMUM, criu.version))
+        problems.append(f"CRIU {have} is too old: {wanted} or newer is needed on current kernels")
+    if os.geteuid():
+        return problems + _userns_problems()
+    with tempfile.TemporaryDirectory() as scratch:
+        done = subprocess.run(
+            [*criu.command, "check", "--no-default-config"], capture_output=True, text=True, cwd=scratch, check=False
+        )
+    if done.returncode:
+        problems += [sentence for sentence in last_errors(done.stderr + done.stdout)[-3:]]
+    return problems
+
+
+def _userns_problems() -> list[str]:
+    try:
+        limit = int(Path("/proc/sys/user/max_user_namespaces").read_text())
+    except (OSError, ValueError):
+        return ["this kernel has no user namespaces"]
+    return [] if limit else ["user namespaces are switched off (user.max_user_namespaces = 0)"]
+
+
+def probe_argv(criu: Criu, unprivileged: bool) -> list[str]:
+    """A command line that makes CRIU probe this kernel and cache the result, which saves later runs 35 ms."""
+    argv = [*criu.command, "check", "--no-default-config", "--feature", "mem_dirty_track"]
+    return argv + (["--unprivileged"] if unprivileged else [])
+
+
+def dump_argv(criu: Criu, root: int, key: str, unprivileged: bool, tcp: str = "", freezer: str = "") -> list[str]:
+    """The command line of a dump of the tree below `root` (a PID of the pod); `key`: its pty's, or ""; `tcp`: `TCP`.
+
+    With `freezer`, a cgroup in which the tree is frozen, most pages stay behind: this criu serves them afterwards.
+    """
+    argv = [*criu.command, "dump", *COMMON, "-t", str(root), "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "dump.log"]
+    argv += ["--shell-job", *TCP[tcp]]  # its session leader is the shim, outside the tree
+    if key:
+        argv += ["--external", f"tty[{key}]"]
+    if freezer:
+        argv += ["--lazy-pages", f"--ps-socket={PAGES_FD}", f"--status-fd={STATUS_FD}", "--freeze-cgroup", freezer]
+    return argv + (["--unprivileged"] if unprivileged else [])
+
+
+def fetch_argv(criu: Criu) -> list[str]:
+    """The command line of the daemon that fetches pages for a lazy restore, which must be ready before that begins."""
+    argv = [*criu.command, "lazy-pages", "--no-default-config", "-v2", "--page-server", f"--ps-socket={PAGES_FD}"]
+    return [*argv, f"--status-fd={STATUS_FD}", "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "lazy.log"]
+
+
+def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
+    """The command line of a restore in a fresh pod: stopped, and a child of the pod's PID 1.
+
+    Without --shell-job: the new shim has the old one's session number, 1, so sessions and groups fit as they are
+    (with it CRIU would move the root into its own process group).
+    """
+    argv = [*criu.command, "restore", *COMMON, "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "restore.log", "-d", "-S"]
+    argv += [*TCP[stdio.tcp], *(["--lazy-pages"] if stdio.lazy else [])]
+    for fd, inode in enumerate(stdio.inodes):
+        if inode and fd not in stdio.at_end:
+            name = inode if isinstance(inode, str) else f"pipe:[{inode}]"
+            argv += ["--inherit-fd", f"fd[{JOB_FDS[fd]}]:{name}"]
+    if stdio.key:
+        argv += ["--inherit-fd", f"fd[{TTY_FD}]:tty[{stdio.key}]"]
+    return argv + (["--unprivileged"] if unprivileged else [])
+
+
+SEE_LOG = "What CRIU said: omview logs --criu JOB"
+_HARMLESS = ("RLIMIT_NOFILE", "net.c:1253", "Unable to create tun", "Dumping FAILED", "Restoring FAILED")
+_FOLLOWS = re.compile(r"^Dump \w+ \(pid: \d+\) failed with|^Unable to (?:open fd|detach)")
+_OF_NETWORK = re.compile(r"\b(sk-(inet|tcp|packet|netlink)|soccr|net|tun)\.c:")  # CRIU's source files
+_ERROR = re.compile(r"^(?:\(\d+\.\d+\))?\s*(?:pie: )?(?:\d+: )?Error \(([^)]*)\): (.*)$")
+
+
+def last_errors(log: str) -> list[str]:
+    """The error lines of a CRIU log, oldest first, without time stamps and source places, harmless ones left out."""
+    found = []
+    for line in log.splitlines():
+        match = _ERROR.match(line)
+        if match and not any(word in line for word in _HARMLESS):
+            found.append(match[2].strip())
+    return found
+
+
+def failed_at_network(log: str) -> bool:
+    """Whether a CRIU log has an error about an address, a port or a network device."""
+    return any((match := _ERROR.match(line)) and _OF_NETWORK.search(match[1]) for line in log.splitlines())
+
+
+Explain = Callable[[re.Match[str]], tuple[str, str]]
+
+
+def _words(text: str, hint: str) -> Explain:
+    return lambda match: (text.format(*match.groups()), hint.format(*match.groups()))
+
+
+_BAD_SIZE = r"File (\S+) has bad size (\d+) \(expect (\d+)\)"
+_BAD_BUILD = r"File (\S+) has bad build-ID"
+_MISSING = r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd"
+_MEANINGS: tuple[tuple[str, Explain], ...] = (
+    (r"io_uring", _words("the job uses io_uring, which cannot be moved", "Many programs have a switch against it.")),
+    (
+        r"External socket is used|half of stream unix connection|ext-unix-sk|Can't dump half",
+        _words(
+            "the job talks over a unix socket to a program outside (X11, D-Bus, an agent)",
+            "Close that connection, or start the job without it.",
+        ),
+    ),
+    (
+        r"Connected TCP socket|tcp-established|In-flight connection",
+        _words("the job has an open TCP connection", IN_A_MOMENT),
+    ),
+    (  # CRIU has taken the error by that, which preflight names as a loss
+        r"skqueue: recvmsg fail: error: Connection reset",
+        _words("a unix connection of the job was reset", IN_A_MOMENT),
+    ),
+    (  # CRIU cannot read a queue whose first segment is acknowledged in part
+        r"recv failed \(\d+, want \d+\)",
+        _words("a TCP connection of the job is in the middle of a segment", IN_A_MOMENT),
+    ),
+    (  # only root may make a socket's buffer larger than the machine's limit
+        r"Can't restore .*(?:(send)|recv) queue data.*(?:temporarily unavailable|allocate memory)",
+        lambda match: (
+            "a TCP connection of the job holds more data than a socket may there",
+            f"Try again when it has been read, or have root raise net.core.{'w' if match[1] else 'r'}mem_max there.",
+        ),
+    ),
+    (
+        r"proper root mount|nested|Can't dump nested|different namespaces|pid namespaces",
+        _words("the job made namespaces of its own (a container or sandbox)", "Keep such jobs here."),
+    ),
+    (  # a plain move hides these from CRIU (`stop_reports.make_plain`)
+        r"unsupported stop signal",
+        _words("a process of the job is stopped by SIGTTIN or SIGTTOU", "Continue it, or move the job without --lazy."),
+    ),
+    (
+        r"Unseizable|already traced|is being traced|Unable to (?:seize|attach)",
+        _words("the job is being traced (a debugger or strace)", "Detach the debugger and try again."),
+    ),
+    (
+        _BAD_SIZE,
+        _words("the file /{0} is another one there: {1} bytes, not {2}", SAME_VERSION),
+    ),
+    (
+        _BAD_BUILD,
+        _words("the program or library /{0} is another build there", SAME_VERSION),
+    ),
+    (
+        r"File (\S+) has bad mode",
+        _words("the file /{0} has other permissions there", "Give it the same permissions."),
+    ),
+    (
+        _MISSING,
+        lambda match: (
+            f"the file /{name} is missing there" if (name := match[1] or match[2]) else "a file is missing there",
+            SAME_FILES,
+        ),
+    ),
+    (
+        r"Can't open mapped \[.* \(deleted\)\]",
+        _words("the job was just making memory that its processes share", IN_A_MOMENT),
+    ),
+    (
+        r"ghost file .*|ghost limit|increase limit",
+        _words("a deleted file that is still open is larger than 256 MiB", "Wait until the job has closed it."),
+    ),
+    (
+        r"file locks are hold|file-locks|Can't (?:set|dump) .*lock|lock_.*failed",
+        _words("a file lock of the job could not be taken along", "Wait until the lock is released."),
+    ),
+    (
+        r"Can't fork for (\d+): File exists|pid (\d+) is (?:already )?(?:taken|used)",
+        lambda match: (
+            f"PID {match[1] or match[2]} is taken in the new pod",
+            "Try again; the pod was not empty.",
+        ),
+    ),
+    (
+        r"can't write lsm profile|mismatched lsm types",
+        _words(
+            "the job has an AppArmor profile or SELinux context that it cannot get there",
+            "Install the program's profile there, or choose another node.",
+        ),
+    ),
+    (
+        r"No space left on device",
+        _words("no space is left for the images", "Free memory or grow the tmpfs that holds them."),
+    ),
+    (
+        r"suspending seccomp|seccomp",
+        _words("the job filters its system calls (seccomp)", "Such jobs move only when the engine runs as root."),
+    ),
+    (
+        r"fsnotify|inotify",
+        _words("the job watches files (inotify)", "Such jobs move only when the engine runs as root."),
+    ),
+    (
+        r"Can't bind inet socket.*in use|Address already in use",
+        _words("a port the job listens on is taken there", "Free the port, or choose another node."),
+    ),
+    (
+        r"SysVIPC|doesn't live in IPC ns",
+        _words("the job shares System V memory with the host", "Keep such jobs here."),
+    ),
+    (
+        r"CAP_SYS_ADMIN|CAP_CHECKPOINT_RESTORE",
+        _words("CRIU may not work here: it lacks the capability to checkpoint", "Run `omview doctor`."),
+    ),
+    (r"cpu.*(?:mismatch|not supported|capabilities)|CPU", _words("the CPU there lacks features", "Choose another.")),
+)
+
+
+def code_of(log: str) -> str:
+    """The code of `MigrationError` for a CRIU log."""
+    of_files = "|".join((_BAD_SIZE, _BAD_BUILD, _MISSING))
+    return OTHER_FILES if any(re.search(of_files, error) for error in last_errors(log)) else ""
+
+
+def explain(log: str) -> tuple[str, str]:
+    """What a CRIU log says in one sentence, and a hint; the first cause counts, as later errors follow from it.
+
+    A log of no known error gives its last error line; an empty log a sentence that says so.
+    """
+    errors = last_errors(log)
+    for error in errors:
+        for pattern, meaning in _MEANINGS:
+            if match := re.search(pattern, error):
+                return meaning(match)
+    if errors:
+        return f"CRIU: {next((error for error in errors if not _FOLLOWS.match(error)), errors[0])}", SEE_LOG
+    return "CRIU failed without a word", "Run `omview doctor`."

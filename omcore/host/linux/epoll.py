@@ -1,0 +1,74 @@
+"""Reads and changes an epoll set that another process has made."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+
+from omcore.host.linux import procfs
+
+LINK = "anon_inode:[eventpoll]"
+ADD, DELETE, MODIFY = 1, 2, 3
+ERROR, EXCLUSIVE, ONE_SHOT, EDGE = 0x8, 1 << 28, 1 << 30, 1 << 31
+
+_MACHINE = os.uname().machine
+_EVENT = struct.Struct("=IQ" if _MACHINE == "x86_64" else "IQ")  # packed only there
+_KCMP, _KCMP_EPOLL_TFD = {"x86_64": 312, "aarch64": 272}.get(_MACHINE, -1), 7
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class Entry:
+    """One entry.  The kernel knows it by its open file and by `number`, the descriptor that this had when it was added.
+
+    `twin` counts the entries before it that have the same number.  `fd` is where the process has the file now.
+    """
+
+    __slots__ = ("data", "events", "fd", "number", "twin")
+
+    def __init__(self, number: int, events: int, data: int, twin: int = 0, fd: int = -1) -> None:
+        self.number, self.events, self.data, self.twin, self.fd = number, events, data, twin, fd
+
+    @property
+    def spent(self) -> bool:
+        """Whether it is a one-shot entry that has fired: every other one listens for errors."""
+        return not self.events & ERROR
+
+
+def entries(pid: int, epoll: int) -> list[Entry]:
+    """The entries of a stopped process's set; `fd` is -1 where it no longer has the file.  Raises OSError."""
+    found = []
+    seen: dict[int, int] = {}
+    for line in procfs.read(pid, f"fdinfo/{epoll}").splitlines():
+        if line.startswith(b"tfd:"):
+            words = line.split()
+            number = int(words[1])
+            seen[number] = seen.get(number, -1) + 1
+            found.append(Entry(number, int(words[3], 16), int(words[5], 16), seen[number]))
+    others: list[int] = []
+    for entry in found:
+        if _watches(pid, epoll, entry, entry.number):
+            entry.fd = entry.number
+        else:
+            others = others or sorted(map(int, os.listdir(f"/proc/{pid}/fd")))
+            entry.fd = next((fd for fd in others if _watches(pid, epoll, entry, fd)), -1)
+    return found
+
+
+def _watches(pid: int, epoll: int, entry: Entry, fd: int) -> bool:
+    slot = struct.pack("3I", epoll, entry.number, entry.twin)
+    return bool(_libc.syscall(_KCMP, pid, pid, _KCMP_EPOLL_TFD, ctypes.c_ulong(fd), slot) == 0)
+
+
+def control(epoll: int, operation: int, fd: int, events: int, data: int) -> None:
+    """epoll_ctl(2) with all 64 bits of the data; raises OSError."""
+    if _libc.epoll_ctl(epoll, operation, fd, _EVENT.pack(events, data)) < 0:
+        raise OSError(error := ctypes.get_errno(), f"epoll_ctl: {os.strerror(error)}")
+
+
+def take(epoll: int, most: int) -> set[int]:
+    """Take the events that wait in a set, and return their data; raises OSError."""
+    room = ctypes.create_string_buffer(_EVENT.size * most)
+    if (count := _libc.epoll_wait(epoll, room, most, 0)) < 0:
+        raise OSError(error := ctypes.get_errno(), f"epoll_wait: {os.strerror(error)}")
+    return {data for _, data in _EVENT.iter_unpack(room.raw[: count * _EVENT.size])}

@@ -1,0 +1,250 @@
+"""Freezes jobs by cgroup, so that no failure of CRIU in a lazy move can let the source's copy run.
+
+A cgroup of version 2 below the one that the pod is in holds the job's processes, and the kernel holds them still
+whatever happens to who froze or dumped them; killing them works nevertheless.  Root only; blocking for milliseconds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from omcore.errors import CheckpointFailed
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
+from omcore.types import JobId
+
+PIPE_BYTES = 256 * 1024 * 1024
+"""CRIU keeps the pages that it will send in pipes of up to this size."""
+_FROZEN_S = 10.0
+_CAP_SYS_RESOURCE, _CAP_SYS_ADMIN, _CAP_SYS_PTRACE, _CAP_CHECKPOINT_RESTORE = 24, 21, 19, 40
+_USERS = "held"
+_libc = ctypes.CDLL(None)
+
+
+def why_not_send() -> tuple[str, str]:
+    """Why no job can leave this node lazily, and a hint; ("", "") when it can."""
+    capabilities = _capabilities()
+    if os.geteuid() != 0 or not capabilities >> _CAP_SYS_ADMIN & 1:
+        return "only an engine of root can keep a job frozen while its memory goes over", "Move it without --lazy."
+    if _mount() is None:
+        return "this system has no cgroups of version 2", "Move it without --lazy."
+    largest = int(Path("/proc/sys/fs/pipe-max-size").read_text())
+    if largest < PIPE_BYTES and not capabilities >> _CAP_SYS_RESOURCE & 1:
+        text = f"pipes here hold {largest >> 20} MiB at most, and this engine may not go beyond"
+        return text, f"As root: sysctl fs.pipe-max-size={PIPE_BYTES}"
+    return "", ""
+
+
+def why_not_fetch() -> tuple[str, str]:
+    """Why no job can come to this node lazily, and a hint; ("", "") when it can."""
+    if os.geteuid() != 0 or not _capabilities() >> _CAP_SYS_ADMIN & 1:
+        return "only an engine of root can fetch memory after the job runs", "Move it without --lazy."
+    if not os.path.exists("/proc/sys/vm/unprivileged_userfaultfd"):
+        return "this kernel has no userfaultfd", "Move it without --lazy."
+    return "", ""
+
+
+def freeze(shim: int, root: int, job: JobId) -> Path:
+    """Freeze the tree below `root`, of the pod of PID 1 `shim`; returns the cgroup.  Raises CheckpointFailed."""
+    place = _place(shim, job)
+    if place is None:
+        raise CheckpointFailed("this system has no cgroups of version 2", "Move it without --lazy.")
+    try:
+        place.mkdir(exist_ok=True)
+        _move_in(place, root)
+        hold(place)
+    except (OSError, CheckpointFailed) as error:
+        _thaw(place)
+        if isinstance(error, OSError):
+            text = f"the job cannot be frozen in a cgroup: {error.strerror}"
+            raise CheckpointFailed(text, "Move it without --lazy.") from error
+        raise
+    return place
+
+
+def _move_in(place: Path, root: int, owned: Path | None = None) -> None:
+    """Move a tree into a cgroup, as the owner of `owned`.  Each process is tried once: the dead are in none."""
+    if root <= 0:  # to a cgroup, 0 is whoever writes it
+        raise CheckpointFailed("the job has just ended")
+    left, tried = {root}, set[int]()
+    while left:  # a child that was just forked is in its parent's cgroup, old or new
+        for pid in left:
+            with contextlib.suppress(ProcessLookupError), _as_owner(owned) if owned else contextlib.nullcontext():
+                (place / "cgroup.procs").write_text(str(pid))
+        tried |= left
+        left = set(tree(root)) - tried - set(map(int, (place / "cgroup.procs").read_text().split()))
+
+
+def hold(place: Path) -> None:
+    """Freeze a cgroup and wait for it; needed again after a dump, which thaws it.  Raises CheckpointFailed."""
+    try:
+        (place / "cgroup.freeze").write_text("1")
+        until = time.monotonic() + _FROZEN_S
+        while "frozen 1" not in (place / "cgroup.events").read_text():
+            if time.monotonic() > until:
+                raise CheckpointFailed("the kernel could not hold the job still", "Move it without --lazy.")
+            time.sleep(0.001)
+    except OSError as error:
+        text = f"the job cannot be frozen in a cgroup: {error.strerror}"
+        raise CheckpointFailed(text, "Move it without --lazy.") from error
+
+
+def frozen(shim: int, job: JobId) -> Path | None:
+    """The cgroup in which the job of that pod was frozen; None: it was not."""
+    place = _place(shim, job)
+    return place if place is not None and place.is_dir() else None
+
+
+def thaw(shim: int, job: JobId) -> None:
+    """Let the job run again, where it was before; harmless when it was not frozen."""
+    if (place := frozen(shim, job)) is not None:
+        _thaw(place)
+
+
+def _thaw(place: Path) -> None:
+    with contextlib.suppress(OSError):
+        (place / "cgroup.freeze").write_text("0")
+        for pid in (place / "cgroup.procs").read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                (place.parent / "cgroup.procs").write_text(pid)
+    remove(place)
+
+
+def remove(place: Path) -> None:
+    """Take the empty cgroup of a dead job away."""
+    for path in dict.fromkeys((place, _outer(place))):
+        with contextlib.suppress(OSError), _as_owner(path.parent):
+            path.rmdir()
+
+
+def forget(job: JobId) -> None:
+    """Take away the cgroup of a job whose pod died while no engine was here; it is below ours, as that of the pod."""
+    if (place := frozen(os.getpid(), job)) is not None:
+        remove(place)
+
+
+def _place(shim: int, job: JobId) -> Path | None:
+    mount = _mount()
+    try:
+        lines = Path(f"/proc/{shim}/cgroup").read_text().splitlines()
+    except OSError:
+        return None
+    own = next((line.removeprefix("0::") for line in lines if line.startswith("0::")), None)
+    return None if mount is None or own is None else Path(f"{mount}{own.rstrip('/')}/omview-{job[:16]}")
+
+
+def _mount() -> str | None:
+    with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
+        return next((fields[1] for line in file if (fields := line.split())[2] == "cgroup2"), None)
+
+
+def _capabilities() -> int:
+    return int(procfs.status("self")["CapEff"], 16)
+
+
+def why_not_hold() -> str:
+    """Why a tree of this host cannot be held still by this engine; "" when it can."""
+    if os.geteuid() != 0:
+        return "only root can freeze a control group"
+    return "" if _mount() is not None else "this system has no cgroups of version 2"
+
+
+def lacking_capabilities(of_root: bool) -> tuple[str, ...]:
+    """What this engine lacks to save and replace a process, of root's or of another user's."""
+    saving = ("CAP_SYS_ADMIN", _CAP_SYS_ADMIN) if of_root else ("CAP_CHECKPOINT_RESTORE", _CAP_CHECKPOINT_RESTORE)
+    needed = (("CAP_SYS_PTRACE", _CAP_SYS_PTRACE), saving)
+    return tuple(name for name, number in needed if not _capabilities() >> number & 1)
+
+
+def place_below(pid: int, job: JobId, uid: int) -> Path:
+    """A cgroup for that job below the one that the process is in, not made yet.  Raises CheckpointFailed.
+
+    That of a user's process is his, so that CRIU may let the process go and hold it again as him; root's is around it.
+    """
+    place = _place(pid, job)
+    if place is None:
+        raise CheckpointFailed("this system has no cgroups of version 2")
+    return place / _USERS if uid else place
+
+
+def doors(pids: list[int]) -> tuple[tuple[int, str], ...]:
+    """For each process, the file to write to in order to return it to its present cgroup."""
+    mount, found = _mount(), []
+    for pid in pids:
+        with contextlib.suppress(OSError, StopIteration):  # no such line until cgroup v2 has been mounted
+            lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
+            own = next(line.removeprefix("0::") for line in lines if line.startswith("0::"))
+            found.append((pid, f"{mount}{own.rstrip('/')}/cgroup.procs"))
+    return tuple(found)
+
+
+def gather(place: Path, root: int, uid: int) -> list[int]:
+    """Freeze the tree below `root`, a process of this host and user, in `place`; its PIDs.
+
+    Raises CheckpointFailed or OSError.  Whatever comes of it, `scatter` lets all of it go on.
+    """
+    outside = _outside(place)
+    with _as_owner(outside):
+        _outer(place).mkdir(exist_ok=True)
+    if uid:
+        _give(place, uid)
+    _move_in(place, root, outside)
+    hold(place)
+    return tree(root)
+
+
+def _give(place: Path, uid: int) -> None:
+    """Make the inner cgroup as this user; root needs no right beyond that of its group to use it."""
+    outer = _outer(place)
+    with _as_owner(outer):
+        outer.chmod(0o775)
+    with _as(uid):
+        place.mkdir(exist_ok=True)
+        place.chmod(0o775)
+        for name in ("cgroup.procs", "cgroup.freeze"):
+            (place / name).chmod(0o664)
+
+
+def _outer(place: Path) -> Path:
+    return place.parent if place.name == _USERS else place
+
+
+def _outside(place: Path) -> Path:
+    """The cgroup that the processes were in."""
+    return _outer(place).parent
+
+
+@contextlib.contextmanager
+def _as(uid: int) -> Iterator[None]:
+    """Access files as another user with root's group, in this thread only: cgroups check file ownership."""
+    _libc.setfsuid(uid)
+    try:
+        yield
+    finally:
+        _libc.setfsuid(os.geteuid())
+
+
+def _as_owner(path: Path) -> contextlib.AbstractContextManager[None]:
+    """Act as the owner of a cgroup: where systemd has delegated one to a user, only that user may change it."""
+    return _as(path.stat().st_uid)
+
+
+def scatter(place: Path, back: tuple[tuple[int, str], ...]) -> None:
+    """Undo `gather`: return the processes to their cgroups and let them run; harmless if there are none."""
+    procs = dict(back)
+    with contextlib.suppress(OSError):
+        (place / "cgroup.freeze").write_text("0")
+        for pid in map(int, (place / "cgroup.procs").read_text().split()):
+            for path in (procs.get(pid, ""), str(_outside(place) / "cgroup.procs")):
+                try:
+                    with _as_owner(Path(path)):
+                        Path(path).write_text(str(pid))
+                    break
+                except OSError:
+                    continue  # it ended, or its cgroup did
+    remove(place)

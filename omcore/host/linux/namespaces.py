@@ -1,0 +1,103 @@
+"""Namespaces and mounts, for the hosts of a lab."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+
+from omcore.common import remedies
+from omcore.host.linux import procfs
+from omcore.host.linux.syscalls import mount as mount
+from omcore.host.linux.syscalls import unshare as unshare
+
+CLONE_NEWTIME = 0x00000080
+CLONE_NEWNS = 0x00020000
+CLONE_NEWUTS = 0x04000000
+CLONE_NEWIPC = 0x08000000
+CLONE_NEWUSER = 0x10000000
+CLONE_NEWPID = 0x20000000
+CLONE_NEWNET = 0x40000000
+
+MS_NOSUID = 0x2
+MS_NODEV = 0x4
+MS_NOEXEC = 0x8
+MS_BIND = 0x1000
+MS_REC = 0x4000
+MS_SLAVE = 0x80000
+MNT_DETACH = 0x2
+
+_PR_SET_NAME = 15
+_CAP_NET_ADMIN = 12
+_CAP_SYS_ADMIN = 21
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def setns(fd: int, flags: int) -> None:
+    """Join the namespace behind `fd`, which must be of the kind `flags`. Raises OSError."""
+    _check(_libc.setns(fd, flags), "setns")
+
+
+def shift_uptime(seconds: int) -> bool:
+    """Add to the uptime that the children of this process see; False if the kernel does not allow it."""
+    try:
+        unshare(CLONE_NEWTIME)
+        _write("/proc/self/timens_offsets", f"monotonic {seconds} 0\nboottime {seconds} 0\n")
+    except OSError:  # no time namespaces, or a container whose root may not make them
+        return False
+    return True
+
+
+def unmount(target: str) -> None:
+    """Take a mount away, at once even while something in it is still open. Raises OSError."""
+    _check(_libc.umount2(os.fsencode(target), MNT_DETACH), target)
+
+
+def name_process(name: str, arguments: str = "") -> None:
+    """The name that top shows for this process (at most 15 bytes), and with `arguments` its command line in ps."""
+    _libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0)
+    own = procfs.stat("self")
+    start, end = own.field(48), own.field(49)  # where the arguments lie
+    room = end - start
+    title = f"{name} {arguments}".strip().encode()[: room - 2]
+    if start and room > 2:
+        # the kernel takes a last byte that is not zero as the sign that the text ends at the first zero
+        ctypes.memmove(start, title.ljust(room - 1, b"\0") + b".", room)
+
+
+def may_administer() -> bool:
+    """Whether this process may make namespaces and links without a user namespace (root outside containers)."""
+    return procfs.is_capable(_CAP_SYS_ADMIN, _CAP_NET_ADMIN)
+
+
+def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
+    """A new user namespace in which our user and group have these numbers, and all capabilities until exec.
+
+    Raises OSError (EPERM, ENOSPC) where the machine forbids it.
+    """
+    uid, gid = os.geteuid(), os.getegid()
+    unshare(CLONE_NEWUSER)
+    _write("/proc/self/setgroups", "deny")  # or the kernel refuses the group map of an ordinary user
+    _write("/proc/self/uid_map", f"{inside_uid} {uid} 1")
+    _write("/proc/self/gid_map", f"{inside_gid} {gid} 1")
+
+
+def why_no_user_namespaces() -> tuple[str, str]:
+    """A reason and a hint for a machine that refuses user namespaces to ordinary users."""
+    if (found := remedies.user_namespaces()) is not None:
+        return found
+    return "the kernel or the container around us refuses them", "run the lab as root, or outside the container"
+
+
+def _write(path: str, text: str) -> None:
+    fd = os.open(path, os.O_WRONLY)
+    try:
+        os.write(fd, text.encode())
+    finally:
+        os.close(fd)
+
+
+def _check(result: int, what: str) -> None:
+    if result != 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number), what)

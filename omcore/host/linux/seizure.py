@@ -1,0 +1,244 @@
+"""Replaces a stopped program by an injected execve(), which keeps its PID, parent and terminal.
+
+Who calls this holds all threads of the tree by ptrace.  Until the execve() has succeeded everything can be taken back,
+and is: the old program then goes on with the registers and memory that it had.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+import time
+
+from omcore.host.linux import procfs
+from omcore.host.linux.ptrace import (
+    ALL_SIGNALS,
+    CONT,
+    Machine,
+    SeizeError,
+    mask,
+    no_restart,
+    ptrace,
+    registers,
+    set_registers,
+    stop_of,
+)
+from omcore.host.linux.thread_hold import ThreadHold
+
+_CONT_SYSCALL, _SETOPTIONS = 24, 0x4200
+_SYSGOOD, _TRACEEXEC = 0x01, 0x10
+_WALL, _WNOHANG = 0x40000000, 1
+_SIGTRAP, _SIGSTOP, _SIGKILL = 5, 19, 9
+_EVENT_EXEC = _SIGTRAP | 4 << 8
+_SYSCALL_STOP = _SIGTRAP | 0x80
+_WAIT_S = 10.0
+_MOST_CODE = 4 << 20  # bytes of a mapping that are searched for a system call instruction
+_RED_ZONE = 256  # below the stack pointer, x86-64 keeps 128 bytes that are in use
+_libc = ctypes.CDLL(None)
+
+
+def block(at: int, path: bytes, argv: list[bytes], env: list[bytes]) -> tuple[bytes, int, int, int]:
+    """The memory that execve() wants to see at `at`: its bytes, and the addresses of path, argv and envp."""
+    text, places = bytearray(), []
+    for word in (path, *argv, *env):
+        places.append(at + len(text))
+        text += word + b"\0"
+    text += bytes(-len(text) % 8)
+    lists = [*places[1 : 1 + len(argv)], 0, *places[1 + len(argv) :], 0]
+    first = at + len(text)
+    return bytes(text) + struct.pack(f"<{len(lists)}Q", *lists), places[0], first, first + 8 * (len(argv) + 1)
+
+
+class Maps:
+    """The memory of a stopped process: where a call instruction is, and where a few bytes can lie for a moment."""
+
+    def __init__(self, pid: int, uid: int) -> None:
+        self.pid = pid
+        self._memory = open_as(uid, f"/proc/{pid}/mem", os.O_RDWR)
+        self._mappings = procfs.maps(pid)
+
+    def call(self, machine: Machine) -> int:
+        """Address of an instruction that calls the kernel; raises SeizeError when there is none."""
+        code = [one for one in self._mappings if "x" in one.permissions and one.path != "[vsyscall]"]
+        code.sort(key=lambda one: (one.path != "[vdso]", "libc" not in one.path))
+        for one in code:
+            try:
+                data = os.pread(self._memory, min(one.size, _MOST_CODE), one.start)
+            except OSError:
+                continue
+            at = machine.find_call(data)
+            if at >= 0:
+                return one.start + at
+        raise SeizeError("no instruction that calls the kernel was found in it")
+
+    def room(self, below: int, size: int) -> int:
+        """An aligned address with `size` writable bytes: on the stack below `below`, or else anywhere."""
+        writable = [one for one in self._mappings if "w" in one.permissions]
+        at = (below - _RED_ZONE - size) & ~15
+        if any(one.start <= at and below <= one.end for one in writable):
+            return at
+        for one in writable:
+            if not one.shared and one.size >= size and not one.path.startswith("[v"):
+                return one.start
+        raise SeizeError("it has no writable memory")
+
+    def read(self, at: int, size: int) -> bytes:
+        """Read from the process's memory."""
+        return os.pread(self._memory, size, at)
+
+    def write(self, at: int, data: bytes) -> None:
+        """Write to the process's memory."""
+        if os.pwrite(self._memory, data, at) != len(data):
+            raise SeizeError("its memory cannot be written")
+
+    def close(self) -> None:
+        """Close the process's memory file."""
+        os.close(self._memory)
+
+
+class Seizure:
+    """Holds all threads of a frozen tree, in order to replace its root and kill the rest."""
+
+    def __init__(self, root: int, pids: list[int], uid: int, hold: ThreadHold | None = None) -> None:
+        self.root = root
+        self.uid = uid
+        self.pids = pids
+        self.hold = hold or ThreadHold()
+        self.late: list[int] = []  # signals that cannot be blocked and came meanwhile: sent again at the end
+
+    def take(self, freeze: str) -> None:
+        """Seize every thread while frozen, thaw, and wait until all have stopped; raises SeizeError or OSError."""
+
+        def thaw() -> None:
+            with open(freeze, "w", encoding="ascii") as file:
+                file.write("0")
+
+        self.pids = [pid for pid in self.pids if pid == self.root or not _has_ended(pid)]
+        self.hold.take_frozen(self.pids, thaw, _WAIT_S)
+        for pid in self.pids:  # what we hold keeps its PID; before, one may have been killed and its PID used again
+            if pid not in self.hold.threads.values():
+                raise SeizeError(f"process {pid} has ended")
+            if set(procfs.status(pid)["Uid"].split()) != {str(self.uid)}:
+                raise SeizeError(f"process {pid} is another one now")
+
+    def replace(self, path: bytes, argv: list[bytes], env: list[bytes], machine: Machine) -> None:
+        """Make the root another program; raises SeizeError with the old one as it was, still stopped."""
+        root = self.root
+        maps = Maps(root, self.uid)
+        try:
+            before, blocked = registers(root, machine), mask(root)
+            call = maps.call(machine)
+            size = len(block(0, path, argv, env)[0])
+            at = maps.room(machine.get(before, "sp"), size)
+            kept = maps.read(at, size)
+            data, *addresses = block(at, path, argv, env)
+            ptrace(_SETOPTIONS, root, 0, _SYSGOOD | _TRACEEXEC)
+            try:
+                mask(root, ALL_SIGNALS)  # what comes now waits for the new program
+                maps.write(at, data)
+                set_registers(root, machine.calling(before, call, "execve", *addresses))
+                if "asked" not in machine.places:
+                    no_restart(root)
+                self._run(machine)
+            except SeizeError:
+                if root in self.hold.threads:
+                    maps.write(at, kept)
+                    set_registers(root, before)
+                    mask(root, blocked)
+                raise
+        finally:
+            maps.close()
+
+    def _run(self, machine: Machine) -> None:
+        """Let the root go until its execve() has succeeded or failed."""
+        root, inside = self.root, False
+        ptrace(_CONT_SYSCALL, root)
+        until = time.monotonic() + _WAIT_S
+        while True:
+            pid, status = os.waitpid(-1, _WALL | _WNOHANG)
+            if pid == 0:
+                if time.monotonic() > until:
+                    raise SeizeError("its execve() does not return")
+                time.sleep(0.0002)
+            elif not os.WIFSTOPPED(status):
+                self.hold.threads.pop(pid, None)  # the other threads end with the old program
+                if pid == root:
+                    raise SeizeError("it was killed")
+            elif pid == root:
+                what = status >> 8
+                if what == _EVENT_EXEC:
+                    return
+                if what == _SYSCALL_STOP and inside:
+                    code = machine.get(registers(root, machine), "result")
+                    raise SeizeError(f"its execve() failed: {os.strerror(2**64 - code)}")
+                inside = inside or what == _SYSCALL_STOP
+                if what != _SYSCALL_STOP and 0 < what < 65 and what != _SIGTRAP:
+                    self.late.append(what)
+                ptrace(_CONT_SYSCALL, root)
+
+    def drop_signals(self, saved: list[int]) -> None:
+        """Take from the new program the pending signals that went along in the image; it would pass them on again."""
+        root = self.root
+        try:
+            for number in saved:
+                fields = procfs.status(root)
+                bit = 1 << number - 1 if 0 < number <= 64 and number not in (_SIGKILL, _SIGSTOP) else 0
+                if not (int(fields["SigPnd"], 16) | int(fields["ShdPnd"], 16)) & bit:
+                    continue
+                mask(root, ALL_SIGNALS & ~bit)
+                ptrace(CONT, root)
+                if (stop_of(root) or 0) >> 8 == _SIGSTOP:
+                    self.late.append(_SIGSTOP)
+                mask(root, ALL_SIGNALS)
+        except (SeizeError, OSError):
+            return  # it was killed
+
+    def kill_others(self) -> None:
+        """Kill all processes of the tree except its root; they go on elsewhere."""
+        for pid in self.pids:
+            if pid != self.root:
+                _kill(pid, _SIGKILL, self.uid)
+        until = time.monotonic() + _WAIT_S
+        while self.hold.threads.keys() - {self.root} and time.monotonic() < until:
+            try:
+                pid, status = os.waitpid(-1, _WALL | _WNOHANG)
+            except ChildProcessError:
+                return
+            if pid and not os.WIFSTOPPED(status):
+                self.hold.threads.pop(pid, None)
+            elif not pid:
+                time.sleep(0.0002)
+
+    def leave(self) -> None:
+        """Release all held threads."""
+        self.hold.release()
+        for number in self.late:
+            _kill(self.root, number, self.uid)
+
+
+def open_as(uid: int, path: str, flags: int) -> int:
+    """Open a file as its owner, with our right to trace: root may not open everybody's in every service."""
+    _libc.setfsuid(uid)
+    try:
+        return os.open(path, flags | os.O_CLOEXEC)
+    finally:
+        _libc.setfsuid(os.geteuid())
+
+
+def _has_ended(pid: int) -> bool:
+    """Whether only the exit status is left of a process; that cannot be traced, and need not be killed."""
+    found = procfs.stat(pid)
+    return found.ended and found.threads == 1
+
+
+def _kill(pid: int, number: int, uid: int) -> None:
+    """Send a signal as the owner of the process: root may not in every service."""
+    ours = os.geteuid()
+    try:
+        os.seteuid(uid)
+        os.kill(pid, number)
+    except ProcessLookupError:
+        return
+    finally:
+        os.seteuid(ours)

@@ -1,0 +1,133 @@
+"""Finds queued data and pending connections of sockets that CRIU refuses to save."""
+
+from __future__ import annotations
+
+import fcntl
+import select
+import socket
+import struct
+import termios
+from collections.abc import Container
+
+from omcore.host.linux import netlink
+from omcore.host.linux.tcp_queues import closed_by_move
+
+_SOCK_DIAG_BY_FAMILY = 20
+_NETLINK_SOCK_DIAG = 4
+_SHOW_ICONS, _SHOW_PEER = 8, 4
+_UNIX_DIAG_PEER, _UNIX_DIAG_ICONS = 2, 3
+_SO_MEMINFO, _SO_PASSSEC, _SO_PASSPIDFD = 55, 34, 76
+_SO_TIMESTAMPING, _SO_ZEROCOPY = 37, 60
+_NUMBERED_STAMPS = 1 << 7  # SOF_TIMESTAMPING_OPT_ID
+_SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS = 270, 9
+_SOL_UDP, _UDP_CORK = 17, 1
+_TCP_CLOSE = bytes([7])
+_GROUPS_SAVED = 4  # bytes of the mask: 32 groups
+
+
+def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int]) -> str:
+    """What of this socket's state cannot be saved, as a key of `omcore.moves.preflight.table`; "": nothing.
+
+    `inodes`: of the job's sockets.  Nothing is read from the socket.  What a kernel cannot tell counts as nothing.
+    """
+    try:
+        if _option(sock, _SO_ZEROCOPY) or _option(sock, _SO_TIMESTAMPING) & _NUMBERED_STAMPS:
+            return "numbered_sends"
+        if sock.type == socket.SOCK_STREAM and _has_event(sock, select.POLLPRI):
+            return "urgent_data"
+        if sock.family == socket.AF_NETLINK:
+            groups = sock.getsockopt(_SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS, 1024)
+            return "netlink_unread" if _unread(sock) else "netlink_groups" if any(groups[_GROUPS_SAVED:]) else ""
+        if sock.family == socket.AF_UNIX:
+            if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                return "" if own_net else _of_callers(inode, inodes)
+            if _unsent(sock) and not own_net and peer_inode(inode) == 0:
+                return "unix_unaccepted"
+            if _names_senders(sock) and _unread_text(sock):
+                return "unix_unread"
+            return "unix_reset" if _has_error(sock) else ""
+        if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
+            return "udp_cork" if sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
+        if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == socket.IPPROTO_TCP:
+            broken = _has_error(sock) and sock.getsockopt(sock.proto, socket.TCP_INFO, 1) == _TCP_CLOSE
+            return "tcp_reset" if broken and not closed_by_move(sock) else ""
+    except OSError:
+        return ""
+    return ""
+
+
+def _has_error(sock: socket.socket) -> bool:
+    """Whether an error waits that the program has not read; SO_ERROR would clear it."""
+    return _has_event(sock, select.POLLERR)
+
+
+def _has_event(sock: socket.socket, event: int) -> bool:
+    poll = select.poll()
+    poll.register(sock, event)
+    return any(events & event for _, events in poll.poll(0))
+
+
+def _option(sock: socket.socket, option: int) -> int:
+    """The value of a general option; 0 where the kernel or the socket does not have it."""
+    try:
+        return sock.getsockopt(socket.SOL_SOCKET, option)
+    except OSError:
+        return 0
+
+
+def _unread(sock: socket.socket) -> int:
+    """Bytes of memory that hold what the program has not read."""
+    return int(struct.unpack_from("=I", sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 36))[0])
+
+
+def _unread_text(sock: socket.socket) -> int:
+    """Bytes ready to be read; for a unix socket the kernel charges their memory to the sender."""
+    return int(struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))[0])
+
+
+def _unsent(sock: socket.socket) -> int:
+    return int(struct.unpack("i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))[0])
+
+
+def _names_senders(sock: socket.socket) -> bool:
+    """Whether the socket receives the sender's credentials with each message."""
+    return any(_option(sock, option) for option in (socket.SO_PASSCRED, _SO_PASSSEC, _SO_PASSPIDFD))
+
+
+def _of_callers(inode: int, inodes: Container[int]) -> str:
+    """The trouble with the connections that wait at a listener.
+
+    CRIU cannot save one whose maker has closed it or is outside of the job, and it restores several in any order.
+    """
+    callers = _diag(inode, _SHOW_ICONS).get(_UNIX_DIAG_ICONS, b"")
+    numbers = [number for (number,) in struct.iter_unpack("=I", callers)]
+    if any(number not in inodes for number in numbers):
+        return "unix_waiting"
+    return "unix_queue" if len(numbers) > 1 else ""
+
+
+def peer_inode(inode: int) -> int | None:
+    """Inode at the other end of a unix socket in our own network; 0: it is not accepted yet; None: there is none."""
+    peer = _diag(inode, _SHOW_PEER).get(_UNIX_DIAG_PEER)
+    return int(struct.unpack_from("=I", peer)[0]) if peer else None
+
+
+def _diag(inode: int, show: int) -> dict[int, bytes]:
+    """What the kernel tells of a unix socket of our own network namespace, by the kind of each attribute."""
+    request = struct.pack("=BBHIIIII", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, inode, show, 0xFFFFFFFF, 0xFFFFFFFF)
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as diag:
+            diag.settimeout(1.0)
+            diag.send(netlink.message(_SOCK_DIAG_BY_FAMILY, 0, request))
+            reply = diag.recv(1 << 16)
+    except OSError:
+        return {}
+    if len(reply) < 32 or struct.unpack_from("=H", reply, 4)[0] != _SOCK_DIAG_BY_FAMILY:
+        return {}
+    found = {}
+    at = 32
+    while at + 4 <= len(reply):
+        size, kind = struct.unpack_from("=HH", reply, at)
+        found[kind] = reply[at + 4 : at + max(4, size)]
+        at += max(4, size + 3 & ~3)
+    return found

@@ -1,0 +1,209 @@
+"""Holds threads by ptrace, so that they stay stopped whatever signal they get, and releases them with no signal lost.
+
+A traced thread stops for its tracer before each signal that it takes.  That stop looks much like the one that was
+asked for, but detaching from it would drop the signal.  So the signal is passed on and the thread is stopped again; it
+executes no instruction in between.
+
+The main thread is held last and released first.  Otherwise other threads would take the signals of the process, which
+would then not end the main thread's wait.
+
+An exec() in any thread kills the others, waits until their tracer has reaped them, and then takes the ID of the first
+one.  So an ID that was held may come to mean a thread that runs, traced or not.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import sys
+import time
+
+from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.ptrace import SeizeError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+STOPS_S = 2.0
+_WALL = 0x40000000
+_PAUSE_S = 0.0001
+_TAKES_S = 1.0
+
+
+class ThreadHold:
+    """The threads that the calling thread traces.  As a context manager it releases them at the end."""
+
+    def __init__(self) -> None:
+        self.threads: dict[int, int] = {}  # the process of each
+        self._visited: set[int] = set()  # processes, also those of which no thread is held yet
+
+    def __enter__(self) -> ThreadHold:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def take(self, pids: Callable[[], Iterable[int]], within_s: float = STOPS_S) -> None:
+        """Hold all threads of running processes; raises SeizeError.
+
+        `pids` is asked again until no new thread appears, because one that still runs may make others.
+        """
+        taking = _thread.allocate_lock()
+        with taking:
+            try:
+                _thread.start_new_thread(self._reap_while, (taking,))
+            except RuntimeError as error:  # a limit of tasks, or a time namespace on an old kernel
+                print(f"an exec() could block the hold: {error}", file=sys.stderr, flush=True)
+            while self.take_stopped(pids(), within_s) or self._forget_replaced():
+                pass
+
+    def take_stopped(self, pids: Iterable[int], within_s: float = STOPS_S) -> bool:
+        """Hold all threads of processes that cannot make new ones; True if any came or went.  Raises SeizeError."""
+        until, changed = time.monotonic() + within_s, False
+        for pid in pids:
+            self._visited.add(pid)
+            for thread in sorted(procfs.threads(pid), key=pid.__eq__):
+                if thread in self.threads:
+                    continue
+                if self._seize(thread, pid, until):
+                    self._arrive(thread, until)
+                    changed = True
+                else:
+                    changed |= procfs.state(thread) != "Z"
+        return changed
+
+    def take_frozen(self, pids: Iterable[int], thaw: Callable[[], None], within_s: float = STOPS_S) -> None:
+        """Hold all threads of processes in a frozen cgroup, which cannot stop for us before `thaw`."""
+        until = time.monotonic() + within_s
+        for pid in pids:
+            for thread in procfs.threads(pid):
+                self._seize(thread, pid, until)
+        thaw()
+        for thread in list(self.threads):
+            if not self._arrive(thread, until):
+                raise SeizeError(f"thread {thread} has ended")
+
+    def release(self) -> None:
+        """Let all processes go, the last one first.  Each runs, or stays stopped if a signal has stopped it."""
+        held: dict[int, list[int]] = {}
+        for thread, pid in self.threads.items():
+            held.setdefault(pid, []).append(thread)
+        self.threads = {}
+        for pid in reversed(held):
+            release_process(pid, held[pid])
+
+    def _forget_replaced(self) -> bool:
+        """Forget each first thread whose ID an exec() has given to another; True if there was one."""
+        replaced = [pid for pid in set(self.threads.values()) if pid in self.threads and not _has_arrived(pid)]
+        for pid in replaced:
+            del self.threads[pid]
+        return bool(replaced)
+
+    def _seize(self, thread: int, pid: int, until: float) -> bool:
+        """Trace a thread and ask it to stop; False if it has ended.  Waits while somebody else traces it."""
+        while True:
+            try:
+                ptrace.hold(thread)
+                break
+            except SeizeError:
+                if procfs.state(thread) in "ZX":
+                    return False
+                if _interrupt_stray(thread):
+                    break
+                if time.monotonic() > until or not _may_be_free_soon(thread):
+                    raise
+                time.sleep(_PAUSE_S)
+        self.threads[thread] = pid
+        return True
+
+    def _arrive(self, thread: int, until: float) -> bool:
+        """Wait until a traced thread has stopped for us; False if it has ended or was replaced."""
+        try:
+            while (status := ptrace.stop_of(thread, wait=False)) is None or ptrace.signalled(status):
+                if status is not None:
+                    ptrace.interrupt(thread)
+                    ptrace.let_on(thread, status)
+                elif self.threads[thread] == thread and procfs.status_or_empty(thread).get("TracerPid") == "0":
+                    del self.threads[thread]
+                    return False
+                if time.monotonic() > until:
+                    raise SeizeError(f"thread {thread} does not stop")
+                time.sleep(_PAUSE_S)
+        except (SeizeError, ChildProcessError) as error:  # the latter if an exec() gave it the ID of its process
+            if procfs.state(thread) not in "ZX":
+                raise SeizeError(str(error)) from error
+            if self.threads.pop(thread) != thread:  # its process cannot be reaped while we hold this zombie
+                _reap(thread)
+            return False
+        return True
+
+    def _reap_while(self, taking: _thread.LockType) -> None:
+        """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
+        while not taking.acquire(timeout=0.05):
+            for thread in [thread for pid in list(self._visited) for thread in procfs.threads(pid) if thread != pid]:
+                try:
+                    if procfs.state(thread) == "Z":
+                        os.waitpid(thread, _WALL | os.WNOHANG)
+                except ChildProcessError:
+                    continue
+
+
+def release_process(pid: int, threads: list[int]) -> None:
+    """Release the main thread first, and let it take the signals that have come, as it would without a freeze."""
+    if pid in threads:
+        ptrace.let_go(pid)
+        until = time.monotonic() + _TAKES_S
+        while len(threads) > 1 and has_signal_to_take(pid) and time.monotonic() < until:
+            time.sleep(_PAUSE_S)
+    for thread in threads:
+        if thread != pid:
+            ptrace.let_go(thread)
+
+
+def has_signal_to_take(pid: int) -> bool:
+    """Whether a signal for a process waits for a handler in its main thread."""
+    try:
+        fields = procfs.status(pid)
+    except OSError:
+        return False
+    due = int(fields["ShdPnd"], 16) & int(fields["SigCgt"], 16) & ~int(fields["SigBlk"], 16)
+    return bool(due) and fields["State"].strip()[0] not in "TZX"
+
+
+def _has_arrived(thread: int) -> bool:
+    """Whether a thread is stopped for us, and we have already waited for that stop."""
+    try:
+        news = _WALL | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
+        return procfs.state(thread) == "t" and os.waitid(os.P_PID, thread, news) is None
+    except ChildProcessError:
+        return False
+
+
+def _interrupt_stray(thread: int) -> bool:
+    """Ask a thread to stop that we trace without holding it, after an exec() or a timeout; False for any other."""
+    if _has_arrived(thread):
+        return False  # another hold has it
+    try:
+        ptrace.interrupt(thread)
+    except SeizeError:
+        return False
+    return True
+
+
+def _reap(thread: int) -> None:
+    try:
+        os.waitpid(thread, _WALL | os.WNOHANG)
+    except ChildProcessError:
+        return  # it is gone already
+
+
+def _may_be_free_soon(thread: int) -> bool:
+    """Whether seizing a thread can have failed for another tracer, rather than for lack of permission."""
+    try:
+        os.readlink(f"/proc/{thread}/exe")  # needs nearly the same permission
+    except PermissionError:
+        return False
+    except OSError:
+        return True  # it is ending
+    return True

@@ -1,0 +1,60 @@
+"""Reads CPU affinity, priorities and similar settings of a thread."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.host.linux import syscalls
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+Settings = dict[str, str]
+"""By name, as /proc writes them."""
+
+CPUS, IO, SCHEDULER, OOM = "cpus", "io", "scheduler", "oom"
+PERSONALITY, SLACK, DUMP = "personality", "slack", "core"
+FILES = {PERSONALITY: "personality", SLACK: "timerslack_ns", DUMP: "coredump_filter", OOM: "oom_score_adj"}
+
+
+def look(thread: int) -> Settings:
+    """Read the settings of a thread (0: our own); unreadable ones are left out."""
+    found: Settings = {}
+    for name, read in _READ.items():
+        try:
+            found[name] = read(thread)
+        except OSError:
+            continue
+    return found
+
+
+def _file(name: str) -> Callable[[int], str]:
+    def read(thread: int) -> str:
+        with open(f"/proc/{thread or 'self'}/{name}", encoding="ascii") as file:
+            return file.read().strip()
+
+    return read
+
+
+def _cpus(thread: int) -> str:
+    return ",".join(map(str, sorted(os.sched_getaffinity(thread))))
+
+
+def scheduler(thread: int) -> str:
+    """Return policy, real-time priority and nice value."""
+    nice = os.getpriority(os.PRIO_PROCESS, thread)
+    return f"{os.sched_getscheduler(thread)} {os.sched_getparam(thread).sched_priority} {nice}"
+
+
+_READ: dict[str, Callable[[int], str]] = {
+    CPUS: _cpus,
+    IO: lambda thread: str(syscalls.io_priority(thread)),
+    SCHEDULER: scheduler,
+    **{name: _file(path) for name, path in FILES.items()},
+}
+
+
+def usual() -> Settings:
+    """Our own settings, which in a shim are the node's defaults; it may not read its personality from /proc."""
+    return look(0) | {PERSONALITY: f"{syscalls.personality():08x}"}

@@ -1,0 +1,102 @@
+"""Tells which pages a process has written to: userfaultfd's asynchronous write protection, read by PAGEMAP_SCAN.
+
+Both came with Linux 6.7 and take no privilege.  The kernel lifts a page's protection at the first write, also at its
+own in read(), and wakes nobody.  Closing the userfaultfd ends all protection.
+
+A userfaultfd also makes missing pages, with their content: `expect` and `place`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import os
+import struct
+
+from omcore.host.linux import ptrace
+
+WATCHED, WRITTEN, _FILE, _PRESENT, _SWAPPED, _ZERO = (1 << bit for bit in range(6))
+SCAN = 0xC0606610
+MASKS_AT = 64
+WITH_DATA = _FILE | _ZERO, _FILE | _ZERO, _PRESENT | _SWAPPED
+"""The masks in a scan's argument that select private pages with data: inverted, required, and any of."""
+OPEN_FLAGS = os.O_CLOEXEC | 1  # UFFD_USER_MODE_ONLY, which anybody may ask for
+PAGE = os.sysconf("SC_PAGE_SIZE")
+_API, _REGISTER, _PROTECT, _COPY = 0xC018AA3F, 0xC020AA00, 0xC018AA06, 0xC028AA03
+_VERSION, _ASYNCHRONOUS, _MODE_MISSING, _MODE_PROTECT, _WAKE_NOBODY = 0xAA, 1 << 15 | 1 << 13, 1, 2, 1
+_QUERY, _REGION = struct.Struct("12Q"), struct.Struct("3Q")
+_REGIONS = 512  # the kernel's own buffer; with more, some versions misreport where the walk ended
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def available() -> bool:
+    """Whether this kernel can watch writes for us."""
+    if os.uname().machine != "x86_64":
+        return False
+    fd = _libc.syscall(ptrace.MACHINES["x86_64"].numbers["userfaultfd"], OPEN_FLAGS)
+    if fd < 0:
+        return False
+    try:
+        enable(fd)
+    except OSError:
+        return False
+    finally:
+        os.close(fd)
+    return True
+
+
+def enable(faults: int) -> None:
+    """Make a fresh userfaultfd an asynchronous one; raises OSError."""
+    fcntl.ioctl(faults, _API, struct.pack("3Q", _VERSION, _ASYNCHRONOUS, 0))
+
+
+def watch(faults: int, start: int, end: int) -> None:
+    """Allow `scan` to protect the pages of a mapping; raises OSError."""
+    fcntl.ioctl(faults, _REGISTER, struct.pack("4Q", start, end - start, _MODE_PROTECT, 0))
+
+
+def unprotect(faults: int, start: int, end: int) -> None:
+    """Make watched pages count as written; raises OSError."""
+    fcntl.ioctl(faults, _PROTECT, struct.pack("3Q", start, end - start, 0))
+
+
+def expect(faults: int, mappings: list[tuple[int, int]]) -> None:
+    """Allow `place` in these mappings, by a fresh userfaultfd; raises OSError."""
+    fcntl.ioctl(faults, _API, struct.pack("3Q", _VERSION, 0, 0))
+    for start, end in mappings:
+        fcntl.ioctl(faults, _REGISTER, struct.pack("4Q", start, end - start, _MODE_MISSING, 0))
+
+
+def place(faults: int, address: int, ours: int, length: int) -> bool:
+    """Make missing pages with the content at `ours`; False if some are there already, or were not expected."""
+    order = ctypes.create_string_buffer(struct.pack("5Q", address, ours, length, _WAKE_NOBODY, 0))
+    return not _libc.ioctl(faults, ctypes.c_ulong(_COPY), order)
+
+
+def is_watched(pagemap: int, address: int) -> bool:
+    """Whether the mapping at this address is watched; raises OSError."""
+    return bool(_scan(pagemap, address, address + PAGE, 0, (0, WATCHED, 0, WATCHED)))
+
+
+def scan(pagemap: int, start: int, end: int, protect: bool = False) -> list[tuple[int, int, int]]:
+    """Start, end and categories (WATCHED, WRITTEN) of the runs of private pages that hold data; raises OSError.
+
+    With `protect`, only watched pages in RAM are listed, and each is protected in the same atomic step.
+    """
+    inverted, required, any_of = WITH_DATA
+    masks = inverted, required, _PRESENT if protect else any_of, WATCHED | WRITTEN
+    return _scan(pagemap, start, end, int(protect), masks)
+
+
+def _scan(pagemap: int, start: int, end: int, flags: int, masks: tuple[int, ...]) -> list[tuple[int, int, int]]:
+    found: list[tuple[int, int, int]] = []
+    regions = ctypes.create_string_buffer(_REGIONS * _REGION.size)
+    while start < end:
+        query = bytearray(
+            _QUERY.pack(_QUERY.size, flags, start, end, 0, ctypes.addressof(regions), _REGIONS, 0, *masks)
+        )
+        count = fcntl.ioctl(pagemap, SCAN, query)
+        found += _REGION.iter_unpack(regions.raw[: count * _REGION.size])
+        start = _QUERY.unpack(query)[4]
+    return found

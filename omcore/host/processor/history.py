@@ -1,0 +1,88 @@
+"""What a job knows of the processors on which it has run.  It travels as text in its images and its needs.  Pure."""
+
+from __future__ import annotations
+
+from omcore.host.processor.kind import MOST_CHARS, Kind, kind_of
+
+MODES = ("auto", "any", "common", "own")
+MOST_KINDS = _MOST_FAULTS = 32
+
+
+class History:
+    """`mode`: as `run --processor` says.  `shown`: under "common", the features of which CPUID tells the job."""
+
+    def __init__(self, first: Kind, mode: str = "auto", shown: int = 0) -> None:
+        self.mode, self.shown = mode, shown
+        self.met = [first]
+        self.last = first
+        self.faults: list[tuple[int, Kind]] = []  # the address of an instruction, and a kind that could not run it
+        self.waits_at = 0  # such an address, while a thread stands in front of it
+
+    @classmethod
+    def parse(cls, text: object) -> History:
+        """The inverse of `str`; raises ValueError.  A later omview may add fields at the end."""
+        if not isinstance(text, str) or len(text) > 2 * MOST_KINDS * MOST_CHARS:
+            raise ValueError("the list of its processors is damaged")
+        try:
+            mode, shown, kinds, last, faults, waits_at, *_ = text.split(";")
+            met = [Kind.parse(word) for word in kinds.split(" ", MOST_KINDS - 1)]
+            history = cls(met[0], MODES[MODES.index(mode)], int(shown, 16))
+            history.met, history.last, history.waits_at = met, met[int(last)], int(waits_at, 16)
+            pairs = (word.split(":") for word in faults.split()[-_MOST_FAULTS:])
+            history.faults = [(int(address, 16), met[int(index)]) for address, index in pairs]
+        except (ValueError, IndexError) as error:
+            raise ValueError("the list of its processors is damaged") from error
+        return history
+
+    def __str__(self) -> str:
+        kinds = " ".join(map(str, self.met))
+        faults = " ".join(f"{address:x}:{self.met.index(kind)}" for address, kind in self.faults)
+        return f"{self.mode};{self.shown:x};{kinds};{self.met.index(self.last)};{faults};{self.waits_at:x}"
+
+    def arrive(self, kind: Kind) -> None:
+        """Note that the job runs on this kind from now on."""
+        self.met += [kind] if kind not in self.met else []
+        self.last, self.waits_at = kind, 0
+
+    def fail(self, address: int) -> bool:
+        """Note that the instruction at this address has faulted; True if another kind may be able to run it."""
+        if (address, self.last) not in self.faults:
+            self.faults = [*self.faults, (address, self.last)][-_MOST_FAULTS:]
+        return bool(self._hopes(address))
+
+    def lacking(self, kind: Kind) -> int:
+        """The features that the job may have come to rely on, and that this kind has not."""
+        lacking = 0
+        for one in self.met:
+            lacking |= one.features & ~kind.features
+        return lacking
+
+    def hidden(self, kind: Kind) -> int:
+        """The features of this kind that the job shall not hear of."""
+        return kind.features & ~self.shown if self.mode == "common" else 0
+
+    def rescued_by(self, kind: Kind) -> bool:
+        """Whether the job waits for an instruction that this kind may have."""
+        return bool(self.waits_at) and any(map(kind.covers, self._hopes(self.waits_at)))
+
+    def barred_from(self, kind: Kind) -> bool:
+        """Whether the job has needed an instruction that this kind lacks."""
+        return any(failed.covers(kind) and self._hopes(address) for address, failed in self.faults)
+
+    def _hopes(self, address: int) -> list[Kind]:
+        failed = [kind for place, kind in self.faults if place == address]
+        return [kind for kind in self.met if not any(one.covers(kind) for one in failed)]
+
+
+def new_history(processor: str, mode: str = "auto") -> str:
+    """That of a program which has only run on this kind, and has seen all of it; "" if the kind is not known."""
+    kind = kind_of(processor)
+    return str(History(kind, "any" if mode == "common" else mode)) if kind else ""
+
+
+def history_of(text: str) -> History | None:
+    """What a pod or another node has said of a job; None if it is of an older omview, or nonsense."""
+    try:
+        return History.parse(text)
+    except ValueError:
+        return None

@@ -1,0 +1,68 @@
+"""Free space of the local file systems, and when each will be full.  Blocking."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import deque
+from collections.abc import Iterator, Sequence
+
+from omcore.common.paths import MOUNTS
+from omcore.common.text import clean
+from omcore.types import DiskView
+
+MOST = 16
+PATH_LIMIT = 120
+WATCHED_S, LEAST_S = 600.0, 60.0  # the forecast rests on at most, and at least, so long a time
+REACH = 12  # times the time watched: a few minutes of writes say nothing about tomorrow
+
+
+class SpaceSensor:
+    """Remembers the free space of the last minutes."""
+
+    def __init__(self) -> None:
+        self._free: dict[str, deque[tuple[float, int]]] = {}
+
+    def read(self, now: float) -> tuple[DiskView, ...]:
+        """Return the file systems by path; `now` is monotonic seconds."""
+        found, before, self._free = [], self._free, {}
+        for path in sorted(local_mounts(os.fsdecode(MOUNTS.read_bytes()))):
+            try:
+                told = os.statvfs(os.path.join(path, "."))  # fails for a file that is mounted
+            except OSError:
+                continue
+            free = told.f_bavail * told.f_frsize
+            past = self._free[path] = before.get(path, deque())
+            past.append((now, free))
+            while past[0][0] < now - WATCHED_S:
+                past.popleft()
+            if told.f_blocks:
+                found.append(DiskView(clean(path, PATH_LIMIT), free, told.f_blocks * told.f_frsize, full_in(past)))
+        return tuple(found[:MOST])
+
+
+def local_mounts(mountinfo: str) -> Iterator[str]:
+    """Yield one path of each writable local file system.  Asking one on the network could hang for good."""
+    devices = set()
+    for line in mountinfo.split("\n"):
+        before, _, after = line.partition(" - ")
+        fields, more = before.split(" "), after.split(" ")
+        if len(fields) < 6 or len(more) < 3 or fields[2] in devices or not more[2].startswith("rw"):
+            continue
+        kind, source, path = more[0], more[1], fields[4]
+        on_disk = source.startswith("/dev/") and not kind.startswith("fuse")
+        if on_disk or kind == "zfs" or (kind, path) == ("overlay", "/"):
+            devices.add(fields[2])
+            yield re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), path)
+
+
+def full_in(past: Sequence[tuple[float, int]]) -> float | None:
+    """Return the seconds until nothing is free, from (time, free bytes).
+
+    The slower half of the time counts, so one large file that was copied once forecasts nothing.
+    """
+    (start, first), (middle, between), (end, last) = past[0], past[len(past) // 2], past[-1]
+    if end - start < LEAST_S or not start < middle < end:
+        return None
+    pace = min((first - between) / (middle - start), (between - last) / (end - middle))
+    return last / pace if pace > 0 and last / pace < REACH * (end - start) else None

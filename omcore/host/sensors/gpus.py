@@ -1,0 +1,142 @@
+"""Graphics cards: NVIDIA's by its management library, AMD's and Intel's by sysfs.  Blocking."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import Any, Literal
+
+from omcore.common.text import PROGRAM_LIMIT, clean
+from omcore.host.linux.proc import read_bytes
+from omcore.types import GpuView
+
+MOST = 32
+_VENDORS = {"0x1002": "AMD", "0x8086": "Intel"}
+_IDLE_FILES = ("gt/gt0/rc6_residency_ms", "power/rc6_residency_ms", "device/tile0/gt0/gtidle/idle_residency_ms")
+_NVIDIA_SIGNS = ("proc/driver/nvidia", "dev/dxg")  # the second is WSL's
+_SAMPLES_US = 4_000_000  # how far back NVIDIA's samples of processes count
+
+
+@cache
+def cuda_devices(chosen: tuple[int, ...] | Literal["auto"]) -> tuple[str, ...]:
+    """The cards that jobs can reserve, numbered as by nvidia-smi: the chosen ones, or else all of NVIDIA's."""
+    found = range(len(list(Path("/proc/driver/nvidia/gpus").glob("*")))) if chosen == "auto" else sorted(set(chosen))
+    return tuple(map(str, found))
+
+
+class GpuSensor:
+    """Reads all cards.  Figures that come from counters are unknown at the first reading."""
+
+    def __init__(self, root: str = "/") -> None:
+        """`root`: where `proc` and `sys` are."""
+        self._root = Path(root)
+        self._nvidia: _Nvidia | None = None
+        self.nvidia_processes: dict[int, tuple[int, int]] = {}
+        """Percent of one GPU and bytes by PID, as of the last reading.  Other drivers tell that in /proc."""
+        self._counters: dict[Path, tuple[float, int]] = {}
+
+    def read(self, now: float) -> tuple[GpuView, ...]:
+        """Return all cards; `now` is monotonic seconds."""
+        if self._nvidia is None and any((self._root / sign).exists() for sign in _NVIDIA_SIGNS):
+            self._nvidia = _Nvidia()
+        found = self._nvidia.cards() if self._nvidia else []
+        self.nvidia_processes = self._nvidia.processes() if self._nvidia else {}
+        for card in sorted(self._root.glob("sys/class/drm/card*")):
+            if re.fullmatch(r"card\d+", card.name) and (vendor := _VENDORS.get(_text(card / "device/vendor"))):
+                found.append(self._card(card, vendor, now))
+        return tuple(found[:MOST])
+
+    def _card(self, card: Path, vendor: str, now: float) -> GpuView:
+        device = card / "device"
+        name = clean(_text(device / "product_name") or f"{vendor} {card.name}", PROGRAM_LIMIT)
+        if _text(device / "power/runtime_status") == "suspended":  # reading more would wake it
+            return GpuView(name, 0.0)
+        busy: float | None = _number(device / "gpu_busy_percent")
+        idle = next((card / name for name in _IDLE_FILES if (card / name).exists()), None)
+        if busy is None and idle is not None and (idle_ms := self._rate(idle, now)) is not None:
+            busy = max(0.0, 100 - idle_ms / 10)
+        chip = next(device.glob("hwmon/hwmon*"), device)
+        millidegrees = _number(chip / "temp1_input") or _number(chip / "temp2_input")
+        microwatts = _number(chip / "power1_average") or _number(chip / "power1_input")
+        power = microwatts or self._rate(chip / "energy1_input", now)
+        return GpuView(
+            name,
+            None if busy is None else min(100.0, float(busy)),
+            _number(device / "mem_info_vram_used"),
+            _number(device / "mem_info_vram_total"),
+            millidegrees / 1000 if millidegrees else None,
+            power / 1e6 if power else None,
+        )
+
+    def _rate(self, path: Path, now: float) -> float | None:
+        """Return how much a counter grew per second since the last reading."""
+        value, last = _number(path), self._counters.get(path)
+        if value is None:
+            return None
+        self._counters[path] = now, value
+        return (value - last[1]) / (now - last[0]) if last and now > last[0] and value >= last[1] else None
+
+
+class _Nvidia:
+    """NVML.  Each call may fail by itself: a card lacks a sensor, or has fallen off the bus."""
+
+    def __init__(self) -> None:
+        import pynvml  # here: most machines have no use for it
+
+        self._nvml = pynvml
+        self._call(pynvml.nvmlInit)
+
+    def _call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        try:
+            return function(*arguments)
+        except self._nvml.NVMLError:
+            return None
+
+    def _handles(self) -> list[Any]:
+        count = self._call(self._nvml.nvmlDeviceGetCount) or 0
+        handles = (self._call(self._nvml.nvmlDeviceGetHandleByIndex, index) for index in range(count))
+        return [handle for handle in handles if handle is not None]
+
+    def cards(self) -> list[GpuView]:
+        nvml, found = self._nvml, []
+        for handle in self._handles():
+            use = self._call(nvml.nvmlDeviceGetUtilizationRates, handle)
+            memory = self._call(nvml.nvmlDeviceGetMemoryInfo, handle)
+            milliwatts = self._call(nvml.nvmlDeviceGetPowerUsage, handle)
+            found.append(
+                GpuView(
+                    clean(self._call(nvml.nvmlDeviceGetName, handle) or "NVIDIA", PROGRAM_LIMIT),
+                    min(100.0, float(use.gpu)) if use else None,
+                    memory.used if memory else None,
+                    memory.total if memory else None,
+                    self._call(nvml.nvmlDeviceGetTemperature, handle, nvml.NVML_TEMPERATURE_GPU),
+                    milliwatts / 1000 if milliwatts else None,
+                )
+            )
+        return found
+
+    def processes(self) -> dict[int, tuple[int, int]]:
+        nvml, since = self._nvml, time.time_ns() // 1000 - _SAMPLES_US
+        lists = nvml.nvmlDeviceGetComputeRunningProcesses_v3, nvml.nvmlDeviceGetGraphicsRunningProcesses_v3
+        found: dict[int, tuple[int, int]] = {}
+        for handle in self._handles():
+            sizes = {one.pid: one.usedGpuMemory or 0 for ask in lists for one in self._call(ask, handle) or ()}
+            samples = self._call(nvml.nvmlDeviceGetProcessUtilization, handle, since) or ()
+            shares = {one.pid: one.smUtil for one in samples}
+            for pid, size in sizes.items():
+                percent, before = found.get(pid, (0, 0))
+                found[pid] = percent + shares.get(pid, 0), before + size
+        return found
+
+
+def _text(path: Path) -> str:
+    return (read_bytes(os.fspath(path), 256) or b"").decode("ascii", "replace").strip()
+
+
+def _number(path: Path) -> int | None:
+    text = _text(path)
+    return int(text) if text.isdecimal() else None

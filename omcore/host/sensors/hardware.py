@@ -1,0 +1,133 @@
+"""Details of a node that are read only while somebody looks at it: each core, swap, disks, temperature."""
+
+from __future__ import annotations
+
+from glob import glob
+from pathlib import Path
+
+from omcore.host.sensors.limits import Limits
+from omcore.types import HardwareView
+
+SECTOR_BYTES = 512  # of /proc/diskstats, whatever the disk has
+CPU_CHIPS = frozenset(("coretemp", "k10temp", "zenpower", "cpu_thermal", "soc_thermal"))
+CPU_ZONES = frozenset(("x86_pkg_temp", "cpu-thermal", "cpu_thermal", "soc-thermal", "soc_thermal"))
+HOTTEST_C = 150.0
+"""A sensor that says more, or less than nothing, is broken."""
+
+
+class CoreSensor:
+    """How busy each core was since the last reading."""
+
+    def __init__(self, root: str = "/") -> None:
+        """`root`: where `proc` is."""
+        self._path = Path(root, "proc/stat")
+        self._ticks: list[tuple[int, int]] = []
+
+    def read(self) -> tuple[float, ...]:
+        """Return percent per core; nothing the first time, and when a core came or went."""
+        try:
+            lines = self._path.read_text("ascii", "replace").splitlines()
+        except OSError:  # not in this kernel, or not for us
+            return ()
+        last = self._ticks
+        self._ticks = [_busy_and_all(line) for line in lines if line[:3] == "cpu" and line[3] != " "]
+        if len(last) != len(self._ticks):
+            return ()
+        return tuple(
+            min(100.0, max(0.0, 100.0 * (busy - before) / max(1, total - total_before)))
+            for (busy, total), (before, total_before) in zip(self._ticks, last, strict=True)
+        )
+
+
+class DiskSensor:
+    """What all disks together read and wrote since the last reading."""
+
+    def __init__(self, root: str = "/") -> None:
+        """`root`: where `proc` and `sys` are."""
+        self._path = Path(root, "proc/diskstats")
+        self._disks = {Path(path).parent.name for path in glob(f"{root}/sys/block/*/device")}  # no loops, no volumes
+        self._moved: tuple[int, int] | None = None
+        self._read_at = 0.0
+
+    def read(self, now: float) -> tuple[float | None, float | None]:
+        """Return bytes per second read and written; None the first time, and without disks.
+
+        `now` is monotonic seconds.
+        """
+        if not self._disks:
+            return None, None
+        span, self._read_at = now - self._read_at, now
+        read = written = 0
+        for line in _text(self._path).splitlines():
+            words = line.split()
+            if words[2] in self._disks:
+                read += int(words[5]) * SECTOR_BYTES
+                written += int(words[9]) * SECTOR_BYTES
+        last, self._moved = self._moved, (read, written)
+        if last is None or span <= 0:
+            return None, None
+        return max(0, read - last[0]) / span, max(0, written - last[1]) / span
+
+
+class HardwareSensor:
+    """Reads all of these.  Rates count from the last reading.  Blocking: some thermometers take milliseconds."""
+
+    def __init__(self, limits: Limits, root: str = "/") -> None:
+        """`root`: where `proc` and `sys` are.  What belongs to more than this node is not told as its own."""
+        self._root = Path(root)
+        self._own_cpu, self._own_memory = limits.cpu == "machine", limits.memory == "machine"
+        self._disks = DiskSensor(root)
+        self._heat = _thermometers(root)
+        self._cores = CoreSensor(root)
+
+    def read(self, now: float) -> HardwareView:
+        """Measure; `now` is monotonic seconds.  The first reading has no rates yet."""
+        cores = self._cores.read() if self._own_cpu else ()
+        read, written = self._disks.read(now) if self._own_cpu else (None, None)
+        used, total = self.swap()
+        loads = tuple(map(float, _text(self._root / "proc/loadavg").split()[:3])) if self._own_cpu else ()
+        return HardwareView(cores, used, total, read, written, self.temperature(), load_averages=loads)
+
+    def swap(self) -> tuple[int | None, int | None]:
+        """Return the bytes of swap in use, and in all."""
+        if not self._own_memory:
+            return None, None
+        figures = dict(line.split(":", 1) for line in _text(self._root / "proc/meminfo").splitlines())
+        if "SwapTotal" not in figures or "SwapFree" not in figures:
+            return None, None
+        total, free = (int(figures[name].split()[0]) * 1024 for name in ("SwapTotal", "SwapFree"))
+        return total - free, total
+
+    def temperature(self) -> float | None:
+        """Return the temperature of the hottest CPU sensor, in degrees Celsius."""
+        texts = (_text(self._root / path).strip() for path in self._heat)
+        found = [int(text) / 1000 for text in texts if text.isdigit()]
+        return max((value for value in found if 0 < value < HOTTEST_C), default=None)
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text("ascii", "replace")
+    except OSError:  # not in this kernel, or not for us
+        return ""
+
+
+def _busy_and_all(line: str) -> tuple[int, int]:
+    """Return busy and total ticks of one core; time stolen by other virtual machines counts as neither."""
+    user, nice, system, idle, iowait, irq, softirq, steal = map(int, line.split()[1:9])
+    busy = user + nice + system + irq + softirq
+    return busy, busy + idle + iowait + steal
+
+
+def _thermometers(root: str) -> tuple[str, ...]:
+    """Return the files with CPU temperatures.  Other chips are left out because some answer slowly."""
+
+    def of(kinds: frozenset[str], names: str, values: str) -> list[str]:
+        found: list[str] = []
+        for name in sorted(glob(f"{root}/{names}")):
+            if Path(name).read_text("ascii", "replace").strip() in kinds:
+                found += glob(f"{Path(name).parent}/{values}")
+        return [str(Path(path).relative_to(root)) for path in found]
+
+    chips = of(CPU_CHIPS, "sys/class/hwmon/*/name", "temp*_input")
+    return tuple(chips or of(CPU_ZONES, "sys/class/thermal/thermal_zone*/type", "temp"))

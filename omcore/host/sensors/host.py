@@ -1,0 +1,256 @@
+"""The load figures of this node that gossip spreads, measured once a second.
+
+The files in /proc are held open from the start, so that an engine which has run out of file descriptors can still
+measure.  One sample costs 0.1 to 1 ms of CPU.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection
+
+from omcore.host.linux.memory import ARCSTATS, available_bytes
+from omcore.host.linux.proc import tree, visible_pids
+from omcore.host.sensors.busy_processes import Unit, units
+from omcore.host.sensors.job_trees import JobTrees
+from omcore.host.sensors.limits import Limits, detect
+from omcore.host.sensors.task_meter import TaskMeter
+from omcore.types import LoadSample
+
+_OURSELVES = 1  # the reader is running while it reads
+
+
+class HostSensor:
+    """Measures one node.  Not thread-safe; blocking, but well under 2 ms a call."""
+
+    def __init__(self, limits: Limits | None = None, read: Callable[[str], str] | None = None) -> None:
+        """`read` gives the texts of /proc where they are another machine's; a path without text is "" there."""
+        self.limits = limits or detect()
+        self.raw_load = 0.0
+        """Runnable tasks per effective core over the last interval, not smoothed."""
+        self._files: dict[str, int] = {}
+        self._meter = TaskMeter()
+        self.trees = JobTrees()
+        self._waiting: list[float] = []
+        self._smooth: float | None = None
+        self._last_now: float | None = None
+        self._last_cpu: tuple[float, float] | None = None
+        self._last_net: tuple[int, int] | None = None
+        self._read = read or self._held
+        for path in self._paths() if read is None else ():
+            self._hold(path)
+
+    def close(self) -> None:
+        """Close the files."""
+        while self._files:
+            os.close(self._files.popitem()[1])
+
+    def tick(self) -> None:
+        """Count the waiting tasks between two samples, in 4 us.  Optional; ten calls a second make `load` steadier."""
+        if self.limits.cpu == "machine":
+            running = int(self._read("/proc/loadavg").split()[3].partition("/")[0]) - _OURSELVES
+            self._waiting.append(max(0.0, running - self.limits.cores))
+
+    def sample(self, now: float, own_roots: Collection[int] = (), guest_roots: Collection[int] = ()) -> LoadSample:
+        """Measure now.  `now` is monotonic seconds; rates count from the last call, so the first has none.
+
+        `own_roots` and `guest_roots` are PIDs of jobs whose home is this node or another.  The caller fills in `jobs_*`
+        and `speed` of the sample.
+        """
+        span = now - self._last_now if self._last_now is not None else 0.0
+        self.tick()
+        self.trees.update([*own_roots, *guest_roots])
+        own, guest = ([pid for root in roots for pid in self.trees.pids(root)] for roots in (own_roots, guest_roots))
+        used_s = self._meter.measure(self._pids(own, guest), now)
+        busy = self._busy_cores(span, used_s)
+        cores = self.limits.cores
+        raw_own = self._meter.runnable(own) / cores
+        raw_guest = self._meter.runnable(guest) / cores
+        self.raw_load = max(self._runnable(busy) / cores, raw_own + raw_guest)
+        load = self._smoothed(self.raw_load)
+        part = load / self.raw_load if self.raw_load > 0 else 0.0  # the parts rise as slowly as the whole
+        self._last_now = now
+        received, sent = self._network(span)
+        return LoadSample(
+            load=load,
+            load_own=raw_own * part,
+            load_guest=raw_guest * part,
+            cpu_percent=min(100.0, 100.0 * busy / cores),
+            wait_percent=self._pressure(),
+            mem_used_bytes=self.memory_used(),
+            mem_total_bytes=self.limits.mem_total_bytes,
+            cores=cores,
+            uptime_s=float(self._read("/proc/uptime").split()[0]),
+            net_in_bps=received,
+            net_out_bps=sent,
+        )
+
+    def _paths(self) -> tuple[str, ...]:
+        limits = self.limits
+        memory = ("memory.current", "memory.usage_in_bytes", "memory.stat")
+        return (
+            "/proc/stat",
+            "/proc/loadavg",
+            "/proc/meminfo",
+            ARCSTATS,
+            "/proc/uptime",
+            # Opened for this process, so it stays the network namespace of the engine.
+            "/proc/self/net/dev",
+            limits.pressure_path,
+            limits.memory_pressure_path,
+            limits.cpu_usage_path,
+            *(os.path.join(limits.memory_dir, name) for name in memory if limits.memory_dir),
+        )
+
+    def _hold(self, path: str) -> None:
+        if path and os.path.exists(path):
+            self._files[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+    def _held(self, path: str) -> str:
+        fd = self._files.get(path)
+        if fd is None:
+            return ""
+        try:
+            return os.pread(fd, 32768, 0).decode("ascii", "replace")
+        except OSError:  # no PSI in this kernel's configuration; or the control group was removed
+            return ""
+
+    # -- load ---------------------------------------------------------------------------------------------
+
+    def _pids(self, own: list[int], guest: list[int]) -> list[int]:
+        if self.limits.cpu == "machine" and self.limits.memory != "namespace":
+            return own + guest  # only for the split: the machine counts its tasks itself
+        if self.limits.cpu_procs_dir:
+            return _processes_of(self.limits.cpu_procs_dir)
+        return visible_pids()
+
+    def units(self, root: int) -> tuple[Unit, ...]:
+        """The processes of a job that are busy beside each other."""
+        return units(self._meter.readings, root)
+
+    def runnable_below(self, pid: int) -> float:
+        """Return the average of runnable tasks of one process of a job, with all below it."""
+        return self._meter.runnable(tree(pid))
+
+    def runnable(self, root: int) -> float:
+        """Return the average of runnable tasks of a job at the last sample: the CPU it wants, not what it gets.
+
+        The shim above the job is included, because it moves with the job.
+        """
+        return self._meter.runnable(self.trees.pids(root))
+
+    def _runnable(self, busy: float) -> float:
+        """Return the average of runnable tasks since the last sample.
+
+        A whole machine is never idle while a task waits.  So the figure is the busy cores, known exactly, plus the
+        tasks beyond the number of cores, counted now and then.  In a container others compete for the cores; there the
+        run time and wait time of each process are added up.
+        """
+        if self.limits.cpu != "machine":
+            ourselves = self._meter.runnable((os.getpid(),))
+            return max(0.0, max(self._meter.runnable(), busy) - ourselves)
+        waiting = sum(self._waiting) / len(self._waiting)
+        self._waiting.clear()
+        return busy + waiting
+
+    def _smoothed(self, x: float) -> float:
+        """Smooth the load: it falls at once and rises slowly, so that a short peak sends no job away."""
+        m = self._smooth
+        self._smooth = x if m is None or x <= m else (5 * m + 3 * x) / 8
+        return self._smooth
+
+    def _busy_cores(self, span: float, used_s: float) -> float:
+        limits = self.limits
+        if limits.cpu == "machine":
+            busy, total = self._machine_ticks()
+            last, self._last_cpu = self._last_cpu, (busy, total)
+            if last is None or total <= last[1]:
+                return 0.0
+            return max(0.0, busy - last[0]) / (total - last[1]) * limits.cores
+        if limits.cpu_usage_path:
+            used = self._group_cpu_s()
+            last, self._last_cpu = self._last_cpu, (used, 0.0)
+            used_s = used - last[0] if last is not None else 0.0
+        return min(max(0.0, used_s) / span, limits.cores) if span > 0 else 0.0
+
+    def _machine_ticks(self) -> tuple[float, float]:
+        """Return busy and total ticks of all cores; time stolen by other virtual machines is neither."""
+        user, nice, system, idle, iowait, irq, softirq, steal = map(int, self._read("/proc/stat").split(None, 9)[1:9])
+        busy = user + nice + system + irq + softirq
+        return busy, busy + idle + iowait + steal
+
+    def _group_cpu_s(self) -> float:
+        text = self._read(self.limits.cpu_usage_path)
+        if text.startswith("usage_usec"):
+            return int(text.split(None, 2)[1]) / 1e6
+        return int(text) / 1e9 if text.strip().isdigit() else 0.0
+
+    def _pressure(self) -> float | None:
+        text = self._read(self.limits.pressure_path)
+        return float(text.split("avg10=", 1)[1].split(None, 1)[0]) if "avg10=" in text else None
+
+    def memory_wait(self) -> float | None:
+        """Percent of the last 10 s in which a task waited for memory (PSI); None if the kernel does not tell."""
+        text = self._read(self.limits.memory_pressure_path)
+        return float(text.split("avg10=", 1)[1].split(None, 1)[0]) if "avg10=" in text else None
+
+    def swap_free(self) -> int:
+        """Bytes of swap that this node can still use; none inside a control group."""
+        if self.limits.memory == "cgroup":
+            return 0
+        _, _, rest = self._read("/proc/meminfo").partition("SwapFree:")
+        return int(rest.split(None, 1)[0]) * 1024 if rest else 0
+
+    # -- memory and network -------------------------------------------------------------------------------
+
+    def memory_used(self) -> int:
+        """Return the bytes that are in use now."""
+        if self.limits.memory == "namespace":
+            return self._meter.rss_bytes
+        if self.limits.memory == "cgroup":
+            return self._group_memory()
+        available = available_bytes(self._read("/proc/meminfo"), self._read(ARCSTATS))
+        return max(0, self.limits.mem_total_bytes - available)
+
+    def _group_memory(self) -> int:
+        """Return the memory of the control group without file pages that can be dropped, as kubelet does."""
+        directory = self.limits.memory_dir
+        current = self._read(os.path.join(directory, "memory.current"))
+        current = current or self._read(os.path.join(directory, "memory.usage_in_bytes"))
+        return max(0, int(current or 0) - self._group_figure("inactive_file"))
+
+    def active_cache(self) -> int:
+        """Return the bytes of file pages that count as used, although the kernel drops them before it kills."""
+        return self._group_figure("active_file") if self.limits.memory == "cgroup" else 0
+
+    def _group_figure(self, name: str) -> int:
+        figures = dict(map(str.split, self._read(os.path.join(self.limits.memory_dir, "memory.stat")).splitlines()))
+        return int(figures.get(f"total_{name}") or figures.get(name) or 0)
+
+    def _network(self, span: float) -> tuple[float, float]:
+        """Return bytes per second in and out of this network namespace, without the loopback."""
+        received = sent = 0
+        for line in self._read("/proc/self/net/dev").splitlines()[2:]:
+            name, _, figures = line.partition(":")
+            if name.strip() != "lo":
+                f = figures.split()
+                received += int(f[0])
+                sent += int(f[8])
+        last, self._last_net = self._last_net, (received, sent)
+        if last is None or span <= 0:
+            return 0.0, 0.0
+        return max(0, received - last[0]) / span, max(0, sent - last[1]) / span
+
+
+def _processes_of(directory: str) -> list[int]:
+    """Return the PIDs in a control group and all groups below it."""
+    found: list[int] = []
+    for path, _, files in os.walk(directory):
+        if "cgroup.procs" not in files:
+            continue
+        try:
+            with open(os.path.join(path, "cgroup.procs"), "rb") as file:
+                found += map(int, file.read().split())
+        except OSError:
+            continue  # the group was removed, or is threaded
+    return found

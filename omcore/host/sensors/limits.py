@@ -1,0 +1,210 @@
+"""What this node may use, found out once at start: the whole machine, or the limits of a container.
+
+Inside a container or a limited control group a node reports that limit and the use within it, not the host's.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Literal
+
+import msgspec
+
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import PAGE_BYTES
+
+_FIRST_PID_NAMESPACE = "pid:[4026531836]"  # PROC_PID_INIT_INO, a constant of the kernel's interface
+MACHINE_PRESSURE = "/proc/pressure/cpu"
+MEMORY_PRESSURE = "/proc/pressure/memory"
+_MANY_BYTES = 1 << 60  # cgroup v1 says "no limit" with a number near 2**63
+
+Source = Literal["machine", "cgroup", "namespace"]
+
+
+class Limits(msgspec.Struct, frozen=True):
+    """Where a node's figures come from.  Paths are empty where there is no limit."""
+
+    cpu: Source
+    memory: Source
+    cores: float  # effective cores
+    mem_total_bytes: int
+    cpu_usage_path: str = ""  # v2 cpu.stat or v1 cpuacct.usage; empty: add up the processes
+    cpu_procs_dir: str = ""  # control group whose processes are the node's
+    memory_dir: str = ""  # control group with memory.current or memory.usage_in_bytes
+    pressure_path: str = MACHINE_PRESSURE
+    memory_pressure_path: str = MEMORY_PRESSURE
+    words: str = "the whole machine"  # for people
+
+
+class _Group(msgspec.Struct, frozen=True):
+    """The control group of this process in one hierarchy."""
+
+    version: int
+    mount: str
+    own: str  # directory of our own group, at or below `mount`
+
+    def upwards(self) -> list[str]:
+        """Return the directory of our group, then those of its parents as far as they are mounted."""
+        found = [self.own]
+        while found[-1] != self.mount and found[-1].startswith(self.mount + "/"):
+            found.append(os.path.dirname(found[-1]))
+        return found
+
+
+def detect(whole_machine: bool = False) -> Limits:
+    """Find the limits of this node.  `whole_machine` ignores them, for a system engine that limits only itself."""
+    online = os.cpu_count() or 1
+    total = _machine_memory()
+    if whole_machine:
+        return Limits("machine", "machine", float(online), total)
+    groups = _groups()
+    private = _own_pid_namespace()
+    usable = len(os.sched_getaffinity(0)) if private or groups else online
+    cpu = _cpu_limit(groups)
+    memory = _memory_limit(groups, total)
+    fallback: Source = "namespace" if private else "machine"
+    if cpu is not None:
+        quota, directory, version = cpu
+        cores = min(quota, float(usable))
+        usage = _usage_path(groups, directory, version)
+        # Version 1 keeps no pressure of a group, and the machine's would be that of others too.
+        pressure = os.path.join(directory, "cpu.pressure")
+    else:
+        cores, directory, usage = float(usable if private else online), "", ""
+        pressure = "" if private else MACHINE_PRESSURE
+    return Limits(
+        cpu="cgroup" if cpu else fallback,
+        memory="cgroup" if memory else fallback,
+        cores=max(cores, 0.01),
+        mem_total_bytes=memory[0] if memory else total,
+        cpu_usage_path=usage,
+        cpu_procs_dir="" if private else directory,
+        memory_dir=memory[1] if memory else "",
+        pressure_path=pressure if os.path.exists(pressure) else "",
+        memory_pressure_path=_memory_pressure(memory, private),
+        words=_words(cpu, memory, private),
+    )
+
+
+def _memory_pressure(memory: tuple[int, str] | None, private: bool) -> str:
+    """Return the file with the memory pressure of our own control group, or ""."""
+    if memory is None and private:
+        return ""
+    path = os.path.join(memory[1], "memory.pressure") if memory else MEMORY_PRESSURE
+    return path if os.path.exists(path) else ""
+
+
+def _words(cpu: tuple[float, str, int] | None, memory: tuple[int, str] | None, private: bool) -> str:
+    base = "the processes of its own PID namespace" if private else "the whole machine"
+    if cpu is None and memory is None:
+        return base
+    parts = []
+    if cpu:
+        parts.append(f"{cpu[0]:g} cores by control group {cpu[1]}")
+    if memory:
+        parts.append(f"{memory[0] / 2**30:.1f} GiB by control group {memory[1]}")
+    rest = "" if cpu and memory else f"; {'memory' if cpu else 'CPU'} of {base}"
+    return "limited to " + " and ".join(parts) + rest
+
+
+def _machine_memory() -> int:
+    with open("/proc/meminfo", "rb") as file:
+        for line in file:
+            if line.startswith(b"MemTotal:"):
+                return int(line.split()[1]) * 1024
+    return PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")
+
+
+def _own_pid_namespace() -> bool:
+    try:
+        return os.readlink("/proc/self/ns/pid") != _FIRST_PID_NAMESPACE
+    except OSError:
+        return False
+
+
+def _groups() -> dict[str, _Group]:
+    """Return the control groups by controller: "cpu", "memory", "cpuacct" for version 1, "" for version 2."""
+    try:
+        with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
+            memberships = [line.rstrip("\n").split(":", 2) for line in file]
+        mounts = procfs.mounts()
+    except OSError:
+        return {}
+    paths = {name: path for _, names, path in memberships for name in names.split(",")}
+    groups: dict[str, _Group] = {}
+    for one in mounts:
+        root, mount, kind, options = one.root, one.point, one.kind, one.super_options
+        if kind == "cgroup2":
+            groups[""] = _Group(2, mount, _own_dir(mount, root, paths.get("", "/")))
+        elif kind == "cgroup":
+            for name in ("cpu", "cpuacct", "memory"):
+                if name in options:
+                    groups[name] = _Group(1, mount, _own_dir(mount, root, paths.get(name, "/")))
+    return groups
+
+
+def _own_dir(mount: str, root: str, path: str) -> str:
+    """Return the directory of our group.  In a container the mount may show only a part of the hierarchy (`root`)."""
+    if root != "/" and (path == root or path.startswith(root + "/")):
+        path = path[len(root) :]
+    own = os.path.normpath(mount + "/" + path)
+    inside = own == mount or own.startswith(mount + "/")
+    return own if inside and os.path.isdir(own) else mount
+
+
+def _cpu_limit(groups: dict[str, _Group]) -> tuple[float, str, int] | None:
+    """Return the tightest CPU limit as (cores, directory, version)."""
+    found = []
+    for name in ("", "cpu"):
+        if name not in groups:
+            continue
+        group = groups[name]
+        for directory in group.upwards():
+            quota = _quota_v2(directory) if group.version == 2 else _quota_v1(directory)
+            if quota is not None:
+                found.append((quota, directory, group.version))
+    return min(found, default=None)
+
+
+def _quota_v2(directory: str) -> float | None:
+    words = _read(directory, "cpu.max").split()
+    return int(words[0]) / int(words[1]) if len(words) == 2 and words[0] != "max" else None
+
+
+def _quota_v1(directory: str) -> float | None:
+    quota = _read(directory, "cpu.cfs_quota_us")
+    period = _read(directory, "cpu.cfs_period_us")
+    return int(quota) / int(period) if period and int(quota or -1) > 0 else None
+
+
+def _memory_limit(groups: dict[str, _Group], total: int) -> tuple[int, str] | None:
+    """Return the tightest memory limit below the machine's own memory, as (bytes, directory)."""
+    found = []
+    for name, file in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):
+        if name not in groups:
+            continue
+        for directory in groups[name].upwards():
+            text = _read(directory, file)
+            if text.isdigit() and 0 < int(text) < min(total, _MANY_BYTES):
+                found.append((int(text), directory))
+    return min(found, default=None)
+
+
+def _usage_path(groups: dict[str, _Group], directory: str, version: int) -> str:
+    """Return the file with the CPU time of the limited group; "" if version 1 counts it elsewhere."""
+    if version == 2:
+        return os.path.join(directory, "cpu.stat")
+    accounting = groups.get("cpuacct")
+    if accounting is None:
+        return ""
+    below = os.path.relpath(directory, groups["cpu"].mount)
+    path = os.path.normpath(os.path.join(accounting.mount, below, "cpuacct.usage"))
+    return path if os.path.exists(path) and os.path.dirname(path) in accounting.upwards() else ""
+
+
+def _read(directory: str, name: str) -> str:
+    try:
+        with open(os.path.join(directory, name), encoding="ascii") as file:
+            return file.read().strip()
+    except OSError:
+        return ""

@@ -1,0 +1,102 @@
+"""Whether somebody uses this machine: at its desktop, at a terminal, or with programs that are not jobs.  Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import math
+import os
+import subprocess
+import time
+from pathlib import Path
+
+from omcore.host.linux.proc import Stat, cpu_ns, stat, visible_pids
+from omcore.host.sensors.processes import KERNEL_THREAD
+
+SEAT = Path("/run/systemd/seats/seat0")
+BUSY = 0.2  # of a core; the owner's programs compete with the guests at first
+LEAST_BUSY_S = 3.0
+DESKTOP_S = 1.0  # between two questions to logind
+
+
+class OwnerSensor:
+    """Meant to be read twice a second."""
+
+    def __init__(self, idle_s: float, cores: float) -> None:
+        """Input counts as use for `idle_s`.  Load counts for as long again as it has lasted, and at most as long."""
+        self._idle_s, self._limit = idle_s, BUSY * min(1.0, cores)
+        self._processes: dict[int, tuple[int, Stat]] = {}  # with their CPU clocks
+        self._read_at = self._busy_since = math.inf
+        self._busy_until = self._desktop_at = -math.inf
+        self._was_busy = self._desktop = False
+
+    def read(self, now: float) -> str:
+        """Return the sign that the machine is in use, or ""."""
+        used_s = self._cpu_of_others()
+        busy, self._read_at = 0 < self._limit * (now - self._read_at) < used_s, now
+        if busy and self._was_busy:  # one reading alone may be the start of any command
+            self._busy_since = self._busy_since if now < self._busy_until else now
+            self._busy_until = now + min(self._idle_s, max(LEAST_BUSY_S, now - self._busy_since))
+        self._was_busy = busy
+        if self._has_input():
+            return "somebody types at a terminal"
+        if now - self._desktop_at >= DESKTOP_S:
+            self._desktop_at, self._desktop = now, desktop_is_used()
+        if self._desktop:
+            return "somebody uses its desktop"
+        return "other programs are busy" if now < self._busy_until else ""
+
+    def _cpu_of_others(self) -> float:
+        before, self._processes, used_ns = self._processes, {}, {}
+        for pid in visible_pids():
+            old, clock = before.get(pid), cpu_ns(pid)
+            if old and old[0] == clock:
+                self._processes[pid] = old
+            elif found := stat(pid):
+                self._processes[pid] = clock, found
+                used_ns[pid] = max(0, clock - (old[0] if old else 0))
+        return sum(ns for pid, ns in used_ns.items() if not self._is_ours(pid)) / 1e9
+
+    def _is_ours(self, pid: int) -> bool:
+        """The kernel's threads work for guests too."""
+        for _ in self._processes:  # a reused PID could close a circle
+            if (known := self._processes.get(pid)) is None:
+                break
+            if pid == os.getpid() or known[1].comm == "omview-pod" or known[1].flags & KERNEL_THREAD:
+                return True
+            pid = known[1].ppid
+        return False
+
+    def _has_input(self) -> bool:
+        """Containers share /dev/pts, so a terminal counts only with a process here, or if /proc may hide that."""
+        here = {found.tty_nr for _, found in self._processes.values()}
+        for path in (*glob.glob("/dev/pts/[0-9]*"), *glob.glob("/dev/tty[1-9]")):
+            with contextlib.suppress(OSError):
+                info = os.stat(path)
+                counts = info.st_rdev in here or 1 not in self._processes
+                if counts and abs(time.time() - info.st_atime) < self._idle_s:
+                    return True
+        return False
+
+
+def desktop_is_used() -> bool:
+    """A desktop that never tells logind that it is idle counts as used until it is locked."""
+    try:
+        seat = _fields(SEAT.read_text())
+    except OSError:
+        return False
+    if "ACTIVE" not in seat:
+        return False
+    try:
+        said = subprocess.check_output(
+            ["loginctl", "show-session", seat["ACTIVE"]], text=True, errors="replace", timeout=5
+        )
+    except (OSError, subprocess.SubprocessError):
+        return True
+    session = _fields(said)
+    at_desktop = session.get("Class", "").startswith("user") and session.get("Type") != "tty"
+    return at_desktop and "yes" not in (session.get("IdleHint"), session.get("LockedHint"))
+
+
+def _fields(text: str) -> dict[str, str]:
+    return dict(line.partition("=")[::2] for line in text.splitlines())

@@ -1,0 +1,114 @@
+"""Details of one process for people: environment, files, sockets, limits, control group, threads.
+
+Blocking, some milliseconds.  What the kernel does not let this user read is left out.  The caller has checked who asks.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+
+from omcore.common.text import clean
+from omcore.host.linux.proc import read_bytes, stat
+from omcore.host.linux.sockets import SocketReader
+from omcore.types import ProcSection
+
+MOST_LINES = 100
+MOST_CHARS = 240
+MOST_BYTES = 24_000  # of one section: all of them must fit a message between nodes
+_SECRET = re.compile(r"pass|secret|token|key|credential|auth|cookie", re.IGNORECASE)
+_SOCKET = re.compile(r"socket:\[(\d+)\]")
+_LIMIT = re.compile(r" {2,}")
+
+
+def look_inside(pid: int) -> tuple[ProcSection, ...]:
+    """Return the sections in the order in which they are shown, without empty ones."""
+    links = _descriptors(pid)
+    found = (
+        ("Place", _place(pid)),
+        ("Files", (f"{fd:>4}  {path}" for fd, path in links if not _SOCKET.fullmatch(path))),
+        ("Sockets", _sockets(pid, links)),
+        ("Threads", _threads(pid)),
+        ("Limits", _limits(pid)),
+        ("Environment", _environment(pid)),
+    )
+    sections = (_section(title, lines) for title, lines in found)
+    return tuple(section for section in sections if section.lines)
+
+
+def _section(title: str, lines: Iterable[str]) -> ProcSection:
+    kept: list[str] = []
+    room, count = MOST_BYTES, 0
+    for line in lines:
+        count += 1
+        line = clean(line, MOST_CHARS)
+        room -= len(line.encode(errors="replace"))
+        if len(kept) < MOST_LINES and room >= 0:
+            kept.append(line)
+    return ProcSection(title, tuple(kept), count)
+
+
+def _place(pid: int) -> Iterator[str]:
+    for name, word in (("cwd", "directory"), ("exe", "program"), ("root", "root")):
+        if path := _link(f"/proc/{pid}/{name}"):
+            yield f"{word:<10} {path}"
+    for line in _text(pid, "cgroup").splitlines():
+        yield f"{'cgroup':<10} {line.split(':', 2)[-1]}"
+
+
+def _descriptors(pid: int) -> list[tuple[int, str]]:
+    try:
+        names = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
+    except OSError:
+        return []
+    return [(fd, path) for fd in names if (path := _link(f"/proc/{pid}/fd/{fd}"))]
+
+
+def _sockets(pid: int, links: list[tuple[int, str]]) -> Iterator[str]:
+    inodes = {int(match[1]): (pid, fd, "") for fd, path in links if (match := _SOCKET.fullmatch(path))}
+    if not inodes:
+        return
+    try:
+        socks = SocketReader(inodes, {pid}).read()
+    except OSError:
+        return
+    for sock in socks:
+        ends = " → ".join(end for end in (sock.local, sock.peer) if end)
+        yield " ".join(word for word in (f"{sock.kind:<5}", sock.state, ends) if word)
+
+
+def _threads(pid: int) -> Iterator[str]:
+    try:
+        tasks = sorted(int(name) for name in os.listdir(f"/proc/{pid}/task"))
+    except OSError:
+        return
+    for task in tasks:
+        if (now := stat(task)) is not None:
+            yield f"{task:>7}  {now.state}  {now.comm}"
+
+
+def _limits(pid: int) -> Iterator[str]:
+    for line in _text(pid, "limits").splitlines()[1:]:
+        name, soft, *rest = _LIMIT.split(line.strip())
+        hard, unit = (*rest, "", "")[:2]
+        yield f"{name.removeprefix('Max '):<22} {soft}" + (f" (at most {hard})" if hard != soft else "") + f" {unit}"
+
+
+def _environment(pid: int) -> Iterator[str]:
+    """Return the environment without values that look like secrets, as somebody may look over a shoulder."""
+    for entry in sorted(_text(pid, "environ").split("\0")):
+        name, sign, value = entry.partition("=")
+        if sign:
+            yield f"{name}={'(not shown)' if _SECRET.search(name) and value else value}"
+
+
+def _text(pid: int, name: str) -> str:
+    return (read_bytes(f"/proc/{pid}/{name}", 1 << 17) or b"").decode(errors="replace")
+
+
+def _link(path: str) -> str:
+    try:
+        return os.readlink(path)
+    except OSError:
+        return ""

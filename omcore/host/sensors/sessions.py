@@ -1,0 +1,391 @@
+"""Who is logged in to this host: sessions of sshd and of the console, found by processes and sockets.
+
+sshd is not asked and no log is read.  An engine without root sees the sessions of its own user in full, and of others
+what /proc shows to everybody.  Processes can choose their names, so names are not trusted: a session belongs to the
+owner of its process, and only processes below an sshd or login of root count, or of the same user if he runs an sshd.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import os
+import re
+import sys
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Literal, Protocol
+
+import msgspec
+
+from omcore.common.text import USER_LIMIT, clean
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name, visible_pids
+from omcore.host.linux.user_name import user_name
+from omcore.host.sensors.logins import remote_hosts
+from omcore.types import Connection, ProcKey, SessionProc, SessionView
+
+MOST_SESSIONS = 200
+MOST_PROCS = 24
+"""Processes told of one session."""
+MOST_ALL_PROCS = 400
+COMMAND_CHARS = 160
+SHORTEST_S = 0.2
+"""CPU over a shorter span than this is noise."""
+ESTABLISHED = "01"
+TABLE_BYTES = 4 << 20  # of /proc/net/tcp: 27,000 connections
+MOST_DESCRIPTORS = 256
+SSHD = frozenset(("sshd", "sshd-session"))
+LOGINS = SSHD | {"login"}
+"""What the processes are called that hold a session."""
+_TITLE = re.compile(
+    r"sshd(?:-session)?: (\S+?)@(\S+)"
+)  # of the process that serves a session; "[priv]" is its guardian
+
+
+class Host(Protocol):
+    """What must be read of a host to find its sessions.  Any process may have ended meanwhile."""
+
+    def processes(self) -> dict[int, Stat]:
+        """All processes by PID."""
+        ...
+
+    def uid(self, pid: int) -> int | None:
+        """Return the owner of a process; None if it has ended."""
+        ...
+
+    def user(self, uid: int) -> str:
+        """Return the name of a user."""
+        ...
+
+    def words(self, pid: int) -> bytes:
+        """Return the command line of a process as /proc has it; b"" if it has none."""
+        ...
+
+    def connections(self) -> Mapping[int, Connection]:
+        """Return the established TCP connections by the inode of their socket."""
+        ...
+
+    def sockets(self, pid: int) -> Iterable[int]:
+        """Return the inodes of the sockets of a process, if its descriptors can be read."""
+        ...
+
+    def told(self, pid: int) -> str:
+        """Return what sshd told a session about its connection (SSH_CONNECTION), if its environment can be read."""
+        ...
+
+    def logins(self) -> Mapping[str, str]:
+        """Return the remote host of each terminal, by the login records."""
+        ...
+
+    def idle_s(self, tty: str) -> float | None:
+        """Return the seconds since a terminal was read from; the kernel rounds them to about eight."""
+        ...
+
+    def uptime_s(self) -> float:
+        """Return the seconds since the host was started."""
+        ...
+
+
+class ThisHost:
+    """The host on which this engine runs."""
+
+    def processes(self) -> dict[int, Stat]:
+        """See `Host.processes`."""
+        return {pid: one for pid in visible_pids() if (one := _stat(pid)) is not None}
+
+    def uid(self, pid: int) -> int | None:
+        """See `Host.uid`."""
+        try:
+            return os.stat(f"/proc/{pid}").st_uid
+        except OSError:
+            return None
+
+    def user(self, uid: int) -> str:
+        """See `Host.user`."""
+        return user_name(uid)
+
+    def words(self, pid: int) -> bytes:
+        """See `Host.words`."""
+        return read_bytes(f"/proc/{pid}/cmdline", COMMAND_CHARS * 4) or b""
+
+    def connections(self) -> Mapping[int, Connection]:
+        """See `Host.connections`."""
+        return _connections()
+
+    def sockets(self, pid: int) -> Iterable[int]:
+        """See `Host.sockets`."""
+        try:
+            names = os.listdir(f"/proc/{pid}/fd")[:MOST_DESCRIPTORS]
+        except OSError:
+            return
+        for name in names:
+            with contextlib.suppress(OSError, ValueError):
+                target = os.readlink(f"/proc/{pid}/fd/{name}")
+                if target.startswith("socket:["):
+                    yield int(target[8:-1])
+
+    def told(self, pid: int) -> str:
+        """See `Host.told`."""
+        for word in (read_bytes(f"/proc/{pid}/environ", 65536) or b"").split(b"\0"):
+            if word.startswith(b"SSH_CONNECTION="):
+                return word[15:].decode(errors="replace")
+        return ""
+
+    def logins(self) -> Mapping[str, str]:
+        """See `Host.logins`."""
+        return remote_hosts()
+
+    def idle_s(self, tty: str) -> float | None:
+        """See `Host.idle_s`."""
+        try:
+            return max(0.0, time.time() - os.stat(f"/dev/{tty}").st_atime)
+        except OSError:
+            return None
+
+    def uptime_s(self) -> float:
+        """See `Host.uptime_s`."""
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class _Tree(msgspec.Struct):
+    """All processes at one moment."""
+
+    host: Host
+    stats: dict[int, Stat]
+    below: dict[int, list[int]]
+
+    def of(self, root: int) -> list[tuple[int, int]]:
+        """Return a process and all below it with their depths, parents first."""
+        found: list[tuple[int, int]] = []
+        todo = [(root, 0)]
+        while todo:
+            pid, depth = todo.pop()
+            found.append((pid, depth))
+            todo += [(child, depth + 1) for child in sorted(self.below.get(pid, ()), reverse=True)]
+        return found
+
+
+class SessionSensor:
+    """Reads the sessions of a host.  Not thread-safe; blocking, about 20 us a process."""
+
+    def __init__(self, host: Host | None = None) -> None:
+        self.host: Host = host or ThisHost()
+        self._node = 0
+        self.members: dict[ProcKey, frozenset[int]] = {}
+        """The PIDs of each session of the last reading."""
+        self._ticks: dict[ProcKey, int] = {}
+        self._at = 0.0
+        self._shares: dict[ProcKey, float | None] = {}
+
+    def read(self, node: int, now: float) -> tuple[SessionView, ...]:
+        """Return all sessions at `now` (monotonic seconds), the oldest first; `node` is this node's number."""
+        self._node = node
+        tree = _read_tree(self.host)
+        holders = [pid for pid in tree.stats if _is_holder(pid, tree)]
+        if not holders:
+            self._ticks.clear()
+            self.members = {}
+            return ()
+        clients = {pid for pid, one in tree.stats.items() if one.comm == "ssh"}
+        sockets = self.host.connections()
+        hosts = self.host.logins()
+        self._measure(tree, now)
+        left = MOST_ALL_PROCS
+        inside: dict[ProcKey, frozenset[int]] = {}
+        views: list[SessionView] = []
+        for holder in sorted(holders, key=lambda pid: (tree.stats[pid].start, pid))[:MOST_SESSIONS]:
+            for leader in sorted(tree.below.get(holder, ())) or [holder]:
+                members = self._members(holder, leader, tree)
+                view = self._view(holder, leader, members, tree, sockets, hosts, clients, min(left, MOST_PROCS))
+                if view is not None and len(views) < MOST_SESSIONS:
+                    left -= len(view.procs)
+                    views.append(view)
+                    inside[view.key] = frozenset(pid for pid, _ in members)
+        self.members = inside
+        return tuple(views)
+
+    def _measure(self, tree: _Tree, now: float) -> None:
+        """Return the CPU percentage of each process since the last reading."""
+        span = now - self._at
+        if self._ticks and span < SHORTEST_S:
+            return
+        ticks = {self._key(pid, one): one.utime + one.stime for pid, one in tree.stats.items()}
+        self._shares = {
+            key: 100.0 * max(0, count - self._ticks[key]) / TICKS_PER_S / span if key in self._ticks else None
+            for key, count in ticks.items()
+        }
+        self._ticks, self._at = ticks, now
+
+    def _key(self, pid: int, one: Stat) -> ProcKey:
+        return ProcKey(self._node, pid, one.start)
+
+    def _members(self, holder: int, leader: int, tree: _Tree) -> list[tuple[int, int]]:
+        """Return the processes of a session with their depths; those that lost their parent come last."""
+        if leader == holder:
+            return []
+        members = tree.of(leader)
+        known = {pid for pid, _ in members}
+        first = tree.stats[leader]
+        terminal = (
+            first.tty_nr,
+            first.session,
+        )  # the number alone may be that of another terminal, in a container or pod
+        lost = [pid for pid, one in tree.stats.items() if (one.tty_nr, one.session) == terminal and pid not in known]
+        return members + [(pid, 0) for pid in lost if first.tty_nr]
+
+    def _view(
+        self,
+        holder: int,
+        leader: int,
+        members: list[tuple[int, int]],
+        tree: _Tree,
+        sockets: Mapping[int, Connection],
+        hosts: Mapping[str, str],
+        clients: set[int],
+        room: int,
+    ) -> SessionView | None:
+        first = tree.stats[leader]
+        tty = tty_name(first.tty_nr) if leader != holder else ""
+        uid = self.host.uid(leader)
+        if uid is None:
+            return None  # it has just ended
+        ssh = tree.stats[holder].comm in SSHD
+        line = (self._line_of(holder, sockets) or parse_connection(self.host.told(leader))) if ssh else None
+        shares = [self._shares.get(self._key(pid, tree.stats[pid])) for pid, _ in members]
+        measured = [share for share in shares if share is not None]
+        front = _front(first, tree, members)
+        return SessionView(
+            key=self._key(leader, first),
+            holder=self._key(holder, tree.stats[holder]),
+            user=clean(self.host.user(uid), USER_LIMIT),
+            tty=tty,
+            ssh=ssh,
+            came_by=line,
+            origin=hosts.get(tty, "") if ssh else "console",
+            age_s=max(0.0, self.host.uptime_s() - first.start / TICKS_PER_S),
+            idle_s=self.host.idle_s(tty) if tty else None,
+            front=self._command(front, tree.stats[front]) if members else "",
+            cpu_percent=sum(measured) if measured or not members else None,
+            rss_bytes=sum(tree.stats[pid].rss_pages for pid, _ in members) * PAGE_BYTES,
+            count=len(members),
+            procs=tuple(
+                SessionProc(
+                    self._key(pid, tree.stats[pid]),
+                    depth,
+                    self._command(pid, tree.stats[pid]),
+                    bool(tty) and tree.stats[pid].group == first.front,
+                )
+                for pid, depth in members[:room]
+            ),
+            out=tuple(found for pid, _ in members if pid in clients and (found := self._line_of(pid, sockets))),
+        )
+
+    def _line_of(self, pid: int, sockets: Mapping[int, Connection]) -> Connection | None:
+        """Return the connection that a process holds."""
+        return next((sockets[inode] for inode in self.host.sockets(pid) if inode in sockets), None)
+
+    def _command(self, pid: int, one: Stat) -> str:
+        data = self.host.words(pid).rstrip(b"\0").replace(b"\0", b" ")
+        return clean(data.decode(errors="surrogateescape") or f"[{one.comm}]", COMMAND_CHARS)
+
+
+def terminals() -> frozenset[str]:
+    """Return the names of all pseudo-terminals.  That is cheap, and a change tells that sessions may have changed."""
+    try:
+        return frozenset(os.listdir("/dev/pts"))
+    except OSError:
+        return frozenset()
+
+
+def _read_tree(host: Host) -> _Tree:
+    stats = host.processes()
+    below: dict[int, list[int]] = {}
+    for pid, one in stats.items():
+        below.setdefault(one.ppid, []).append(pid)
+    return _Tree(host, stats, below)
+
+
+def _stat(pid: int) -> Stat | None:
+    with contextlib.suppress(ValueError):
+        return stat(pid)
+    return None
+
+
+def _is_holder(pid: int, tree: _Tree) -> bool:
+    one = tree.stats[pid]
+    if one.comm not in LOGINS:
+        return False
+    parent = tree.stats.get(one.ppid)
+    mine = tree.host.uid(pid)
+    above = tree.host.uid(one.ppid) if one.ppid else 0
+    if mine is None or above is None:
+        return False
+    if one.comm == "login":
+        return mine == 0 and any(tree.stats[child].tty_nr for child in tree.below.get(pid, ()))
+    if parent is None or parent.comm not in SSHD or above not in (0, mine):
+        return False
+    title = tree.host.words(pid)[:256].rstrip(b"\0").decode(errors="replace")
+    return _TITLE.fullmatch(title) is not None
+
+
+def _front(first: Stat, tree: _Tree, members: Iterable[tuple[int, int]]) -> int:
+    """Return the process that leads the foreground of the terminal, or the first one."""
+    found = [pid for pid, _ in members]
+    group = [pid for pid in found if tree.stats[pid].group == first.front]
+    return first.front if first.front in group else min(group, default=found[0] if found else 0)
+
+
+# -- connections
+
+
+def _connections() -> dict[int, Connection]:
+    """Return the established TCP connections of this network namespace by the inode of their socket."""
+    found: dict[int, Connection] = {}
+    for path in ("/proc/net/tcp", "/proc/net/tcp6"):
+        try:
+            with open(path, encoding="ascii") as table:
+                text = table.read(TABLE_BYTES)
+        except OSError:
+            continue
+        found.update(parse_sockets(text.split("\n")[1:], sys.byteorder))
+    return found
+
+
+def parse_sockets(rows: Iterable[str], order: Literal["little", "big"]) -> Iterator[tuple[int, Connection]]:
+    """Parse rows of /proc/net/tcp or tcp6 into connections by inode; `order` is the byte order of that machine."""
+    for row in rows:
+        fields = row.split()
+        if len(fields) > 9 and fields[3] == ESTABLISHED:
+            here, there = _end(fields[1], order), _end(fields[2], order)
+            yield int(fields[9]), Connection(*here, *there)
+
+
+def _end(text: str, order: Literal["little", "big"]) -> tuple[str, int]:
+    """Parse an address and port of /proc/net/tcp, in 32-bit words of that machine's byte order."""
+    address, _, port = text.partition(":")
+    words = [int(address[at : at + 8], 16).to_bytes(4, order) for at in range(0, len(address), 8)]
+    return _plain(ipaddress.ip_address(b"".join(words))), int(port, 16)
+
+
+def _plain(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
+    mapped = getattr(address, "ipv4_mapped", None)
+    return str(mapped or address)
+
+
+def parse_connection(text: str) -> Connection | None:
+    """Parse SSH_CONNECTION, which a process can set as it likes; None if it makes no sense."""
+    words = text.split()
+    if len(words) != 4:
+        return None
+    try:
+        far, port, here, mine = (
+            ipaddress.ip_address(words[0]),
+            int(words[1]),
+            ipaddress.ip_address(words[2]),
+            int(words[3]),
+        )
+    except ValueError:
+        return None
+    if not (0 < port < 65536 and 0 < mine < 65536):
+        return None
+    return Connection(_plain(here), mine, _plain(far), port)

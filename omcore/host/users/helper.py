@@ -1,0 +1,134 @@
+"""The engine's side of its helper, a process of root's that acts with the rights of one user at a time.
+
+So the kernel decides what is allowed.  Only root's engine for all users needs a helper; others act as themselves.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from omcore.cluster.protocol import frames
+from omcore.common import faults
+from omcore.errors import OmError
+from omcore.host.users import actions
+from omcore.types import Account
+
+WORKER = Path(__file__).with_name("helper_start.py")
+DEED_S = 60.0
+"""No deed takes longer, unless who asks says so; most take 2 ms."""
+_LENGTH = struct.Struct(">I")
+
+
+class Helper:
+    """The helper process: it forks a child for each action.  Methods block for milliseconds; thread-safe."""
+
+    def __init__(self, whole: bool = False) -> None:
+        """`whole` is for one that can do the steps of `run_as.py`.  The helper starts when first asked."""
+        self._words = ["-I", str(WORKER), "whole"] if whole else ["-I", "-S", str(WORKER)]
+        self._process: subprocess.Popen[bytes] | None = None
+        self._door: socket.socket | None = None
+        self._starting = threading.Lock()
+
+    def _send(self, theirs: socket.socket) -> None:
+        with self._starting:
+            if self._process is None or self._door is None or self._process.poll() is not None:
+                self._start()
+            assert self._door is not None
+            socket.send_fds(self._door, [b"d"], [theirs.fileno()])
+
+    def _start(self) -> None:
+        self._close()
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(
+                [sys.executable, *self._words],
+                stdin=theirs.fileno(),
+                stdout=subprocess.DEVNULL,
+                env=faults.environment(),
+                cwd="/",
+            )
+        self._door = ours
+
+    def begin(self, account: Account | None, deed: str, descriptors: Sequence[int] = (), **words: Any) -> socket.socket:
+        """Start an action as `account` (None: as the engine); answers come on the returned socket.
+
+        The caller closes the socket.
+        """
+        who = [account.uid, account.gid, list(account.groups)] if account else None
+        body = frames.pack({"as": who, "cgroups": list(account.cgroups) if account else [], "deed": deed, **words})
+        ours, theirs = socket.socketpair()
+        try:
+            with theirs:
+                self._send(theirs)
+            ours.settimeout(DEED_S)
+            socket.send_fds(ours, [_LENGTH.pack(len(body))], list(descriptors))
+            ours.sendall(body)
+        except OSError as error:
+            ours.close()
+            raise OmError("The engine cannot act as its users: its helper does not answer.", "See its log.") from error
+        return ours
+
+    def ask(
+        self,
+        account: Account | None,
+        deed: str,
+        descriptors: Sequence[int] = (),
+        patience: float = DEED_S,
+        **words: Any,
+    ) -> dict[str, Any]:
+        """Do an action within `patience` seconds; return the child's answer.  Raises OmError if it did not work."""
+        with self.begin(account, deed, descriptors, **words) as sock:
+            sock.settimeout(patience)
+            said = b""
+            try:
+                while more := sock.recv(65536):
+                    said += more
+            except TimeoutError:
+                text = f"The engine's helper for its users was not done within {patience:g} s."
+                raise OmError(text, "Is this machine very busy? Try again.") from None
+            except OSError:
+                pass  # it is gone
+        if not said:
+            raise OmError("The engine cannot act as its users: its helper failed.", "See its log.")
+        answer: dict[str, Any] = frames.unpack(said)
+        return answer
+
+    def _close(self) -> None:
+        if self._door is not None:
+            self._door.close()
+            self._door = None
+
+    def close(self) -> None:
+        """End the helper; running children go on."""
+        self._close()
+        if self._process is not None:
+            self._process.wait()
+            self._process = None
+
+
+def signal(helper: Helper | None, account: Account | None, pid: int, start: int, signum: int) -> int:
+    """Send a signal as this user; return errno.  Signal 0 only asks."""
+    if helper is None or account is None:
+        return actions.signal(pid, start, signum)
+    return int(helper.ask(account, "signal", pid=pid, start=start, signum=signum)["errno"])
+
+
+def renice(helper: Helper | None, account: Account | None, pid: int, start: int, nice: int) -> int:
+    """Set the niceness of a process as this user; return errno."""
+    if helper is None or account is None:
+        return actions.renice(pid, start, nice)
+    return int(helper.ask(account, "renice", pid=pid, start=start, nice=nice)["errno"])
+
+
+def read(helper: Helper | None, account: Account | None, pid: int, start: int) -> int:
+    """Return errno of the question if this user may read the memory of a process."""
+    if helper is None or account is None:
+        return actions.read(pid, start)
+    return int(helper.ask(account, "read", pid=pid, start=start)["errno"])

@@ -1,0 +1,191 @@
+"""The loop of the helper and its actions (see `helper_start.py`).  Standard library only."""
+
+from __future__ import annotations
+
+import array
+import contextlib
+import encodings.ascii  # noqa: F401  # the user that a child becomes need not be able to read the library
+import os
+import signal
+import socket
+import struct
+import sys
+
+from omcore.cluster.protocol import frames
+from omcore.host.linux import procfs, syscalls
+from omcore.host.users import actions, cgroups
+from omcore.pods.shim import main
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any, NoReturn
+
+_LENGTH = struct.Struct(">I")
+_MOST_BYTES = 4 << 20
+_MOST_DESCRIPTORS = 8
+_MOST_GROUPS = 340  # lines of a map that the kernel takes
+
+
+def serve() -> NoReturn:
+    """Fork a child for each action until the engine closes descriptor 0."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    with socket.socket(fileno=0) as door:
+        while True:
+            _, found, _, _ = socket.recv_fds(door, 1, 1, socket.MSG_CMSG_CLOEXEC)
+            if not found:
+                os._exit(0)
+            if os.fork() == 0:
+                os.dup2(os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC), 0)  # the door is closed to whom we become
+                _work(socket.socket(fileno=found[0]))
+            os.close(found[0])
+
+
+def _work(engine: socket.socket) -> NoReturn:
+    status = 1
+    try:
+        signal.signal(
+            signal.SIGCHLD, signal.SIG_DFL
+        )  # a child may have children of its own, and must hear how they end
+        task, descriptors = _hear(engine)
+        answer = DEEDS[task["deed"]](task, [*descriptors, engine.fileno()] if task["deed"] == "pod" else descriptors)
+        if answer:
+            engine.sendall(frames.pack(answer))
+        status = 0
+    except BaseException as error:
+        print(f"helper: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
+    finally:
+        os._exit(status)
+
+
+def _hear(engine: socket.socket) -> tuple[dict[str, Any], list[int]]:
+    head, ancillary, _, _ = engine.recvmsg(
+        _LENGTH.size, socket.CMSG_SPACE(4 * _MOST_DESCRIPTORS), socket.MSG_WAITALL | socket.MSG_CMSG_CLOEXEC
+    )
+    descriptors = array.array("i")
+    for _, _, data in ancillary:
+        descriptors.frombytes(data)
+    (length,) = _LENGTH.unpack(head)
+    if length > _MOST_BYTES:
+        raise ValueError("a deed of too many words")
+    body = b""
+    while len(body) < length and (more := engine.recv(length - len(body))):
+        body += more
+    return frames.unpack(body), list(descriptors)
+
+
+def become(who: list[Any] | None) -> None:
+    """Turn this process into the user for good: no saved ids, no capabilities."""
+    if who is not None:
+        uid, gid, groups = who
+        os.setgroups(groups)
+        os.setresgid(gid, gid, gid)
+        os.setresuid(uid, uid, uid)
+
+
+def _signal(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
+    return {"errno": actions.signal(task["pid"], task["start"], task["signum"], lambda: become(task["as"]))}
+
+
+def _kill(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
+    """Kill a pod.  The real uid stays root's, or the pod's owner could stop this child first."""
+    os.seteuid(task["as"][0])
+    with contextlib.suppress(ProcessLookupError):
+        signal.pidfd_send_signal(descriptors[0], signal.SIGKILL)
+    return {}
+
+
+def _renice(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
+    return {"errno": actions.renice(task["pid"], task["start"], task["nice"], lambda: become(task["as"]))}
+
+
+def _read(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
+    return {"errno": actions.read(task["pid"], task["start"], lambda: become(task["as"]))}
+
+
+def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
+    """Return what the kernel says of a child that has become a user, for the doctor and the tests."""
+    become(task["as"])
+    return {"status": os.fsdecode(procfs.read("self", "status"))}
+
+
+def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
+    """Fork the first process of a pod; its descriptor 1 reports to the engine directly."""
+    config = task["pod"]
+    listener, pages, held, log, engine = descriptors
+    shim_hears, we_say = os.pipe()
+    we_hear, shim_says = os.pipe()
+    pid = os.fork()
+    if pid == 0:
+        try:
+            os.dup2(engine, 1)
+            os.dup2(log, 2)
+            for fd in (engine, log, we_say, we_hear):
+                os.close(fd)
+            _limit(task)
+            become(task["as"])
+            syscalls.set_dumpable()
+            maps = [shim_says, shim_hears]
+            main.serve({**config, "lock": held, "maps": maps}, listener, pages)
+        finally:
+            os._exit(1)
+    os.close(shim_says)
+    os.close(shim_hears)
+    if os.read(we_hear, 1) == b"m":
+        _map(pid, task["as"])
+        os.write(we_say, b"m")
+    return {}
+
+
+def _limit(task: dict[str, Any]) -> None:
+    """Join the control groups of a pod's owner; without them there is no pod, and the engine hears why."""
+    try:
+        cgroups.enter(task["cgroups"], task["as"][0])
+    except OSError as error:
+        os.write(1, f"your control group does not take it: {error.strerror}".encode())
+        raise
+
+
+def _map(pid: int, who: list[Any]) -> None:
+    """Write the maps of a new user namespace: its owner, and a line for each of his groups.
+
+    The kernel wants the writer to be the owner of these files, and to have the right to change ids.
+    """
+    uid, gid, groups = who
+    syscalls.keep_capabilities()
+    become(who)
+    syscalls.hold_identity_capabilities()
+    for name, text in (
+        ("setgroups", "deny"),
+        ("uid_map", f"{uid} {uid} 1"),
+        ("gid_map", "".join(f"{group} {group} 1\n" for group in sorted({gid, *groups})[:_MOST_GROUPS])),
+    ):
+        with open(f"/proc/{pid}/{name}", "w", encoding="ascii") as file:
+            file.write(text)
+
+
+def _directory(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
+    """Make a directory of the user's that the engine, being of group 0, may use as well, and nobody else.
+
+    The directory above it belongs to root, with access for root's group; the user joins that group for this one call.
+    """
+    uid, _gid, _groups = task["as"]
+    become([uid, 0, []])
+    os.umask(0)
+    try:
+        os.mkdir(task["path"], 0o770)
+        os.chmod(task["path"], 0o2770)  # what is made in it is of group 0, too
+    except OSError as error:
+        return {"errno": error.errno}
+    return {"errno": 0}
+
+
+DEEDS: dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]] = {
+    "pod": _pod,
+    "directory": _directory,
+    "signal": _signal,
+    "kill": _kill,
+    "renice": _renice,
+    "read": _read,
+    "who": _who,
+}

@@ -1,0 +1,176 @@
+"""The one way to work on a user's programs and files.
+
+An engine of one user does a step itself.  An engine for all users has a child of its helper become the user first, so
+the kernel decides what is allowed.  A step is a function that takes one question, and then descriptors.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import pkgutil
+import signal
+from collections.abc import Callable
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, TypeVar, get_type_hints
+
+import msgspec
+
+from omcore import errors
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.errors import OmError, Refused
+from omcore.host.linux import syscalls
+from omcore.host.users import cgroups
+from omcore.host.users.helper import DEED_S, Helper
+from omcore.types import Account
+
+A = TypeVar("A")
+
+DUMP_S = 120.0
+_HOUR_S = 3600.0
+_PDEATHSIG = 1
+_YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
+
+
+class Terms(msgspec.Struct, frozen=True):
+    """How a step is run."""
+
+    within_s: float = DEED_S
+    charged: bool = True  # to the control groups of the job's caller
+    capable: bool = False  # it keeps the capabilities that CRIU needs
+    recovery: bool = False  # it cannot be cancelled, and dies with its engine: the next may put the same files back
+    prepare: str = ""  # a function that is called first, as root
+
+
+# Joining a group takes milliseconds and its limits may end the step.  So nothing is charged that only looks at a frozen
+# program, that undoes something, or that rescues files.
+_FREE = Terms(charged=False)
+_RECOVERY = Terms(_HOUR_S, recovery=True)
+_FREE_RECOVERY = Terms(_HOUR_S, charged=False, recovery=True)
+STEPS = {
+    "moves.preflight.steps:look": _FREE,
+    "moves.preflight.steps:compare": Terms(),
+    "adoption.steps:stand": _FREE,
+    "adoption.steps:runs": _FREE,
+    "adoption.steps:save": Terms(DUMP_S + 20.0, charged=False, capable=True),
+    "adoption.shared_ports:keep": Terms(charged=False, capable=True),
+    "moves.files.arrivals:fit": Terms(),
+    "moves.files.arrivals:tidy": _FREE,
+    "moves.files.arrivals:await_files": Terms(),
+    "moves.files.arrivals:keep_files": Terms(),
+    "moves.files.arrivals:discard": _FREE,
+    "moves.files.arrivals:locate": Terms(),
+    "moves.files.missing:find_lacking": Terms(),
+    "moves.files.scratch:measure": Terms(),
+    "moves.files.scratch:settle": Terms(_HOUR_S),
+    "moves.files.scratch:keep": Terms(_HOUR_S, charged=False),
+    "moves.files.scratch:spool": _FREE,
+    "moves.files.scratch:unspool": _FREE,
+    "checkpoints.recovery.open_files:connections": _FREE_RECOVERY,
+    "checkpoints.recovery.inodes:bytes_below": _FREE_RECOVERY,
+    "checkpoints.recovery.open_files:save": _RECOVERY,
+    "checkpoints.recovery.open_files:finish": _RECOVERY,
+    "checkpoints.recovery.open_files:elsewhere": _RECOVERY,
+    "checkpoints.recovery.archive:write": Terms(
+        _HOUR_S, recovery=True, prepare="checkpoints.recovery.archive:prepare_to_write"
+    ),
+    # Its images would count beside the restored job, which then might not fit its limit.
+    "checkpoints.recovery.archive:read": Terms(
+        _HOUR_S, charged=False, recovery=True, prepare="checkpoints.recovery.archive:load_libraries"
+    ),
+    "checkpoints.recovery.rollback:foresee": _RECOVERY,
+    "checkpoints.recovery.rollback:check": _RECOVERY,
+    "checkpoints.recovery.rollback:carry_out": _RECOVERY,
+    "checkpoints.recovery.rollback:take_back": _FREE_RECOVERY,
+}
+
+
+class Owner:
+    """Does steps with the rights of `account`; None: with the engine's own."""
+
+    def __init__(self, helper: Helper | None, account: Account | None) -> None:
+        self._helper = helper
+        self.account = account
+
+    async def do(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
+        """`call` in a thread."""
+        work = asyncio.to_thread(self.call, step, question, *descriptors)
+        return await (asyncio.shield(work) if STEPS[_name(step)].recovery else work)
+
+    def call(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
+        """Blocks, and raises as the step does.  The descriptors are closed afterwards."""
+        try:
+            terms = STEPS[_name(step)]
+            if self._helper is None or self.account is None:
+                return step(question, *descriptors)
+            said = self._helper.ask(self.account, _name(step), descriptors, terms.within_s, question=pack(question))
+        finally:
+            for fd in descriptors:
+                os.close(fd)
+        if "errno" in said:
+            raise OSError(*unpack(said["errno"], tuple[int, str, str]))
+        if "error" in said:
+            kind = getattr(errors, said["error"], OmError)
+            raise (kind if isinstance(kind, type) and issubclass(kind, OmError) else OmError)(*said["text"])
+        answer: A = unpack(said["answer"], _types(step)[1])
+        return answer
+
+
+def handlers(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
+    """Load all steps into the helper, and return what its children run for each."""
+
+    def handle(step: Callable[..., object], kind: Any, task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
+        try:
+            _enter(STEPS[_name(step)], task, become)
+            return {"answer": pack(step(unpack(task["question"], kind), *descriptors))}
+        except OmError as error:
+            return {"error": type(error).__name__, "text": [error.text, error.hint]}
+        except OSError as error:
+            return {"errno": pack((error.errno or 0, error.strerror or "", str(error.filename or "")))}
+
+    return {_name(step): partial(handle, step, _types(step)[0]) for step in map(_load, STEPS)}
+
+
+def _enter(terms: Terms, task: dict[str, Any], become: Callable[[Any], None]) -> None:
+    """Turn this child of the helper into the user."""
+    if terms.prepare:
+        _load(terms.prepare)()
+    if terms.charged and task["cgroups"]:
+        Path("/proc/self/oom_score_adj").write_text("1000")  # at the limit the step must die, not the user's program
+        try:
+            cgroups.enter(task["cgroups"], task["as"][0])
+        except OSError as error:
+            raise Refused(f"The job's control group cannot be joined: {error.strerror}.", "Try again.") from error
+    if terms.capable:
+        syscalls.keep_capabilities()
+    become(task["as"])
+    if terms.capable:
+        syscalls.pass_on(*_criu_needs())
+    if terms.recovery:
+        ctypes.CDLL(None).prctl(_PDEATHSIG, signal.SIGKILL)
+
+
+def _criu_needs() -> tuple[int, ...]:
+    """The right to checkpoint, and the right to trace where the kernel lets a user trace only their own children."""
+    try:
+        strict = _YAMA.read_text().strip() != "0"
+    except OSError:
+        strict = False
+    return (syscalls.CAP_CHECKPOINT_RESTORE, *((syscalls.CAP_SYS_PTRACE,) if strict else ()))
+
+
+def _name(step: Callable[..., object]) -> str:
+    return f"{step.__module__.removeprefix('omcore.')}:{step.__name__}"
+
+
+def _load(name: str) -> Any:
+    return pkgutil.resolve_name(f"omcore.{name}")
+
+
+@cache
+def _types(step: Callable[..., object]) -> tuple[Any, Any]:
+    """Those of a step's question and of its answer."""
+    hints = get_type_hints(step)
+    return next(iter(hints.values())), hints["return"]

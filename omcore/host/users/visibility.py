@@ -1,0 +1,149 @@
+"""What users of a system engine see of each other's programs: as /proc would show them, or less.  Pure."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+import msgspec
+
+from omcore.host.linux import procfs
+from omcore.types import (
+    AlertView,
+    EventView,
+    Gauges,
+    JobView,
+    MoveView,
+    PastEvent,
+    PastProgram,
+    ProcKey,
+    ProcView,
+    SessionView,
+    replace,
+)
+
+Eye = Callable[[ProcView], ProcView | None]
+"""How somebody sees a row; None: not at all."""
+
+
+Event = TypeVar("Event", EventView, PastEvent)
+
+
+class Sight(msgspec.Struct, frozen=True):
+    """What somebody may see: all of `user`'s programs, and of others nothing (`hides`), their `names`, or all."""
+
+    user: str = ""
+    hides: bool = False
+    names: bool = False
+
+    @property
+    def whole(self) -> bool:
+        """True if nothing is kept back."""
+        return not (self.hides or self.names)
+
+    @property
+    def eye(self) -> Eye | None:
+        """The filter for rows of processes."""
+        return eye_of(self.user, self.hides, self.names)
+
+    def jobs(self, jobs: Iterable[JobView]) -> tuple[JobView, ...]:
+        """Filter jobs."""
+        return tuple(jobs) if self.whole else jobs_seen(jobs, self.user, self.hides)
+
+    def moves(self, moves: Iterable[MoveView]) -> tuple[MoveView, ...]:
+        """Filter moves."""
+        return tuple(
+            move if self.whole or move.user == self.user else replace(move, error=withheld(move.error), hint="")
+            for move in moves
+        )
+
+    def events(self, events: Iterable[Event]) -> tuple[Event, ...]:
+        """Leave out what alert rules found among jobs and processes, and what names the files of jobs."""
+        if self.whole:
+            return tuple(events)
+        return tuple(
+            replace(one, text=withheld(one.text)) if one.kind in ("refused", "taken back") else one
+            for one in events
+            if one.kind != "kept" and not (one.kind == "alert" and one.text.startswith(("jobs ", "processes ")))
+        )
+
+
+FIGURES = Sight(hides=True)
+"""What members see that may only look."""
+
+
+def withheld(reason: str) -> str:
+    """Return what stands in the place of why a job cannot move, which names its files and processes."""
+    return reason and "its owner is told why: omview can-move"
+
+
+def proc_hides(mountinfo: str) -> bool:
+    """Whether /proc hides other users' processes (hidepid), by the text of /proc/self/mountinfo."""
+    found = [one for one in procfs.parse_mounts(os.fsencode(mountinfo)) if (one.point, one.kind) == ("/proc", "proc")]
+    options = found[-1].super_options if found else []  # the last one is the one that is seen
+    return any(word.startswith("hidepid=") and word not in ("hidepid=0", "hidepid=off") for word in options)
+
+
+def eye_of(user: str, hides: bool, names: bool) -> Eye | None:
+    """How the user of this name sees the list of his machine ("": somebody of another); None: all of it as it is."""
+    if not hides and not names:
+        return None
+
+    def see(row: ProcView) -> ProcView | None:
+        if user and row.user == user:
+            return row
+        return None if hides else replace(row, command=f"[{row.name}]")
+
+    return see
+
+
+def seen(eye: Eye | None, rows: Iterable[ProcView]) -> tuple[ProcView, ...]:
+    """The rows as this eye sees them."""
+    if eye is None:
+        return tuple(rows)
+    return tuple(shown for row in rows if (shown := eye(row)) is not None)
+
+
+def programs_seen(eye: Eye | None, programs: Iterable[PastProgram]) -> tuple[PastProgram, ...]:
+    """Those of the past whose processes this eye would have seen; more than their names is not kept."""
+    if eye is None:
+        return tuple(programs)
+
+    def row(one: PastProgram) -> ProcView:
+        return ProcView(ProcKey(0, 0, 0), 0, one.user, "", 0.0, 0, 0.0, 0, one.name, "")
+
+    return tuple(one for one in programs if eye(row(one)) is not None)
+
+
+def gauges_seen(eye: Eye | None, gauges: Gauges | None) -> Gauges | None:
+    """A node's gauges with those of its busiest programs that this eye would see."""
+    return replace(gauges, programs=programs_seen(eye, gauges.programs)) if gauges and gauges.programs else gauges
+
+
+def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[JobView, ...]:
+    """Jobs of others by their names alone; where /proc hides processes, without program and PID, too."""
+
+    def see(job: JobView) -> JobView:
+        job = replace(job, why_not=withheld(job.why_not), note="")
+        return replace(job, command=(), pid=0) if hides else replace(job, command=job.command[:1])
+
+    return tuple(job if user and job.user == user else see(job) for job in jobs)
+
+
+def alerts_seen(alerts: Iterable[AlertView]) -> tuple[AlertView, ...]:
+    """Alerts for users who see no more than the names of others' programs: those about nodes."""
+    return tuple(alert for alert in alerts if not (alert.job or alert.pid))
+
+
+def sessions_seen(sessions: Iterable[SessionView], user: str, node: int | None = None) -> tuple[SessionView, ...]:
+    """Sessions of others as `who` would tell of them: not what they run, nor where they went on to.
+
+    `node`: only those of that node are meant; None: all.
+    """
+    return tuple(
+        session
+        if (user and session.user == user) or node not in (None, session.key.node)
+        else replace(session, front="", procs=(), out=())
+        for session in sessions
+    )

@@ -1,0 +1,44 @@
+"""Whether a move copies memory ahead, and what to expect of that.  Pure."""
+
+from __future__ import annotations
+
+import math
+
+import msgspec
+
+from omcore.cluster.protocol.messages import Examined, NeedsChecked
+from omcore.common.text import clean
+from omcore.moves.driver.past_times import Learned
+from omcore.moves.transfer import rounds
+
+BYTES_PER_S = 600e6
+"""Dump, encrypt, send and restore of memory on one machine; slower networks show in the measured freeze."""
+
+
+class Outlook(msgspec.Struct, frozen=True):
+    """`tried` without `spared_bytes`: the job looks too busy, but it may only be reading, and the rounds will show."""
+
+    tried: bool = False
+    copied_bytes: int = 0  # by all rounds
+    spared_bytes: int = 0  # that need not travel in the freeze
+    why_not: str = ""  # "" also where nobody would expect it: the job is small
+
+
+PLAIN = Outlook()
+
+
+def outlook(examined: Examined, answer: NeedsChecked, dest: str, learned: Learned, limit: int = 0) -> Outlook:
+    """What rounds to the node `dest` would do, at the speed of earlier moves or within a `limit` in bytes a second."""
+    use = examined.memory
+    if use is None:
+        return PLAIN
+    if use.why_not:
+        return Outlook(why_not=clean(use.why_not, 200))
+    if not answer.ahead:
+        return Outlook(why_not=f"{dest} has an older omview" if answer.ahead is None else f"{dest} is short of memory")
+    whole = min(use.private_bytes, examined.rss_bytes)
+    speed = min(rate for rate in (BYTES_PER_S / math.exp(learned.total.size), limit, examined.rate) if rate > 0)
+    foreseen = rounds.foresee(whole, use.hot_bytes, use.bytes_per_s, speed)
+    if foreseen is None:
+        return Outlook(True, why_not="it goes through its memory faster than that can be sent")
+    return Outlook(True, foreseen[0], whole - foreseen[1])

@@ -1,0 +1,157 @@
+"""What may be said about a job at its home: plan, move, cancel, resolve, set, lock and signal it."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Protocol
+
+from omcore.cluster.protocol import requests
+from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.jobs.home.end_words import signal_name
+from omcore.jobs.home.stream_files import MOST_SIGNALS
+from omcore.jobs.home_networks import HomeNetworks
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.ownership import check_holder, check_owner
+from omcore.jobs.registry import Jobs
+from omcore.language import ports
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.resolve import Resolver
+from omcore.moves.driver.takeover import ANYWAY, Takeovers
+from omcore.types import Actor, Files, JobId, MovePlan, MoveResult
+
+
+class Parts(Protocol):
+    """Who has processes leave their job; see `parts/home.py`."""
+
+    async def plan(self, job: JobId, pid: int) -> MovePlan:
+        """What would happen."""
+
+    async def part(self, job: JobId, pid: int, to: str, files: Files | None, *, allow_unknown: bool) -> MoveResult:
+        """Move one."""
+
+    async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
+        """Bring them home."""
+
+
+class Suspensions(Protocol):
+    """Who writes jobs to the disk; see `saved/suspension.py`."""
+
+    async def suspend(self, wish: requests.Suspend) -> str:
+        """Suspend one."""
+
+    async def resume(self, wish: requests.Resume) -> str:
+        """Resume one."""
+
+    async def discard(self, job: JobId) -> None:
+        """End one that is suspended."""
+
+
+class AtHome:
+    """Carries out what people wish of the jobs whose home is here."""
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        settings: JobSettings,
+        networks: HomeNetworks,
+        moving: Migrator,
+        deciding: Resolver,
+        heirs: Takeovers,
+        parts: Parts,
+        suspensions: Suspensions,
+        queued: Callable[[JobId, object], Awaitable[object]],
+    ) -> None:
+        """`queued` answers for lists, and for jobs that have not started."""
+        self._queued = queued
+        self._jobs = jobs
+        self._settings = settings
+        self._networks = networks
+        self._moving = moving
+        self._deciding = deciding
+        self._heirs = heirs
+        self._parts = parts
+        self._suspensions = suspensions
+
+    def check(self, message: Any, actor: Actor) -> None:
+        """Return if the job is this user's; raises `Refused` or `UsageError`."""
+        if isinstance(message, requests.Resolve) and message.choice == "takeover":
+            check_holder(self._jobs, message.job, actor)
+        else:
+            check_owner(self._jobs, message.job, actor)
+
+    async def obey(self, message: Any, actor: Actor) -> object:
+        """Carry out a request about a job whose home is here, or shall be.  Raises `OmError`."""
+        self.check(message, actor)
+        if self._jobs.is_queued(message.job):
+            return await self._queued(message.job, message)
+        match message:
+            case requests.AskTasks() | requests.AskTaskOutput() | requests.Retry():
+                name = self._jobs.home_of(message.job).meta.name
+                raise UsageError(f"{name} is not a list of tasks.", "To make one: omview run -d --each FILE")
+            case requests.AskPlan():
+                return await self._moving.plan(message.job, message.choice)
+            case requests.Migrate():
+                move = partial(
+                    self._moving.migrate,
+                    to=message.to,
+                    by="undrain" if message.undrain else "you",
+                    tcp=message.tcp,
+                    files=message.files,
+                    pace=message.pace,
+                    lazy=message.lazy,
+                    park=message.park,
+                    allow_unknown=message.allow_unknown,
+                )
+                gathers = message.to == "home" and len(self._jobs.family(message.job)) > 1
+                return await (self._parts.gather(message.job, move) if gathers else move(message.job))
+            case requests.MovePart():
+                return await self._parts.part(
+                    message.job, message.pid, message.to, message.files, allow_unknown=message.allow_unknown
+                )
+            case requests.AskPart():
+                return await self._parts.plan(message.job, message.pid)
+            case requests.CancelMove():
+                return requests.Text(await self._deciding.cancel(message.job))
+            case requests.Resolve(choice="takeover"):
+                return requests.Text(await self._heirs.take_over(message.job, message.node == ANYWAY))
+            case requests.Resolve():
+                return requests.Text(await self._deciding.resolve(message.job, message.choice, message.node))
+            case requests.SetJob() if any(word in ports.WORDS for word in message.words[::2]):
+                return requests.Text(await self._networks.change_ports(message.job, message.words))
+            case requests.SetJob():
+                return requests.Text(self._settings.set(message.job, message.words))
+            case requests.Suspend():
+                return requests.Text(await self._suspensions.suspend(message))
+            case requests.Resume():
+                return requests.Text(await self._suspensions.resume(message))
+            case requests.Lock():
+                self._jobs.lock(message.job, message.locked)
+            case requests.Signal():
+                waits = await self._signal(message.job, message.signum)
+                return requests.Text(waits) if waits else None
+            case _:
+                raise RemoteProtocolError("that is no request for a job's home")
+        return None
+
+    async def _signal(self, job: JobId, signum: int) -> str:
+        """Signal a job wherever it runs; answers why it has not got it yet, or ""."""
+        home = self._jobs.home_of(job)
+        if home.suspended:
+            if signum != signal.SIGKILL:
+                hint = f"omview resume {home.meta.name}; or, to discard it: omview kill -s KILL {home.meta.name}"
+                raise Refused(f"{home.meta.name} is suspended, and cannot take a signal.", hint)
+            await self._suspensions.discard(job)
+            return ""
+        if home.end is not None:
+            raise UsageError(f"{home.meta.name} has ended.")
+        if not 1 <= signum <= 64:
+            raise UsageError(f"There is no signal {signum}.")
+        if not home.signal(signum):
+            hint = "It gets them when its move is over, or its node is back; SIGKILL is always taken."
+            raise Refused(f"{home.meta.name} has {MOST_SIGNALS} signals waiting for it.", hint)
+        if signum == signal.SIGKILL and (home.doubt is not None or home.hearing.silent_s is not None):
+            said = await self._deciding.resolve(job, "drop")  # no copy would take the signal
+            return "" if home.end is not None else said
+        return await home.hearing.undelivered(signal_name(signum))

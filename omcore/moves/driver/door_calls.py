@@ -1,0 +1,74 @@
+"""A home that cannot be dialled, as behind NAT, calls the runner of a job that uses its files or its network.
+
+The two engines only make the connection (`Way.called`), and hand its ends to the processes that would have dialled and
+listened.  Those show each other the door's key as always, and keep the connection when an engine restarts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+
+from omcore.cluster.protocol.messages import CallForDoor, Nothing
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import OmError, Refused
+from omcore.jobs.home_networks import check_takes_part
+from omcore.jobs.registry import Jobs
+from omcore.moves.files.home_mount import CALLS, hand_to_door
+from omcore.pods.control.spawn import short_name
+from omcore.pods.home_network import orders
+from omcore.types import NodeId
+
+
+class DoorCalls:
+    """Makes such calls as a home; as a runner, asks for them on behalf of the mounts of homes' files."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._listening = False
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={CallForDoor: self._call})
+
+    async def _call(self, sender: NodeId, question: CallForDoor) -> Nothing:
+        home = self._jobs.home_of(question.job)
+        check_takes_part(home, sender)
+        try:
+            with await self._jobs.ways.to(sender).call(question.address, question.token) as connection:
+                if question.files:
+                    hand_to_door(question.files, connection)
+                else:
+                    await self._jobs.relays.tell(home.meta.uid, orders.Greet(), [connection.fileno()])
+        except OSError as error:
+            cluster = self._context.cluster
+            text = f"{self._context.info.name} cannot call {cluster.name(sender)}: {error.strerror or 'no answer'}"
+            raise Refused(text, cluster.opening(sender)) from error
+        return Nothing()
+
+    def listen(self) -> None:
+        """Take the requests of mounts from now on."""
+        if not self._listening:
+            self._listening = True
+            self._context.spawn(self._listen())
+
+    async def _listen(self) -> None:
+        with short_name(self._context.paths.runtime) as place:
+            server = await asyncio.start_unix_server(self._serve_mount, f"{place}/{CALLS}")
+            with contextlib.closing(server):
+                await asyncio.Event().wait()
+
+    async def _serve_mount(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Hear the name of a door, and answer with a connection to it.  A mount that gets none tries again."""
+        with contextlib.closing(writer), contextlib.suppress(OmError, OSError, EOFError):
+            connection = await self._called(await reader.readexactly(16))
+            with connection, writer.get_extra_info("socket").dup() as mount:
+                socket.send_fds(mount, [b"!"], [connection.fileno()])
+
+    async def _called(self, name: bytes) -> socket.socket:
+        for job, held in self._jobs.held.items():
+            door, home = self._jobs.records.files(job).home, held.home()
+            if door is not None and door.door == name and home is not None:
+                return await self._jobs.ways.to(home).called(job, name)
+        raise Refused("No job here has that door.")

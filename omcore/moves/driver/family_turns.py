@@ -1,0 +1,26 @@
+"""A job and its workers move in turns: a worker can be frozen only while its job answers its calls."""
+
+from __future__ import annotations
+
+import asyncio
+
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import Examined
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import Track
+from omcore.jobs.registry import Jobs
+from omcore.moves.preflight.needs import Needs
+
+LONGEST_S, LOOK_S = 60.0, 0.05
+
+
+async def wait_for_family(jobs: Jobs, home: HomeJob, examined: Examined, track: Track) -> None:
+    """Wait while the other side moves.  After `LONGEST_S` the move is tried all the same, and may be rolled back."""
+    if not (home.meta.part_of or jobs.parts_of(home.id)):
+        return
+    needs, until = unpack(examined.needs, Needs), jobs.context.now() + LONGEST_S
+    while (needs.worker or needs.has_workers) and track.running and jobs.context.now() < until:
+        others = [jobs.homes.get(home.meta.part_of)] if needs.worker else jobs.parts_of(home.id)
+        if not any(one and one.migrating for one in others):
+            return
+        await asyncio.sleep(LOOK_S)

@@ -1,0 +1,113 @@
+"""Parcels as a job's home sees them: what would have to go along to a node, and seeing to it that it does."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import (
+    Examined,
+    FilesDoor,
+    FilesSent,
+    FilesSummed,
+    SendFiles,
+    SumFiles,
+    TakeFiles,
+)
+from omcore.common.text import mib
+from omcore.engine.runtime.context import Context
+from omcore.errors import NotMovable, Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import Track
+from omcore.moves.files.parcel import parcel_bytes, parcel_digest
+from omcore.moves.preflight.needs import Needs
+from omcore.types import Actor, Check, NodeId, ShippedFile
+
+ASK_S = 70.0
+"""Reading and hashing two gigabytes from a slow disk, on either side."""
+AGAIN_S = 0.2
+
+
+class Parcel(msgspec.Struct, frozen=True):
+    """What one destination lacks of a job's files."""
+
+    digest: bytes = b""  # of the whole parcel, what is there already included; b"": none is needed
+    lacking_bytes: int = 0
+    door: bytes = b""  # token of the door to home's files, where those are its root there
+    checks: tuple[Check, ...] = ()  # how much goes along, and what the job cannot do there
+
+
+NO_PARCEL = Parcel()
+
+
+class Parcels:
+    """The parcels of one job, for as long as one look at it holds."""
+
+    def __init__(self, context: Context, home: HomeJob, examined: Examined) -> None:
+        self._context = context
+        self._home = home
+        self._working = unpack(examined.needs, Needs).directories
+        self._actor = Actor(home.meta.uid, home.meta.user)
+        self._summed: dict[tuple[str, ...], asyncio.Task[tuple[ShippedFile, ...]]] = {}
+
+    async def look(self, dest: NodeId, paths: tuple[str, ...]) -> Parcel:
+        """How much of these files would go to `dest`. Raises `OmError` where they cannot."""
+        files = await self._files(paths)
+        return _parcel(files, await self._take(dest, self._question(files)))
+
+    async def send(self, dest: NodeId, paths: tuple[str, ...], track: Track) -> Parcel:
+        """Have them sent to `dest`; returns when it has them all, verified. Raises `OmError` otherwise."""
+        files = await self._files(paths)
+        source = self._home.owner
+        first = door = await self._take(dest, self._question(files, source))
+        if door.address:
+            lacking = set(door.lacking)
+            parcel = tuple({file.name: file for file in files if file.name in lacking}.values())
+            order = SendFiles(self._home.id, parcel, door.address, door.key, dest)
+            while True:
+                sent = await self._context.ask(source, order, FilesSent, ASK_S)
+                track.bytes_done, track.bytes_total, track.changed = (
+                    sent.done_bytes,
+                    sent.total_bytes,
+                    self._context.now(),
+                )
+                self._context.changed()
+                if sent.finished:
+                    break
+                await asyncio.sleep(AGAIN_S)
+            track.bytes_done = track.bytes_total = 0  # from here on they count the image
+            door = await self._take(dest, self._question(files))
+        if door.lacking:
+            raise Refused("Its files did not arrive whole.", "Try again.")
+        return Parcel(parcel_digest(files), _parcel(files, first).lacking_bytes)
+
+    def _question(self, files: tuple[ShippedFile, ...], source: NodeId | None = None) -> TakeFiles:
+        return TakeFiles(self._home.id, files, self._working, source, self._actor)
+
+    async def _files(self, paths: tuple[str, ...]) -> tuple[ShippedFile, ...]:
+        if paths not in self._summed:
+            self._summed[paths] = asyncio.create_task(self._ask(paths))
+        return await asyncio.shield(self._summed[paths])
+
+    async def _ask(self, paths: tuple[str, ...]) -> tuple[ShippedFile, ...]:
+        owner = self._home.owner
+        answer = await self._context.ask(owner, SumFiles(self._home.id, paths), FilesSummed, ASK_S)
+        if {file.path for file in answer.files} != set(paths):
+            raise NotMovable("The files of the job have changed.", "Try again.")
+        return answer.files
+
+    async def _take(self, dest: NodeId, question: TakeFiles) -> FilesDoor:
+        while True:
+            door = await self._context.ask(dest, question, FilesDoor, ASK_S)
+            if not door.busy:
+                return door
+            await asyncio.sleep(AGAIN_S)
+
+
+def _parcel(files: tuple[ShippedFile, ...], door: FilesDoor) -> Parcel:
+    lacking = set(door.lacking)
+    size = parcel_bytes(file for file in files if file.name in lacking)
+    along = Check(True, False, "files_along", f"{mib(size)} of files go along first, while it runs")
+    return Parcel(parcel_digest(files), size, checks=(*((along,) if size else ()), *door.checks))

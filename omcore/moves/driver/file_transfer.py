@@ -1,0 +1,281 @@
+"""Parcels as engines handle them: the source reads and sends, the destination takes in, keeps, and finds places.
+
+What travels goes through a stream of its own before the freeze, while the job still runs. A move then only names its
+parcel; what the pod needs of it is noted beside the job's record, so that a pod made again has its files again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import OrderedDict
+from pathlib import Path
+
+import msgspec
+
+from omcore.cluster.keys.tokens import join_address
+from omcore.cluster.protocol.messages import (
+    FilesDoor,
+    FilesSent,
+    FilesSummed,
+    OfferHome,
+    SendFiles,
+    SumFiles,
+    TakeFiles,
+)
+from omcore.common.paths import IMAGES_MODE, RUNTIME_MODE, make_public
+from omcore.config import move_ports
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, UsageError
+from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import PodFiles
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.files import arrivals
+from omcore.moves.files.arrivals import Coming, Parcel, Shelf
+from omcore.moves.files.checksums import sum_files
+from omcore.moves.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
+from omcore.types import Account, HomeDoor, JobId, NodeId, ShippedFile, replace
+
+log = logging.getLogger(__name__)
+
+COMING_MOST = 4
+"""Parcels that may arrive at the same time."""
+REMEMBERED = 64
+WAIT_S = 5.0
+"""How long an answer waits for a transfer before it says "busy"."""
+
+
+class _Transfer(msgspec.Struct):
+    """One end of a parcel's stream; `error` is told to whoever asks next."""
+
+    total: int
+    done: int = 0
+    error: OmError | None = None
+    task: asyncio.Task[None] | None = None
+
+    def progress(self, done: int, total: int) -> None:
+        self.done, self.total = done, total
+
+
+class FileTransfer:
+    """The parcels of one node."""
+
+    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+        self._jobs = jobs
+        self._examining = examining
+        self._context = jobs.context
+        self._opened: set[int] = set()  # the users whose stores are ready
+        arrivals.tidy(self._shelf(None))
+        self._parcels: OrderedDict[tuple[bytes, int], Parcel] = OrderedDict()  # by digest and owner
+        self._coming: OrderedDict[tuple[NodeId, JobId], _Transfer] = OrderedDict()
+        self._offers: OrderedDict[bytes, tuple[JobId, HomeDoor]] = OrderedDict()
+        self._going: OrderedDict[bytes, _Transfer] = OrderedDict()
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                SumFiles: self._sum,
+                TakeFiles: self._take,
+                SendFiles: self._send,
+                OfferHome: self._offer,
+            }
+        )
+
+    # -- dest
+
+    def _shelf(self, account: Account | None) -> Shelf:
+        config = self._context.config
+        return Shelf(str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0)
+
+    def _open_shelf(self, account: Account) -> None:
+        """Have the user's store there, his alone, and without what another engine did not end; blocking."""
+        if account.uid not in self._opened:
+            directory = self._jobs.store_of(account)
+            make_public(self._context.paths.data, RUNTIME_MODE)
+            make_public(directory.parent, IMAGES_MODE)
+            with contextlib.suppress(FileExistsError):
+                self._jobs.permissions.directory(account, str(directory))
+            self._jobs.permissions.as_user(account).call(arrivals.tidy, self._shelf(account))
+            self._opened.add(account.uid)
+
+    def _offer(self, _: NodeId, offer: OfferHome) -> None:
+        """Keep a door in mind until the move comes that names it."""
+        check_policy(self._jobs, "home")
+        door = offer.door
+        if len(offer.token) != 16 or len(door.door) != 16 or len(door.key) != 32 or not 0 < door.port < 65536:
+            raise RemoteProtocolError("a door that is none")
+        self._offers[offer.token] = (offer.job, door)
+        while len(self._offers) > REMEMBERED:
+            self._offers.popitem(last=False)
+
+    def offered(self, job: JobId, token: bytes) -> HomeDoor:
+        """The door that a move names; raises `Refused`."""
+        whose, door = self._offers.get(token, (None, None))
+        if whose != job or door is None:
+            raise Refused("its home's files were not offered", "Move it again: the engine was restarted meanwhile.")
+        return door
+
+    async def _take(self, sender: NodeId, question: TakeFiles) -> FilesDoor:
+        account = account_for(self._jobs, sender, question.actor, question.job)
+        limit = min(MAX_BYTES, self._context.config.keep_files_bytes)
+        if not limit:
+            raise Refused(f"{self._context.info.name} takes no files.", "Its limit is keep_files_bytes in its config.")
+        files = check_parcel(question.files, MAX_BYTES)
+        key = sender, question.job
+        coming = self._coming.get(key)
+        if coming is not None and coming.task is not None:
+            await asyncio.wait({coming.task}, timeout=WAIT_S)
+            if not coming.task.done():
+                return FilesDoor(busy=True)
+            self._coming.pop(key, None)
+            if coming.error is not None:
+                raise coming.error
+        if account is not None:
+            await asyncio.to_thread(self._open_shelf, account)
+        parcel = Parcel(self._shelf(account), files, question.working, self._jobs.masks())
+        found = await self._jobs.permissions.as_user(account).do(arrivals.fit, parcel)
+        self._remember((parcel_digest(files), _uid(account)), replace(parcel, files=found.needed))
+        names = tuple(file.name for file in found.lacking)
+        if not found.lacking or question.source is None:
+            return FilesDoor(names, checks=found.checks)
+        address, secret = await self._open_door(key, question.source, found.lacking, account)
+        return FilesDoor(names, address=address, key=secret, checks=found.checks)
+
+    def _remember(self, key: tuple[bytes, int], parcel: Parcel) -> None:
+        self._parcels[key] = parcel
+        self._parcels.move_to_end(key)
+        while len(self._parcels) > REMEMBERED:
+            self._parcels.popitem(last=False)
+
+    async def _open_door(
+        self, key: tuple[NodeId, JobId], source: NodeId, lacking: tuple[ShippedFile, ...], account: Account | None
+    ) -> tuple[str, bytes]:
+        for old in [old for old, coming in self._coming.items() if coming.task is not None and coming.task.done()]:
+            del self._coming[old]
+        if len(self._coming) >= COMING_MOST:
+            raise Refused(
+                f"{self._context.info.name} takes in {COMING_MOST} parcels already.", "Try again in a moment."
+            )
+        total = parcel_bytes(lacking)
+        coming = self._coming[key] = _Transfer(total)  # from here on no second door for the same job
+        async with contextlib.AsyncExitStack() as undo:  # of what was begun, if it comes to nothing
+            undo.callback(self._coming.pop, key)
+            keep = {
+                name
+                for held in self._jobs.held.values()
+                if held.pods
+                for name in self._jobs.records.files(held.id).names
+            }
+            files = Coming(self._shelf(account), lacking, keep=tuple(keep))
+            owner = self._jobs.permissions.as_user(account)
+            files = replace(files, directory=await owner.do(arrivals.await_files, files))
+            undo.push_async_callback(owner.do, arrivals.discard, files)
+            ticket, host = new_ticket(), self._context.cluster.host_towards(source)
+            receiver = BulkReceiver(
+                Path(files.directory),
+                ticket,
+                total,
+                host,
+                move_ports(self._context.config),
+                fork_server=self._jobs.fork_server,
+                account=account,
+                patience=self._context.patience(source),
+            )
+            undo.push_async_callback(receiver.close)
+            port = await receiver.start()
+            undo.pop_all()
+        coming.task = self._context.spawn(self._receive(coming, receiver, files, account))
+        return join_address(host, port), ticket.transfer + ticket.key
+
+    async def _receive(self, coming: _Transfer, receiver: BulkReceiver, files: Coming, account: Account | None) -> None:
+        try:
+            await receiver.connected()
+            await receiver.sealed()
+            await self._jobs.permissions.as_user(account).do(arrivals.keep_files, files)
+        except OmError as error:
+            coming.error = error
+            log.info("parcel not taken error=%s", error.text)
+        finally:
+            await receiver.close()
+            await self._jobs.permissions.as_user(account).do(arrivals.discard, files)
+
+    async def unpack(self, digest: bytes, account: Account | None) -> PodFiles:
+        """What a pod needs of the parcel that a move names. Raises `Refused`."""
+        parcel = self._parcels.get((digest, _uid(account)))
+        if parcel is None:
+            raise Refused("its files are not here", "Move it again: the engine was restarted meanwhile.")
+        places = await self._jobs.permissions.as_user(account).do(arrivals.locate, parcel)
+        if places is None:
+            raise Refused("its files are not here any more", "Move it again.")
+        return PodFiles(tuple(file.name for file in parcel.files), places)
+
+    # -- source
+
+    def _root(self, sender: NodeId, job: JobId) -> str:
+        held = self._jobs.held.get(job)
+        pid = held.root_pid() if held is not None else 0
+        if held is None or held.record is None or held.record.authority != sender or not pid:
+            raise NotMovable("The job does not run here.")
+        return f"/proc/{pid}/root"
+
+    async def _sum(self, sender: NodeId, question: SumFiles) -> FilesSummed:
+        root = self._root(sender, question.job)
+        self._only_its_own(question.job, set(question.paths))
+        return FilesSummed(await sum_files(root, question.paths, self._jobs.records.owner(question.job)))
+
+    def _only_its_own(self, job: JobId, paths: set[str]) -> None:
+        """No file leaves this node but one that the job has open or mapped."""
+        if not paths <= self._examining.paths_of(job):
+            raise UsageError("That is no file of the job.")
+
+    async def _send(self, sender: NodeId, question: SendFiles) -> FilesSent:
+        going = self._going.get(question.key)
+        if going is None:
+            root = self._root(sender, question.job)
+            files = check_parcel(question.files)
+            self._only_its_own(question.job, {file.path for file in files})
+            if len(question.key) != 48:
+                raise UsageError("That is no key.")
+            going = self._going[question.key] = _Transfer(parcel_bytes(files))
+            while len(self._going) > REMEMBERED:
+                self._going.popitem(last=False)
+            ticket = Ticket(question.key[:16], question.key[16:])
+            stream = BulkSender(
+                root,
+                question.address,
+                ticket,
+                fork_server=self._jobs.fork_server,
+                account=self._jobs.records.owner(question.job),
+                on_progress=going.progress,
+                way=self._jobs.ways.to(question.dest)
+                if question.dest and question.dest in self._context.cluster.infos
+                else None,
+                patience=self._context.patience(sender),
+            )
+            going.task = self._context.spawn(self._deliver(going, stream, files))
+        assert going.task is not None
+        await asyncio.wait({going.task}, timeout=1.0)
+        if going.error is not None:
+            raise going.error
+        return FilesSent(going.done, going.total, going.task.done())
+
+    async def _deliver(self, going: _Transfer, stream: BulkSender, files: tuple[ShippedFile, ...]) -> None:
+        try:
+            await stream.start()
+            sent = await stream.go([(file.name, file.path) for file in files])
+            await stream.seal()
+            await stream.delivered()
+            going.progress(sent.size_bytes, sent.size_bytes)
+        except OmError as error:
+            going.error = error
+        except TimeoutError:
+            going.error = Refused("The destination does not take the files.", "Is the network slow? Try again.")
+        finally:
+            await stream.close()
+
+
+def _uid(account: Account | None) -> int:
+    return -1 if account is None else account.uid

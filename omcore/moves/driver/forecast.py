@@ -1,0 +1,143 @@
+"""What a move would do, before it is done: pure figures for the dialog."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.cluster.protocol.messages import Examined
+from omcore.common.patience import patience
+from omcore.moves.driver.ahead import BYTES_PER_S, PLAIN, Outlook
+from omcore.moves.driver.past_times import NOTHING, Learned, Parts
+from omcore.pods.shim.scratch.places import MOST_ENTRIES
+from omcore.scheduling.decisions.config import FILL_BYTES_PER_S
+from omcore.types import Check, Forecast, LoadSample, NodeView, replace
+
+FIXED_S = 0.10
+"""Freeze of a job of no size: dump, restore and one exchange, measured by `make bench`."""
+TASK_S = 0.02
+"""Each further process: to stop, save, make and start it."""
+FILE_S = 0.0003
+"""Each file in /tmp that goes along: to save it, make it and read it back."""
+AROUND_S = 0.25
+"""What a move takes beside the freeze: both checks, an empty pod at the destination, four exchanges."""
+MOST_CROWDED = 20.0
+"""Nothing is expected to take longer than so many times as on an idle node: load figures may say anything."""
+
+
+class Target(msgspec.Struct, frozen=True):
+    """One node with its forecast; `gain` compares the speed the job would have there with now (1 = the same)."""
+
+    forecast: Forecast
+    gain: float
+
+
+def freeze_s(rss_bytes: int, tasks: int = 1) -> float:
+    """Expected freeze of a plain move, from the job's resident size and its number of processes."""
+    return FIXED_S + rss_bytes / BYTES_PER_S + max(0, tasks - 1) * TASK_S
+
+
+def scratch_s(examined: Examined) -> float:
+    """What its files in /tmp add to the freeze."""
+    files = min(max(0, examined.scratch_files), MOST_ENTRIES)  # another node's figures
+    return files * FILE_S + max(0, examined.scratch_bytes) / BYTES_PER_S
+
+
+def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
+    """Return the factor by which a node's load and speed slow a move; `tasks` are the job's own, and left out.
+
+    `moves`: others that are under way now; each keeps about one core busy, and its load is not in the figure yet.
+    """
+    cores = max(sample.cores, 0.01)
+    return min(MOST_CROWDED, patience(sample.speed) * max(1.0, sample.load + (moves - tasks) / cores))
+
+
+def expected(
+    rss_bytes: int,
+    tasks: int,
+    files_bytes: int = 0,
+    crowd: float = 1.0,
+    lazy: bool = False,
+    ahead: Outlook = PLAIN,
+    scratch: float = 0.0,
+) -> tuple[Parts, Parts]:
+    """Freeze and total time of a move by its size and by how busy the busier of both nodes is; see `scratch_s`."""
+    fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + scratch
+    size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
+    frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)
+    return frozen, Parts((AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd)
+
+
+def share(load: float, speed: float) -> float:
+    """Speed that one CPU-bound task gets where `load` tasks wait per core, itself included."""
+    return speed / max(1.0, load)
+
+
+def forecast(
+    node: NodeView,
+    source: NodeView | None,
+    examined: Examined,
+    here: bool,
+    home: bool,
+    reason: str,
+    hint: str,
+    checks: tuple[Check, ...] = (),
+    files_bytes: int = 0,
+    learned: Learned = NOTHING,
+    moves: int = 0,
+    lazy: bool = False,
+    ahead: Outlook = PLAIN,
+) -> Target:
+    """What would happen if the job went to `node` (or stays: `here`); `checks` are those of that node.
+
+    `files_bytes` of files would go along; `learned`: how earlier moves went; `moves`: how many are under way.
+    """
+    sample = node.sample
+    cores = max(sample.cores, 0.01)
+    tasks = examined.load * (source.sample.cores if source else 1.0)
+    load_with = sample.load if here else sample.load + tasks / cores
+    before = share(source.sample.load, source.sample.speed) if source else 1.0
+    gain = 1.0 if here else share(load_with, sample.speed) / max(before, 1e-6)
+    if here:
+        verdict = "it is here and at home" if home else "it is here"
+    elif reason:
+        verdict = ""
+    elif gain > 1.05:
+        verdict = f"gains {min(999, round((gain - 1) * 100))}% speed"
+    elif gain < 0.95:
+        verdict = f"slower: {node.name} gets crowded" if load_with > 1 else f"slower: {round(cores, 2):g} cores only"
+    else:
+        verdict = "as fast as here"
+    if home and not here and not reason:
+        verdict += ", its home"
+    crowd = crowding(sample, 0.0, moves)
+    if source:
+        crowd = max(crowd, crowding(source.sample, tasks, moves))
+    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead, scratch_s(examined))
+    made = Forecast(
+        node=node.number,
+        ok=not reason and not here,
+        load_now=sample.load,
+        load_with=load_with,
+        freeze_s=learned.freeze.of(frozen),
+        mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
+        cores=cores,
+        verdict=verdict,
+        reason=reason,
+        hint=hint,
+        total_s=0.0 if here else learned.total.of(total),
+        checks=checks,
+        files_bytes=files_bytes,
+        ahead_bytes=ahead.spared_bytes,
+        ahead_why_not=ahead.why_not,
+    )
+    return Target(made, gain)
+
+
+def plan_targets(targets: list[Target]) -> tuple[Forecast, ...]:
+    """Best first, then where it is, then those that refuse; the best is called so if it is better than staying."""
+    able = sorted((t for t in targets if t.forecast.ok), key=lambda t: (-t.gain, t.forecast.load_with))
+    rest = sorted((t for t in targets if not t.forecast.ok), key=lambda t: (bool(t.forecast.reason), t.forecast.node))
+    found = [target.forecast for target in (*able, *rest)]
+    if able and found[0].verdict.startswith("gains"):
+        found[0] = replace(found[0], verdict=f"best: {found[0].verdict}")
+    return tuple(found)

@@ -1,0 +1,93 @@
+"""Jobs whose root elsewhere is home's file system: which policy a move has, and the doors that its home keeps open."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from pathlib import Path
+
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import Examined, Nothing, OfferHome
+from omcore.common.file_server import bounded, deferred
+from omcore.config import move_ports
+from omcore.errors import Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.ownership import check_policy
+from omcore.jobs.registry import Jobs
+from omcore.moves.files.home_mount import LEASE, close_door, hidden, open_door
+from omcore.moves.files.missing import find_lacking
+from omcore.moves.preflight.needs import Needs
+from omcore.types import Files, JobId, NodeId
+
+ASK_S = 10.0
+
+
+class HomeFiles:
+    """The doors of the jobs whose home is here."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+
+    def rooted(self, home: HomeJob) -> bool:
+        """Whether the job uses home's files where it is."""
+        return home.owner != self._context.me and bool(self._leases(home.id))
+
+    def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
+        """Where the job finds its files after this move; raises `Refused` where that would split them in two."""
+        wanted = files or home.meta.files
+        check_policy(self._jobs, wanted)
+        if dest == self._context.me:
+            return "check" if wanted == "home" or self.rooted(home) else wanted
+        if self.rooted(home):
+            if files in ("check", "ship"):
+                text = f"{home.meta.name} works on the files of its home: it cannot run with other files."
+                raise Refused(text, "Move it home first, or leave --files out.")
+            return "home"
+        return wanted
+
+    async def offer(self, home: HomeJob, dest: NodeId, examined: Examined) -> bytes:
+        """Open a door for `dest` and tell it; returns the token by which the move names it. Raises `OmError`."""
+        if home.owner != self._context.me and not self.rooted(home):
+            # What it has open there must be what it will have open here.
+            lacking = await asyncio.to_thread(find_lacking, unpack(examined.needs, Needs))
+            if lacking.paths or any(check.fatal for check in lacking.checks):
+                text = f"The files of {home.meta.name} where it is are not those of its home."
+                raise Refused(text, "Move it home first.")
+        token = secrets.token_bytes(16)
+        lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
+        ports = move_ports(self._context.config)
+        door = await open_door(lease, self._context.cluster.host_towards(dest), ports, hidden(self._jobs.masks()))
+        with contextlib.ExitStack() as unless_taken:
+            unless_taken.callback(close_door, lease)
+            offer = OfferHome(home.id, token, door)
+            await self._context.ask(dest, offer, Nothing, ASK_S)
+            unless_taken.pop_all()
+        return token
+
+    def settle(self, home: HomeJob, dest: NodeId, token: bytes, ok: bool) -> None:
+        """After a move: shut what nobody goes through any more."""
+        if ok:
+            self._close_others(home.id, token)
+        elif token and not home.moving and home.owner != dest:  # else it may yet come to run there
+            deferred(close_door)(self._directory(home.id) / f"{LEASE}{token.hex()}")
+
+    @deferred
+    def _close_others(self, job: JobId, token: bytes) -> None:
+        for lease in self._leases(job):
+            if lease.name != f"{LEASE}{token.hex()}":
+                close_door(lease)
+
+    @deferred
+    def ended(self, job: JobId) -> None:
+        """The job has ended."""
+        for lease in self._leases(job):
+            close_door(lease)
+
+    def _directory(self, job: JobId) -> Path:
+        return self._jobs.homes_store.root / job
+
+    @bounded
+    def _leases(self, job: JobId) -> list[Path]:
+        return list(self._directory(job).glob(f"{LEASE}*"))

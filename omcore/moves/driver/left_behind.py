@@ -1,0 +1,31 @@
+"""What a job cannot take to one destination.  Its home judges that, because it needs the answers of both nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import Examined, NeedsChecked
+from omcore.jobs.network_options import Ties
+from omcore.moves.preflight.needs import Needs, copied_databases
+from omcore.types import Check, Files
+
+
+def left_behind(
+    examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: Ties, files: Files
+) -> Iterator[Check]:
+    """`name`: of the destination.  `parted`: the job is a part, or has parts."""
+    needs, update = unpack(examined.needs, Needs), f"Update omview on {name}."
+    if ties.at_home and not answer.home_net:
+        yield Check(False, True, "home_net", f"{name} has an older omview, which knows no --net home", update)
+    if parted and answer.apart is None:
+        yield Check(False, True, "parts", f"{name} has an older omview, which knows no parts", update)
+    if (needs.worker or needs.has_workers) and not answer.workers:
+        yield Check(False, True, "parts", f"{name} has an older omview, which cannot forward a worker's calls", update)
+    if needs.worker and files == "home":
+        text = f"{needs.name} has its calls forwarded to its job, and cannot have its home's files as well"
+        yield Check(False, True, "home_files", text, "Move it with --files check, or --files ship.")
+    if examined.apart is not None and answer.apart is None and needs.run_files:
+        text = f"its files in /run stay behind: {name} has an older omview"
+        yield Check(False, False, "run_private", text, update, loss=True)
+    yield from copied_databases(needs, (*(examined.apart or ()), *(answer.apart or ())), files == "home")

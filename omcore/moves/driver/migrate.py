@@ -1,0 +1,497 @@
+"""Moving a job as its home does it: where it could go, whether it may, and the moves people follow."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
+from omcore.common.text import mib
+from omcore.engine.runtime.node_views import node_views
+from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, Track
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.known_settings import AGE_MOST_S
+from omcore.jobs.network_options import MoveTerms, Ties, checked_pace, checked_tcp
+from omcore.jobs.ownership import check_leaves
+from omcore.jobs.registry import Jobs
+from omcore.language.node_settings import how_to_open
+from omcore.moves.driver.ahead import PLAIN, Outlook, outlook
+from omcore.moves.driver.family_turns import wait_for_family
+from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
+from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
+from omcore.moves.driver.home_files import HomeFiles
+from omcore.moves.driver.left_behind import left_behind
+from omcore.moves.driver.move_times import MoveTimes
+from omcore.moves.driver.options import HAS_GPUS, check_options
+from omcore.moves.driver.past_times import NOTHING, PastTimes
+from omcore.moves.driver.queue import Queue
+from omcore.moves.driver.reachability import Reachability
+from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
+from omcore.moves.files import scratch
+from omcore.moves.preflight.needs import Needs, still
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.state_machine.records import MOST_RSS_BYTES
+from omcore.pods.control.pod import Scratch
+from omcore.pods.shim.scratch.files import PLACES
+from omcore.types import (
+    NO_CHOICE,
+    PACE,
+    Check,
+    Files,
+    Forecast,
+    JobId,
+    MoveChoice,
+    MovePlan,
+    MoveResult,
+    MoveView,
+    NodeId,
+    NodeSettings,
+    NodeState,
+    NodeView,
+    Pace,
+    Step,
+    replace,
+)
+
+KEEP_TRACKS = 50
+AT_WORK = 2  # moves, as a rule: of more that are under way the others wait until it is their turn
+ASK_S = 10.0
+LOOKS = 3  # at files that come, go and grow, before a move is refused for one
+PASSING = ("file_missing", "file_size")
+ASK_STALE_S = 2.0
+MOST_FREEZE_S = 600.0
+_TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
+_WAIT_FOR_IT = "Wait until it responds again: omview nodes"
+LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview migrate --plain"
+
+
+class Taken(NamedTuple):
+    """How a job's scratch files go along; `size` where they do."""
+
+    how: Scratch | None = None
+    size: int = 0
+    files: int = 0
+
+
+class Migrator:
+    """Plans and moves of the jobs whose home is here."""
+
+    def __init__(self, jobs: Jobs, settings: JobSettings, home_files: HomeFiles, reachability: Reachability) -> None:
+        self._jobs = jobs
+        self._settings = settings
+        self._home_files = home_files
+        self._reachability = reachability
+        self._context = jobs.context
+        self._tracks: deque[Track] = deque(maxlen=KEEP_TRACKS)
+        self._queue = Queue(jobs.context.cpu)
+        self._experience = PastTimes()
+        self._tickets = 0
+
+    def moves(self, now: float) -> tuple[MoveView, ...]:
+        """Moves of jobs whose home is here, newest first."""
+        number = self._context.cluster.number
+        return tuple(t.view(number(t.source), number(t.dest), now) for t in reversed(self._tracks))
+
+    def running(self, job: JobId) -> Track | None:
+        """The open move of a job."""
+        return next((track for track in self._tracks if track.job == job and track.running), None)
+
+    async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
+        """Where the job could go and what would happen; touches nothing."""
+        home = self._jobs.home_of(job)
+        _check_runs(home)
+        ties = home.meta.ties
+        lazy = ties.lazy if choice.lazy is None else choice.lazy
+        if (unheard := home.hearing.view()) is not None:  # nobody there would answer
+            check = Check(
+                False, True, "lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}"
+            )
+            return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
+        tcp = checked_tcp(choice.tcp) if choice.tcp else ""
+        examined = await with_looks(lambda: self._examine(home, tcp, lazy, sample=True))
+        with contextlib.suppress(OmError):  # only the forecast depends on it
+            counted = await self._examine(home, tcp, lazy, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+            examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
+        views = node_views(self._context)
+        source = next((view for view in views if view.id == home.owner), None)
+        before: Needs | None = None
+        for _ in range(LOOKS):
+            examined, before = _steady(examined, before)
+            parcels = Parcels(self._context, home, examined)
+            targets = await asyncio.gather(
+                *(
+                    self._target(
+                        examined,
+                        ties,
+                        view,
+                        source,
+                        parcels,
+                        self._policy(home, view, choice.files),
+                        self._settings.why_not(home, view.id),
+                        lazy,
+                        self._parted(home),
+                    )
+                    for view in views
+                )
+            )
+            if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
+                break
+            examined = await with_looks(lambda: self._examine(home, tcp, lazy))
+        found = plan_targets(list(targets))
+        number = self._context.cluster.number(home.owner)
+        checks = (*self._own_checks(home), *examined.checks)
+        files = choice.files or home.meta.files
+        tcp = tcp or ties.tcp
+        return MovePlan(job, number, examined.rss_bytes, found, checks, home.meta.name, files=files, tcp=tcp, lazy=lazy)
+
+    def _own_checks(self, home: HomeJob) -> Iterator[Check]:
+        """What home itself has against a move just now."""
+        name = home.meta.name
+        if (locked := self._jobs.locker(home)) is not None:
+            yield Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
+        if home.meta.request and home.meta.request.gpus:
+            yield Check(False, True, "gpus", *HAS_GPUS)
+        if home.moving:
+            yield Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
+        if self._is_lost(home.owner):
+            yield Check(False, True, "lost", f"{self._context.cluster.name(home.owner)} is lost", _WAIT_FOR_IT)
+
+    async def forecast_process(self, examined: Examined, whole: HomeJob | None = None) -> tuple[Forecast, ...]:
+        """Return where a process could go that is no job yet: one of this machine, or one of the job `whole`."""
+        views = node_views(self._context)
+        source = next((view for view in views if view.id == (whole.owner if whole else self._context.me)), None)
+        examined, _ = _steady(examined, None)
+
+        async def target(view: NodeView) -> Target:
+            if whole is None:
+                return await self._target(examined, Ties(), view, source)
+            files, unwished = self._policy(whole, view, None), self._settings.why_not(whole, view.id)
+            return await self._target(examined, Ties(), view, source, None, files, unwished, parted=True)
+
+        return plan_targets(await asyncio.gather(*map(target, views)))
+
+    def _parted(self, home: HomeJob) -> bool:
+        """Test if a job is a part, or has some."""
+        return bool(home.meta.part_of or self._jobs.parts_of(home.id))
+
+    async def _examine(
+        self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0, sample: bool = False
+    ) -> Examined:
+        name = self._context.cluster.name(home.owner)
+        examined = await self._context.ask(home.owner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
+        if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
+            raise RemoteProtocolError(f"{name} names a size that cannot be: {examined.rss_bytes} bytes.")
+        return examined
+
+    def _policy(self, home: HomeJob, view: NodeView, files: Files | None) -> Files:
+        """As in `migrate`; what that would refuse is looked at as it was asked for."""
+        try:
+            return self._home_files.policy(home, view.id, files)
+        except Refused:
+            return files or home.meta.files
+
+    async def _target(
+        self,
+        examined: Examined,
+        ties: Ties,
+        view: NodeView,
+        source: NodeView | None,
+        parcels: Parcels | None = None,
+        files: Files = "check",
+        unwished: str = "",
+        lazy: bool = False,
+        parted: bool = False,
+    ) -> Target:
+        here, at_home = view is source, view.id == self._context.me
+        checks: tuple[Check, ...] = ()
+        reason, hint, code = "", "", "no_answer"
+        parcel, ahead = NO_PARCEL, PLAIN
+        learned = self._experience.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
+        if view.state is NodeState.LOST and not here:
+            code = "lost"
+            reason = f"{view.name} is lost" + (f", last seen {view.age_s:.0f} s ago" if view.age_s else "")
+        elif unwished and not here:
+            reason, hint, code = unwished, "omview job JOB only any not none", "not_wished"
+        elif view.info.settings.guests_why_not and not at_home:
+            reason, hint, code = _closed(view.name, view.info.settings)
+        elif not view.can_guest and not (at_home and view.info.criu):
+            reason, hint, code = view.why_not, f"on {view.name}: omview doctor --fix", "criu_missing"
+        elif not here:
+            # Its own answer counts, not the age of its news; but a person waits, so one that is silent gets less time.
+            patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
+            try:
+                places = await self._places(examined)
+                sender = source.id if source else None
+                question = CheckNeeds(examined.needs, ties.address, files, lazy, sender, places, ties.at_home)
+                answer, closed = await asyncio.gather(
+                    self._context.ask(view.id, question, NeedsChecked, patience),
+                    self._closed_home(view.id, files, ties),
+                )
+                checks = (*closed, *answer.checks, *left_behind(examined, answer, view.name, parted, ties, files))
+                ahead = outlook(examined, answer, view.name, learned)
+                if not (answer.apart or examined.apart):
+                    examined = replace(examined, scratch_bytes=0, scratch_files=0)
+                if parcels is not None and answer.lacking and not any(check.fatal for check in checks):
+                    parcel = await parcels.look(view.id, answer.lacking)
+            except OmError as error:
+                reason, hint = error.text, error.hint
+        if reason:
+            checks = (Check(False, True, code, reason, hint),)
+        elif lazy and files == "home" and not here:
+            checks = (Check(False, True, "lazy", *LAZY_AT_HOME), *checks)
+        fatal = next((check for check in checks if check.fatal), None)
+        if fatal is not None:
+            reason, hint = fatal.text, fatal.hint
+        checks = (*checks, *parcel.checks)
+        size, others = parcel.lacking_bytes, self._others()
+        return forecast(view, source, examined, here, at_home, reason, hint, checks, size, learned, others, lazy, ahead)
+
+    async def migrate(
+        self,
+        job: JobId,
+        to: str,
+        by: str = "you",
+        tcp: str = "",
+        files: Files | None = None,
+        pace: Pace = PACE,
+        lazy: bool | None = None,
+        park: bool = False,
+        max_freeze_s: float = 0.0,
+        allow_unknown: bool = False,
+        tries: int = MOST_TRIES,
+    ) -> MoveResult:
+        """Move a job; returns when it ended well, raises `MigrationError` or `UsageError` when it did not.
+
+        `tcp`: what open connections do this time; `files`: where it finds its files there; `lazy`: its memory follows;
+        "" and None: as it was started.  `park`: see `parked_images.py`.
+        `max_freeze_s`: for how long it may stand still; 0: as was forecast, and then some.
+        `allow_unknown`: a person takes the risk of what preflight does not know.
+        """
+        home = self._jobs.home_of(job)
+        ties = home.meta.ties
+        lazy = ties.lazy if lazy is None else lazy
+        user = home.meta.user
+        terms = MoveTerms(ties, checked_tcp(tcp or ties.tcp), pace=checked_pace(pace), lazy=lazy, user=user, park=park)
+        terms = replace(terms, may_crowd=by not in NEED_CORES)
+        dest = self._context.me if to == "home" else self._context.cluster.find(to)
+        return await with_retries(
+            lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s, allow_unknown),
+            files or home.meta.files,
+            terms.pace,
+            tries,
+        )
+
+    async def _move(
+        self,
+        home: HomeJob,
+        dest: NodeId,
+        by: str,
+        terms: MoveTerms,
+        files: Files | None,
+        max_freeze_s: float,
+        allow_unknown: bool,
+    ) -> MoveResult:
+        """One try."""
+        job, lazy, park = home.id, terms.lazy, terms.park
+        self._check_request(home, dest, by)
+        check_leaves(self._jobs, home, dest, lazy)
+        check_options(self._jobs, home, dest, terms)
+        most_s = min(max_freeze_s, MOST_FREEZE_S) or None
+        self._tickets += 1
+        source, started = home.owner, self._context.now()
+        track = Track(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
+        self._tracks.append(track)
+        self._context.changed()
+        parcel, name = NO_PARCEL, self._context.cluster.name
+        try:
+            async with self._queue.turn(track, home.meta.uid):
+                began = self._context.now()
+                policy = self._home_files.policy(home, dest, files)
+                if lazy and policy == "home":
+                    raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
+                examined, answer, parcel, taken = await self._checked(home, dest, terms, policy, track, allow_unknown)
+                await wait_for_family(self._jobs, home, examined, track)
+                self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
+                if not track.running:  # cancelled
+                    track.done.result()
+                if home.owner != source:
+                    raise Refused(
+                        f"{home.meta.name} has just moved to {self._context.cluster.name(home.owner)}.", "Try again."
+                    )
+                track.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
+                learned = self._experience.of((source, dest, lazy), self._context.now())
+                times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
+                ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
+                terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
+                track.forecast_s, track.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
+                self._context.changed()
+                terms = replace(terms, parcel=parcel.digest, home=parcel.door, about=home.about(), scratch=taken.how)
+                size = examined.rss_bytes + taken.size
+                await home.move(track, size, times.seconds()[0], home.meta.uid, terms, most_s)
+        except Exception as error:
+            self._home_files.settle(home, dest, parcel.door, ok=False)
+            if track.running:
+                self._refuse(track, home, error)
+            raise
+        self._home_files.settle(home, dest, parcel.door, ok=True)
+        ended = self._context.now()
+        total = ended - started
+        if not (times.rate or park) and track.freeze_s:
+            spared = max(0, examined.rss_bytes - track.bytes_total)
+            said = times.parts(Outlook(True, track.ahead.bytes_done, spared) if track.ahead else PLAIN)
+            self._experience.learn((source, dest, lazy), said, (track.freeze_s, ended - began), ended)
+        return MoveResult(
+            job,
+            name(source),
+            name(dest),
+            True,
+            track.freeze_s,
+            total,
+            track.bytes_sent,
+            forecast_freeze_s=track.forecast_s,
+            forecast_total_s=track.forecast_total_s,
+            files_bytes=parcel.lacking_bytes,
+            ahead=track.ahead,
+            verified=terms.pace.verify,
+            losses=tuple(check.text for check in (*examined.checks, *answer.checks) if check.loss),
+        )
+
+    async def _closed_home(
+        self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None
+    ) -> tuple[Check, ...]:
+        """What keeps the job from its home's files or network there, or its source from parking images here."""
+        closed = await self._reachability.why_no_stream(dest) if files == "home" or ties.at_home else ()
+        if parks not in (None, dest) and self._context.me != dest:
+            closed += await self._reachability.why_no_stream(parks)
+        return closed
+
+    def _crowd(self, source: NodeId, dest: NodeId, examined: Examined) -> float:
+        """The factor by which the busier of both nodes slows a move."""
+        samples = {view.id: view.sample for view in node_views(self._context)}
+        moves = self._others()
+        crowds = [1.0]
+        if source in samples:
+            crowds.append(crowding(samples[source], examined.load * samples[source].cores, moves))
+        if dest in samples:
+            crowds.append(crowding(samples[dest], 0.0, moves))
+        return max(crowds)
+
+    def _others(self) -> int:
+        """How many moves are at work beside the one that asks; others wait for their turn (`jobs/freeze_slots.py`)."""
+        return min(AT_WORK, sum(track.running and track.step is not Step.CHECK for track in self._tracks))
+
+    def _refuse(self, track: Track, home: HomeJob, error: Exception) -> None:
+        text = getattr(error, "text", "") or "the move failed"
+        track.ended(Step.REFUSED, self._context.now(), Refused(text, getattr(error, "hint", "")))
+        self._context.cluster.event("refused", home.meta.name, text)
+        self._context.changed()
+
+    def _check_request(self, home: HomeJob, dest: NodeId, by: str) -> None:
+        name = home.meta.name
+        _check_runs(home)
+        if home.doubt is not None:
+            raise Refused(f"{name} is in doubt: that must be settled first.", f"omview resolve {name} --help")
+        if (unheard := home.hearing.view()) is not None:
+            hint = f"If that node stays off: omview resolve {name} {unheard.choices[0].word}"
+            raise Refused(f"{name} cannot move: {unheard.text}.", hint)
+        if dest == home.owner:
+            raise Refused(f"{name} already runs on {self._context.cluster.name(dest)}.")
+        if (locked := self._jobs.locker(home)) is not None:
+            raise Refused(f"{locked} is locked.", f"Unlock it first: omview unlock {locked}")
+        if home.moving:
+            raise Refused(f"{name} is moving already.", "Wait until that move has ended.")
+        self._settings.refuse_unwished(home, dest, by in BY_ITSELF)
+        info = self._context.cluster.infos.get(dest)
+        if info is not None and info.settings.guests_why_not and dest != self._context.me:
+            there = self._context.cluster.name(dest)
+            text, hint, _ = _closed(there, info.settings)
+            raise Refused(f"{name} cannot move to {there}: {text}.", hint)
+        for node in filter(self._is_lost, (dest, home.owner)):
+            raise Refused(f"{self._context.cluster.name(node)} is lost: nothing can move to or from it.", _WAIT_FOR_IT)
+
+    def _is_lost(self, node: NodeId) -> bool:
+        """A node never heard of yet may just be slow to connect: it is asked, and says no by its silence."""
+        number, rows = self._context.cluster.number(node), self._context.gossip.view(self._context.now())
+        return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
+
+    async def _checked(
+        self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track, allow_unknown: bool
+    ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
+        """Preflight on both sides, before anything is touched; what must go along goes now, while the job runs."""
+        name, ties = self._context.cluster.name(dest), terms.ties
+        unasked = track.by in BY_ITSELF
+        before: Needs | None = None
+        for _ in range(LOOKS):
+            examined, before = _steady(await self._examine(home, terms.tcp, terms.lazy), before)
+            fatal = first_obstacle(examined.checks, allow_unknown, unasked)
+            if fatal is not None:
+                raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
+            places = await self._places(examined)
+            if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
+                places |= dict.fromkeys(examined.apart or (), "")
+            question = CheckNeeds(examined.needs, ties.address, files, terms.lazy, home.owner, places, ties.at_home)
+            answer, closed = await asyncio.gather(
+                self._context.ask(dest, question, NeedsChecked, ASK_S),
+                self._closed_home(dest, files, ties, home.owner if terms.park else None),
+            )
+            checks = (*closed, *answer.checks, *left_behind(examined, answer, name, self._parted(home), ties, files))
+            fatal = first_obstacle(checks, unasked=unasked)
+            if fatal is None or fatal.code not in PASSING:
+                break  # else: it may have been renamed or deleted between the looks
+        if fatal is not None:
+            raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
+        taken = await self._taken(home, terms, examined, answer, name)
+        examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
+        if files == "home":
+            return examined, answer, Parcel(door=await self._home_files.offer(home, dest, examined)), taken
+        if not answer.lacking:
+            return examined, answer, NO_PARCEL, taken
+        return examined, answer, await Parcels(self._context, home, examined).send(dest, answer.lacking, track), taken
+
+    async def _places(self, examined: Examined) -> dict[str, str]:
+        """The places for scratch files here, for a destination to compare; none where the source takes none along."""
+        return {} if examined.apart is None else await asyncio.to_thread(scratch.places)
+
+    async def _taken(
+        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
+    ) -> Taken:
+        """How its scratch files go along, and how much they are; raises `Refused` where they cannot."""
+        if examined.apart is None or answer.apart is None:
+            if not examined.apart:
+                return Taken()
+            text = f"{name} has an older omview, which takes no files in {examined.apart[0]} along"
+            raise Refused(f"{home.meta.name} cannot move there: {text}.", f"Update omview on {name}.")
+        how = Scratch(answer.apart, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+        if not (answer.apart or examined.apart):
+            return Taken(how)
+        found = await self._examine(home, terms.tcp, terms.lazy, how.since)
+        if (
+            2 * (size := found.scratch_bytes) + examined.rss_bytes > answer.room_bytes
+        ):  # in the image, and in their places
+            text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
+            raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
+        return Taken(how, size, found.scratch_files)
+
+
+def _check_runs(home: HomeJob) -> None:
+    if home.suspended:
+        raise NotMovable(f"{home.meta.name} is suspended.", f"omview resume {home.meta.name}")
+    if home.end is not None:
+        raise NotMovable(f"{home.meta.name} has ended.")
+
+
+def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
+    """Drop from a job's needs the files that come and go, and those that go along; return the needs now, too."""
+    now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
+    return replace(examined, needs=pack(still(before, now))), now
+
+
+def _closed(name: str, settings: NodeSettings) -> tuple[str, str, str]:
+    """Reason, hint and code where people set that a node takes no guests."""
+    return settings.guests_why_not, how_to_open(name, settings), "no_guests"

@@ -1,0 +1,63 @@
+"""The times of one move that is about to begin: what it will take, and what it is allowed.  Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.cluster.protocol.messages import Examined
+from omcore.jobs.network_options import MOST_AHEAD_S, AheadTerms, MoveTerms
+from omcore.moves.driver.ahead import PLAIN, Outlook
+from omcore.moves.driver.forecast import expected, scratch_s
+from omcore.moves.driver.past_times import Learned, Parts
+
+PARKED_BYTES_S = 50e6
+"""What home's disk takes a second at least, where it is to have the images before the move goes on."""
+_LEAST_AHEAD_S = 20.0
+_PLAIN_MOVES = 10
+"""Rounds may take as long as so many plain moves: the first forecast does not know the network, and the job runs."""
+
+
+class MoveTimes(msgspec.Struct, frozen=True):
+    """`crowd`: how much the busier of both nodes slows the move."""
+
+    examined: Examined
+    terms: MoveTerms
+    files_bytes: int
+    crowd: float
+    learned: Learned
+
+    @property
+    def rate(self) -> int:
+        """The limit in bytes a second; 0: none."""
+        return min((rate for rate in (self.terms.pace.rate, self.examined.rate) if rate > 0), default=0)
+
+    def parts(self, ahead: Outlook) -> tuple[Parts, Parts]:
+        """Freeze and total time by the formulas alone."""
+        examined = self.examined
+        return expected(
+            examined.rss_bytes,
+            examined.tasks,
+            self.files_bytes,
+            self.crowd,
+            self.terms.lazy,
+            ahead,
+            scratch_s(examined),
+        )
+
+    def seconds(self, ahead: Outlook = PLAIN) -> tuple[float, float]:
+        """Freeze and total time to expect."""
+        size, each_s = self.examined.rss_bytes, 1 / self.rate if self.rate else 0.0
+        slow = (size - ahead.spared_bytes) * each_s + (size / PARKED_BYTES_S if self.terms.park else 0.0)
+        freeze, total = self.parts(ahead)
+        return (
+            self.learned.freeze.of(freeze) + (0.0 if self.terms.lazy else slow),
+            self.learned.total.of(total) + slow + ahead.copied_bytes * each_s,
+        )
+
+    def rounds(self, ahead: Outlook) -> AheadTerms | None:
+        """The bounds of copying ahead; None if it is not possible, not wanted, or not needed."""
+        pace, (freeze_s, total_s) = self.terms.pace, self.seconds()
+        if not (ahead.tried and pace.ahead) or self.terms.lazy or freeze_s <= pace.freeze_s:
+            return None
+        within_s = min(MOST_AHEAD_S, max(_LEAST_AHEAD_S, _PLAIN_MOVES * total_s))
+        return AheadTerms(within_s, max(0.0, pace.freeze_s - self.seconds(ahead)[0]), self.examined.rss_bytes)

@@ -1,0 +1,245 @@
+"""Images parked at home while a job moves that must be killed before it is restored (`omview migrate --park-images`).
+
+Where a job holds file locks, its stopped copy has to end before the other is made; from then on it lives in the memory
+of two nodes, and a power failure of both loses it.  So the source first asks home to put the images on its disk,
+encrypted, and says nothing of the destination's HELD to its machine until they are there: to that it is a late message.
+They go when the job runs again.  If it is lost, a person may have home begin a new job with them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+import shutil
+from pathlib import Path
+
+from omcore.cluster.keys.tokens import join_address
+from omcore.cluster.keys.vault import put_away, take_out, vault_key
+from omcore.cluster.protocol.messages import ParkDoor, ParkImages
+from omcore.common import faults
+from omcore.config import move_ports
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import NotMovable, OmError, Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import new_job_id
+from omcore.moves.state_machine.inputs import NotParked
+from omcore.moves.state_machine.messages import Held
+from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
+from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket, reserve_bytes
+from omcore.pods.shim.images import RELAY
+from omcore.types import JobId, NodeId, replace
+
+log = logging.getLogger(__name__)
+
+ASK_S = 20.0
+WAIT_S = 5.0
+"""How long home's answer waits for its disk before it says "not yet"."""
+PATIENCE_S = 120.0
+"""Without a word of home for so long the move is given back; the job stands still meanwhile."""
+
+
+class ParkedImages:
+    """What one node parks of its jobs, and asks others to park."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._taking: dict[tuple[JobId, Epoch], asyncio.Task[None]] = {}
+        self._asking: dict[JobId, asyncio.Task[None]] = {}
+        self._done: set[tuple[JobId, Epoch]] = set()
+        self._beginning: dict[JobId, asyncio.Task[HomeJob]] = {}  # by the lost job that begins again
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={ParkImages: self._answer})
+
+    # -- source
+
+    def may_hear(self, held: LocalCopy, message: object) -> bool:
+        """Whether the machine of a job here may hear this message; HELD it may not before the images are parked."""
+        record = held.record
+        if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
+            return True
+        if record.killed or record.move != message.epoch or self._jobs.records.parks(held.id) != message.epoch:
+            return True
+        if (held.id, message.epoch) in self._done:
+            return True
+        if held.id not in self._asking:
+            work = self._asking[held.id] = self._context.spawn(self._ask(held, message.epoch, record.authority))
+            work.add_done_callback(lambda _: self._asking.pop(held.id, None))
+        return False
+
+    async def _ask(self, held: LocalCopy, epoch: Epoch, home: NodeId) -> None:
+        """Have home park the images of this move; what it says last goes to the machine."""
+        images, name = self._jobs.records.images(held.id, epoch), self._context.cluster.name(home)
+        sizes = await asyncio.to_thread(lambda: {path.name: path.stat().st_size for path in images.glob("*.img")})
+        size = sum(sizes.values())
+        try:
+            async with asyncio.timeout(PATIENCE_S + size / 1e6):
+                while True:
+                    question = ParkImages(held.id, epoch.generation, epoch.number, size)
+                    door = await self._context.ask(home, question, ParkDoor, ASK_S)
+                    if door.done:
+                        break
+                    if door.address:
+                        await self._send(images, sorted(sizes), home, door)
+        except (OmError, OSError, TimeoutError) as error:
+            text = error.text.rstrip(".") if isinstance(error, OmError) else "it took too long"
+            held.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
+        else:
+            faults.point("source.park.done")
+            self._done = {one for one in self._done if one[0] != held.id} | {(held.id, epoch)}
+
+    async def _send(self, images: Path, names: list[str], home: NodeId, door: ParkDoor) -> None:
+        ticket = Ticket(door.key[:16], door.key[16:])
+        way = self._jobs.ways.to(home)
+        stream = BulkSender(images, door.address, ticket, fork_server=self._jobs.fork_server, way=way)
+        try:
+            await stream.start()
+            await stream.go(names)
+            await stream.seal()
+            await stream.delivered()
+        finally:
+            await stream.close()
+
+    # -- home
+
+    async def _answer(self, sender: NodeId, question: ParkImages) -> ParkDoor:
+        """Take in the images of a move that is open, from its source; raises `NotMovable` or `Refused`."""
+        epoch = Epoch(question.generation, question.number)
+        home = self._jobs.homes.get(question.job)
+        move = home.machine.journal.move if home is not None and home.machine.journal is not None else None
+        asked = move is not None and (move.source, move.epoch, move.phase) == (sender, epoch, Phase.FREEZE)
+        if home is None or not asked:
+            raise NotMovable("That job does not move from there.")
+        key = question.job, epoch
+        if key not in self._taking:
+            if home.parked == epoch:
+                return ParkDoor(done=True)
+            here = self._jobs.records.images(question.job, epoch)
+            if (here / RELAY).exists():  # this node is an end of the move itself
+                self._taking[key] = self._context.spawn(self._put_away(home, epoch, here))
+            else:
+                return await self._open(home, epoch, sender, question.size)
+        task = self._taking[key]
+        await asyncio.wait({task}, timeout=WAIT_S)
+        if not task.done():
+            return ParkDoor()
+        del self._taking[key]
+        if (error := task.exception()) is not None:
+            if isinstance(error, OSError):
+                raise Refused(f"its disk does not take them: {error.strerror}") from error
+            raise error
+        return ParkDoor(done=True)
+
+    async def _open(self, home: HomeJob, epoch: Epoch, source: NodeId, size: int) -> ParkDoor:
+        """A door for the images; they lie in memory until they are on the disk."""
+        if not 0 <= size <= self._jobs.room():
+            raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of images.")
+        directory = self._jobs.records.images(home.id, epoch).with_name(f"{home.id}-parking")
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(mode=0o700)
+        ticket, host = new_ticket(), self._context.cluster.host_towards(source)
+        limit, fork_server = reserve_bytes(size), self._jobs.fork_server
+        receiver = BulkReceiver(
+            directory, ticket, limit, host, move_ports(self._context.config), fork_server=fork_server
+        )
+        try:
+            port = await receiver.start()
+        except BaseException:
+            await receiver.close()
+            shutil.rmtree(directory, ignore_errors=True)
+            raise
+        self._taking[home.id, epoch] = self._context.spawn(self._receive(home, epoch, receiver, directory))
+        return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
+
+    async def _receive(self, home: HomeJob, epoch: Epoch, receiver: BulkReceiver, directory: Path) -> None:
+        try:
+            await receiver.connected()
+            await receiver.sealed()
+            await self._put_away(home, epoch, directory)
+        finally:
+            await receiver.close()
+            await asyncio.to_thread(shutil.rmtree, directory, True)
+
+    async def _put_away(self, home: HomeJob, epoch: Epoch, images: Path) -> None:
+        key = await asyncio.to_thread(vault_key, self._context.paths.state)
+        size = await asyncio.to_thread(put_away, images, home.parking_place(epoch), key, parked_of(home))
+        home.parked = epoch
+        log.info("images parked job=%s bytes=%d", home.id[:8], size)
+
+    # -- a person's word about a job that is lost
+
+    async def settle(self, old: HomeJob, choice: str) -> str:
+        """Begin a new job with the parked images of a lost one, or delete them; answers a sentence."""
+        name = old.meta.name
+        if old.id in self._beginning:
+            raise Refused(f"{name} is being brought back already.", "See: omview jobs")
+        if choice == "drop":
+            old.unpark()
+            return f"The images of {name} are deleted."
+        if choice != "salvage":
+            raise Refused(f"{name} is lost, and its images are parked here.", f"omview resolve {name} salvage or drop")
+        # Who asked may hang up at any moment; a job half begun would be in nobody's hands.
+        work = self._beginning[old.id] = asyncio.create_task(self._begin_again(old))
+        work.add_done_callback(lambda _: self._beginning.pop(old.id, None))
+        try:
+            new = await asyncio.shield(work)
+        except OSError as error:
+            raise Refused(f"{name} cannot be brought back: {error.strerror}.", "Its images stay parked.") from error
+        name, here = new.meta.name, self._context.info.name
+        return f"{name} has resumed on {here}, from the freeze, as a new job: omview attach {name}"
+
+    async def _begin_again(self, old: HomeJob) -> HomeJob:
+        jobs, parked = self._jobs, old.parked
+        if parked is None:
+            raise Refused(f"Nothing of {old.meta.name} is parked here.")
+        job, token, me = new_job_id(), secrets.token_bytes(16), self._context.me
+        record, file = first_record(job, me, token), old.parking_place(parked)
+        async with contextlib.AsyncExitStack() as undo:
+            undo.callback(jobs.homes_store.forget, job)
+            name = jobs.free_name(old.meta.name)
+            meta = replace(old.meta, id=job, name=name, ended=0.0, cut=0.0, vault=parked_of(old))
+            jobs.homes_store.save(meta, sync=True)
+            held = jobs.held[job] = LocalCopy(jobs, job)
+            held.beginning = True
+            undo.callback(jobs.events.dropped, job)
+            await held.prepare(record, None, meta.ties)
+            undo.push_async_callback(held.give_up, record)
+            images = await held.pod_options.images(FIRST)
+            undo.callback(shutil.rmtree, images, ignore_errors=True)
+            key = vault_key(self._context.paths.state)
+            await asyncio.to_thread(take_out, file, images, key, parked_of(old))
+
+            async def begin() -> None:
+                """The images become those of the new job, which is lost with them or lives without."""
+                journal = first_journal(job, me, token)
+                home = HomeJob(jobs, replace(meta, began=held.streams.acked), journal, new=True)
+                home.write_down(home.meta)
+                try:
+                    file.replace(home.parking_place(FIRST))
+                except OSError:
+                    home.close()
+                    raise
+                old.parked, home.parked, old.note = None, FIRST, ""
+                jobs.homes[job] = home
+                undo.pop_all()
+
+            await held.adopt(images, record, begin)
+        await asyncio.to_thread(shutil.rmtree, images, True)
+        home = jobs.homes[job]
+        home.launching = False
+        home.streams.started = True
+        if held.pod is not None and held.pod.phase in ("running", "ended"):
+            home.unpark()
+        self._context.cluster.event("back", home.meta.name, "has resumed from its parked images")
+        self._context.changed()
+        return home
+
+
+def parked_of(home: HomeJob) -> str:
+    """The job whose images these are: what they are bound to on the disk."""
+    return home.meta.vault or home.id

@@ -1,0 +1,312 @@
+"""Can a job here move, and could one live here?  Asked by its home before each move, and by who looks at jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Iterable
+
+import msgspec
+
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
+from omcore.common.text import clean
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import NotMovable, PodError, Refused
+from omcore.host.linux import freezer
+from omcore.host.processor.history import new_history
+from omcore.jobs.network_options import checked_tcp
+from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.processors import kinds
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.ahead import has_room
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.second_look import outline
+from omcore.moves.driver.reachability import Reachability
+from omcore.moves.files import scratch
+from omcore.moves.files.home_mount import mount_checks
+from omcore.moves.files.missing import Lacking, find_lacking
+from omcore.moves.preflight.needs import Needs
+from omcore.moves.preflight.obstacles import STAYS
+from omcore.moves.preflight.steps import Compare, Look, Seen, compare, look
+from omcore.pods.control.pod import Scratch
+from omcore.pods.home_network.requirements import tun_checks
+from omcore.pods.shim.scratch.files import RUN
+from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, replace
+
+SYSTEM_V_S = 2.0
+EXAMINE_AGAIN_S = 10.0
+HELD_BACK_S = 60.0
+"""So often a job that balancing must leave alone is looked at again: a socket may have been closed."""
+LOOK_LATEST_S = 5.0
+"""Whether a job that came can move is looked up when no other is on its way, but not later than this."""
+LOOKS_KEPT = 4
+"""A move looks at a job several times, and ships the files of an earlier look; some may be closed by then."""
+
+
+class Looked(msgspec.Struct):
+    """A recent answer to "can it move?"."""
+
+    at: float
+    movable: Movable
+    checks: tuple[Check, ...]
+    needs: Needs
+    rss_bytes: int
+    tasks: int
+
+    @property
+    def why_not(self) -> str:
+        """The first reason against a move; else what it would lose; "" where there is neither."""
+        against = [check for check in self.checks if check.fatal] or [check for check in self.checks if check.loss]
+        return against[0].text if against else ""
+
+
+class Preflight:
+    """What this node knows of whether its jobs can move."""
+
+    def __init__(self, jobs: Jobs, reachability: Reachability) -> None:
+        self._jobs = jobs
+        self._reachability = reachability
+        self._context = jobs.context
+        self._looked: dict[JobId, Looked] = {}
+        self._paths: dict[JobId, list[set[str]]] = {}  # of files that may leave this node, and no others
+        self._beside: dict[JobId, tuple[str, ...]] = {}  # scratch files that programs beside a job use
+        self._looking: set[JobId] = set()
+        self._quiet = 0.0  # when no job was on its way, last
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                Examine: lambda sender, question: self.examine(question, sender),
+                CheckNeeds: lambda sender, question: self.check(question, sender),
+            }
+        )
+
+    # -- figures
+
+    def tick(self, now: float) -> None:
+        """Once a second: measure the jobs here, and look whether those can move of which that is not known."""
+        measuring = self._jobs.measuring
+        due = [job for job in self._jobs.held if job not in measuring.resting]
+        for job in due:
+            self.measure(job, now)
+        jobs = [
+            job for job in due if measuring.of(job) and (job not in self._looked or self._looked[job].movable in STAYS)
+        ]
+        if not jobs or not self._jobs.busy():
+            self._quiet = now
+        elif now - self._quiet < LOOK_LATEST_S:
+            return  # those that are on their way would wait for it; it can move whatever this says
+        self._look_again(jobs, HELD_BACK_S)
+
+    def measure(self, job: JobId, now: float) -> None:
+        """Take the figures of one job here."""
+        held, looked = self._jobs.held[job], self._looked.get(job)
+        movable, why_not = (looked.movable, looked.why_not) if looked else (Movable.UNKNOWN, "")
+        self._jobs.measuring.measure(job, held.root_pid(), held.stopped, movable, why_not, now)
+
+    def figures(self) -> tuple[Figures, ...]:
+        """What is measured of the jobs here; somebody looks, so whether they can move is looked up too."""
+        measuring = self._jobs.measuring
+        self._look_again(measuring.jobs(), EXAMINE_AGAIN_S)
+        paused = {job for job, held in self._jobs.held.items() if held.pods and held.paused}
+        return tuple(replace(one, frozen=True) if one.job in paused else one for one in measuring.all())
+
+    # -- can they move?
+
+    def again(self) -> None:
+        """Forget what was found: it may be otherwise now."""
+        self._looked.clear()
+        self._jobs.measuring.resting.clear()
+
+    def forget(self, job: JobId) -> None:
+        """Forget what was found about a job that has left."""
+        self._looked.pop(job, None)
+        self._paths.pop(job, None)
+        self._beside.pop(job, None)
+
+    async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> Looked:
+        held = self._jobs.held.get(job)
+        if held is not None:
+            await held.checkpointed()  # meanwhile it looks traced
+        pid = held.root_pid() if held else 0
+        try:
+            if not pid:
+                raise NotMovable("The job does not run here.")
+            owner = self._jobs.records.owner(job)
+            if held is not None and held.part is not None:
+                looked = self.answered(held.part.seen())
+            else:
+                ties = self._jobs.records.ties(job)
+                tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
+                before = None if glance else await asyncio.to_thread(outline, pid)
+                counts = await self._system_v(held)
+                history = held.pod.history if held and held.pod else ""
+                looked = await self.look(pid, counts, tcp_fate, owner, glance, history)
+                if held is not None and before is not None:
+                    held.second_look.note(before, looked.checks)
+            if job in self._jobs.held:
+                paths = {file.path for file in looked.needs.files}
+                self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
+                if tcp in ("", self._jobs.records.ties(job).tcp):
+                    self._looked[job] = looked
+                    self._jobs.measuring.resting.pop(job, None)  # its figures say whether it can move
+            return looked
+        finally:
+            self._looking.discard(job)
+
+    async def look(
+        self,
+        pid: int,
+        system_v: tuple[int, int, int] = (0, 0, 0),
+        tcp: str = "refuse",
+        account: Account | None = None,
+        glance: bool = False,
+        history: str = "",
+    ) -> Looked:
+        """Look at the tree of any process of this machine, as this user: can it move, what does it need elsewhere?"""
+        question = replace(await self.question(pid, system_v, tcp), glance=glance, history=history)
+        return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
+
+    async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
+        """What is to be asked about the tree of a process; the history is that of one outside of all jobs."""
+        jobs = self._jobs
+        version = jobs.criu.version if jobs.criu else ()
+        history = new_history(self._context.info.processor, self._context.config.processor)
+        mixed = len(kinds(self._context)) > 1
+        return Look(pid, tcp, system_v, str(jobs.images), version, await jobs.machine(), history=history, mixed=mixed)
+
+    def answered(self, seen: Seen) -> Looked:
+        """Add to a look at a process what this node lacks for its move: CRIU, or memory."""
+        jobs, here = self._jobs, self._context.info.name
+        version = jobs.criu.version if jobs.criu else ()
+        movable, checks = seen.movable, seen.checks
+        if not version:
+            text = f"there is no CRIU on {here}"
+            checks = (Check(False, True, "criu", text, "Run there: omview doctor --fix"), *checks)
+            movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
+        if seen.rss_bytes > (room := jobs.room() + jobs.host.swap_free()):
+            text = (
+                f"Its image needs {seen.rss_bytes >> 20} MiB of memory here while it leaves, {room >> 20} MiB are free"
+            )
+            checks = (
+                Check(False, True, "no_memory", text, "End something here, or move a smaller job first."),
+                *checks,
+            )
+            movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
+        return Looked(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
+
+    async def _system_v(self, held: LocalCopy | None) -> tuple[int, int, int]:
+        """What only the pod can count; a pod that has no time or is just ending is asked again before the dump."""
+        pod = held.pod if held else None
+        try:
+            async with asyncio.timeout(SYSTEM_V_S):
+                return await pod.system_v() if pod else (0, 0, 0)
+        except (PodError, TimeoutError):
+            return (0, 0, 0)
+
+    def _look_again(self, jobs: Iterable[JobId], old_s: float = math.inf) -> None:
+        """Look whether these jobs here can move, where that is not known, or for so long, and not being done."""
+        now = self._context.now()
+        for job in jobs:
+            known = self._looked.get(job)
+            if job not in self._looking and (known is None or now - known.at > old_s):
+                self._looking.add(job)
+                self._context.spawn(self._look_quietly(job))
+
+    async def _look_quietly(self, job: JobId) -> None:
+        with contextlib.suppress(NotMovable):
+            await self._look(job, glance=True)
+
+    async def examine(self, question: Examine, asker: NodeId) -> Examined:
+        """Tell a job's home whether the job can leave, and what it needs; raises `NotMovable`."""
+        job, tcp = question.job, question.tcp
+        held = self._jobs.held.get(job)
+        if held is None or held.record is None or held.record.authority != asker:
+            raise NotMovable("The job does not run here.")
+        looked = await self._look(job, checked_tcp(tcp) if tcp else "", glance=bool(question.since))
+        load = self._jobs.host.runnable(held.root_pid()) / self._context.sample.cores
+        rate = self._context.config.move_rate
+        needs = pack(looked.needs)
+        checks = looked.checks
+        reason, hint = freezer.why_not_send() if question.lazy else ("", "")
+        if question.lazy and looked.needs.rings:
+            reason, hint = "it uses io_uring", "omview migrate --plain"
+        if reason:
+            checks = (Check(False, True, "lazy", f"its memory cannot follow: {reason}", hint), *checks)
+        apart, found = self._jobs.records.files(job).apart, scratch.Measured()
+        if question.since and not looked.needs.worker:  # a worker takes no files along
+            about, owner = scratch.Question(held.root_pid(), apart, question.since), self._jobs.records.owner(job)
+            found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
+            self._beside[job] = found.others
+        return Examined(
+            looked.movable,
+            checks,
+            needs,
+            looked.rss_bytes,
+            load,
+            looked.tasks,
+            rate,
+            self._jobs.measuring.cpu_time_s(job),
+            apart,
+            found.size,
+            None if question.lazy else await held.source.ahead.use(looked.rss_bytes, question.sample),
+            found.files,
+        )
+
+    def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
+        """How a job's scratch files leave: without those that programs beside it use."""
+        return replace(terms, others=self._beside.get(job, ())) if terms else None
+
+    def paths_of(self, job: JobId) -> set[str]:
+        """Paths of the files that a job running here has open or mapped, in any of the last few looks."""
+        return set().union(*self._paths.get(job, ()))
+
+    # -- what comes
+
+    async def check(self, question: CheckNeeds, sender: NodeId) -> NeedsChecked:
+        """Tell a job's home whether the job could run here."""
+        needs = unpack(question.needs, Needs)
+        machine = await self._jobs.machine()
+        try:
+            account = account_for(self._jobs, sender, Actor(needs.uid, needs.user))
+            check_policy(self._jobs, question.files)
+        except Refused as no:
+            check = Check(False, True, "user_refused", no.text.rstrip("."), no.hint)
+            return NeedsChecked((check,), self._jobs.room(), ())
+        apart = await asyncio.to_thread(scratch.apart, question.places)
+        if question.files == "home":
+            apart = tuple(place for place in apart if place.startswith("/dev/"))  # the others are home's then
+        along = (*apart, RUN) if question.places else apart  # a pod's own /run always goes along
+        needs, lacking = scratch.elsewhere(needs, along), Lacking()
+        if question.files == "ship":
+            lacking = await self._jobs.permissions.as_user(account).do(find_lacking, needs)
+        elif question.files == "home":
+            needs = replace(needs, files=(), directories=(), left_out=0)
+            lacking = Lacking((), mount_checks(self._jobs.criu))
+        compared = question.files == "check"
+        checks, closed = await asyncio.gather(
+            asyncio.to_thread(self._check_needs, needs, machine, question.address, compared, question.lazy, account),
+            self._reachability.why_no_stream(question.source or self._context.me),
+        )
+        checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
+        ahead = has_room(self._jobs, needs.rss_bytes, copies=1)
+        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True, ahead=ahead, workers=True)
+
+    def _check_needs(
+        self, needs: Needs, machine: Machine, address: str, files: bool, lazy: bool, account: Account | None
+    ) -> tuple[Check, ...]:
+        reason, hint = freezer.why_not_fetch() if lazy else ("", "")
+        if reason:
+            return (Check(False, True, "lazy", f"No memory can follow to {self._context.info.name}: {reason}", hint),)
+        if address:
+            reason, hint = self._jobs.addresses.why_not(address)
+            if reason:
+                text = f"Its address {clean(address, 40)} cannot come along: {reason}"
+                return (Check(False, True, "own_address", text, hint),)
+        criu = self._jobs.criu
+        version = criu.version if criu else ()
+        images = str(self._jobs.images)
+        question = Compare(needs, version, self._jobs.room(), images, machine, criu, files, lazy)
+        return self._jobs.permissions.as_user(account).call(compare, question)

@@ -1,0 +1,41 @@
+"""Moves that wait until their dest takes in one more."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+from omcore.engine.runtime.cpu_shares import CpuShares
+from omcore.jobs.guests import MOVES_IN
+from omcore.jobs.home.progress import Track
+from omcore.types import NodeId
+
+
+class Queue:
+    """One line for each dest and user."""
+
+    def __init__(self, cpu: CpuShares) -> None:
+        self._cpu = cpu
+        self._places: dict[tuple[NodeId, str], asyncio.Semaphore] = {}
+
+    @contextlib.asynccontextmanager
+    async def turn(self, track: Track, uid: int) -> AsyncIterator[None]:
+        """Wait for a turn, and keep it while the block runs; busier users make way meanwhile.
+
+        A move that is ended while it waits leaves the line with its error.
+        """
+        places = self._places.setdefault((track.dest, track.user), asyncio.Semaphore(MOVES_IN))
+        got: asyncio.Future[bool] = asyncio.create_task(places.acquire())
+        either: set[asyncio.Future[Any]] = {got, track.done}
+        try:
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+            if track.done.done():
+                track.done.result()
+            self._cpu.make_way(uid, track.ticket)
+            yield
+        finally:
+            self._cpu.moved(track.ticket)
+            if not got.cancel():
+                places.release()

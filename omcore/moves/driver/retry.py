@@ -1,0 +1,61 @@
+"""Which failed moves are tried again, and how."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from omcore.cluster.protocol.messages import Examined
+from omcore.errors import AFTER_ROUNDS, IN_A_MOMENT, OTHER_FILES, MigrationError, PeerUnreachable
+from omcore.types import Files, Pace, replace
+
+T = TypeVar("T")
+
+MOST_TRIES = 4
+PAUSE_S = 0.15
+
+
+async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace: Pace, tries: int = MOST_TRIES) -> T:
+    """Move, and try again where that may help; raises OmError."""
+    failures: list[MigrationError] = []
+    while True:
+        try:
+            return await move(pace)
+        except MigrationError as error:
+            failures.append(error)
+            if len(failures) == tries or (again := _next_pace(error, files, pace)) is None:
+                raise
+            pace = again
+        except PeerUnreachable:
+            if failures:  # that one says where the job is
+                raise failures[-1] from None
+            raise
+        await asyncio.sleep(PAUSE_S)
+
+
+async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
+    """Look at a job as often as a move would try it, so that `can-move` and the move agree."""
+    for _ in range(MOST_TRIES - 1):
+        examined = await look()
+        obstacles = [check for check in examined.checks if check.fatal]
+        if not (obstacles and all(momentary(check.hint) for check in obstacles)):
+            return examined
+        await asyncio.sleep(PAUSE_S)
+    return await look()
+
+
+def momentary(hint: str) -> bool:
+    """Whether an obstacle comes and goes."""
+    return hint.endswith(IN_A_MOMENT)  # another node puts its name first
+
+
+def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
+    """How to move after this failure; None: not at all."""
+    if momentary(error.hint):
+        return pace
+    if error.code == OTHER_FILES and files == "ship":
+        return pace  # files are shipped before the freeze, and it may have started another program since
+    if error.code == AFTER_ROUNDS and not pace.verify:  # which must report a fault of copying ahead
+        return replace(pace, ahead=False)  # it ran on for long after the checks, and may have outgrown its room
+    return None

@@ -1,0 +1,182 @@
+"""A job that ends away from home: what it kept in /tmp and its like comes home before anybody hears of the end.
+
+`omview run` returns only then, so that the next command finds the results.  The files of a part go to the
+job that it left instead, wherever that runs, before its parent hears of the end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+
+from omcore.cluster.keys.tokens import join_address
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.messages import BringFiles, ParkDoor
+from omcore.common.text import clean
+from omcore.config import move_ports
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
+from omcore.jobs.ownership import account_for
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import GONE, valid_job_id
+from omcore.moves.driver.scratch_sender import ASK_S, MOVING, ScratchSender
+from omcore.moves.files import scratch
+from omcore.moves.state_machine.records import Epoch
+from omcore.moves.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
+from omcore.types import Account, Actor, JobId, NodeId
+
+WAIT_S = 5.0
+"""How long home's answer waits for its disk before it says "not yet"."""
+MOST_TOLD = 40
+MOVING_S = 0.2
+FORGET_S = 300.0
+"""How long an outcome waits for its sender, which may have given up."""
+
+
+class ScratchHome:
+    """The receiving end of that way; `scratch_sender.py` is the other."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._taking: dict[tuple[JobId, JobId], asyncio.Task[tuple[str, ...]]] = {}
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={BringFiles: self._answer})
+
+    # -- where it ended
+
+    async def bring(self, held: LocalCopy, epoch: Epoch) -> None:
+        """Bring home what an ended job left in its own places, or keep it here."""
+        await ScratchSender(self._jobs, held, epoch, self._name(held.id)).run()
+
+    # -- home
+
+    async def _answer(self, sender: NodeId, question: BringFiles) -> ParkDoor:
+        """Take the files of a job from the node where it ended; raises `NotMovable` or `Refused`."""
+        if question.into:
+            held = self._jobs.held.get(question.into)
+            if held is None or held.home() != sender or not valid_job_id(question.job):
+                raise NotMovable("That job does not run here.")
+            return await self._receive(question, question.source or sender, self._jobs.records.owner(question.into))
+        home = self._jobs.homes.get(question.job)
+        if home is None or home.owner != sender:
+            raise NotMovable("That job does not run there.")
+        whole = self._jobs.homes.get(home.meta.part_of)
+        if whole is None or whole.given_up:
+            account = account_for(self._jobs, self._context.me, Actor(home.meta.uid, home.meta.user), home.id)
+            door = await self._receive(question, sender, account)
+        elif whole.migrating:
+            await asyncio.sleep(MOVING_S)
+            return ParkDoor()
+        else:  # sooner than the sender gives up, so that it learns which node is silent
+            door = await self._context.ask(
+                whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S / 2
+            )
+        self.tell(home.id, _few(door.told))
+        return door
+
+    async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
+        key = question.job, question.into
+        task = self._taking.get(key)
+        if task is None:
+            try:
+                return await self._open(question, source, account)
+            except OSError as error:
+                raise Refused(f"{self._context.info.name} cannot receive them: {error.strerror}.") from error
+        await asyncio.wait({task}, timeout=WAIT_S)
+        if not task.done():
+            return ParkDoor()
+        self._taking.pop(key, None)
+        return ParkDoor(done=True, told=_few(task.result()))
+
+    async def _open(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
+        size = question.size
+        if not 0 <= size <= self._jobs.room():
+            raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of files.")
+        directory = self._jobs.records.image_root / f"{question.job}-scratch{question.into}"
+        self._put_away(directory)
+        if account is None:
+            directory.mkdir(mode=0o700)
+        else:
+            await asyncio.to_thread(self._jobs.permissions.directory, account, str(directory))
+        ticket, host = new_ticket(), self._context.cluster.host_towards(source)
+        receiver = BulkReceiver(
+            directory,
+            ticket,
+            reserve_bytes(size),
+            host,
+            move_ports(self._context.config),
+            fork_server=self._jobs.fork_server,
+            account=account,
+            patience=self._context.patience(source),
+        )
+        try:
+            port = await receiver.start()
+        except BaseException:
+            await receiver.close()
+            raise
+        taking = asyncio.create_task(self._take(question, receiver, directory, account))
+        self._taking[question.job, question.into] = taking
+        self._context.tasks.keep(taking)
+        later = asyncio.get_running_loop().call_later
+        taking.add_done_callback(lambda _: later(FORGET_S, self._forget, (question.job, question.into), taking))
+        return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
+
+    def _forget(self, key: tuple[JobId, JobId], taking: asyncio.Task[tuple[str, ...]]) -> None:
+        if self._taking.get(key) is taking:
+            del self._taking[key]
+
+    async def _take(
+        self, question: BringFiles, receiver: BulkReceiver, directory: Path, account: Account | None
+    ) -> tuple[str, ...]:
+        try:
+            await receiver.connected()
+            await receiver.sealed()
+            return await self._settle(question.into, directory, account)
+        finally:
+            with contextlib.suppress(OmError):
+                await receiver.close()
+            self._put_away(directory)
+
+    async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
+        """Put the files in their places: on this machine, or in the pod of the job `into`."""
+        if not into:
+            return await self._jobs.permissions.as_user(account).do(scratch.settle, str(directory))
+        if (held := self._jobs.held.get(into)) is not None:
+            await held.checkpointed()
+        if (pod := self._jobs.running_pod(into)) is None:
+            raise Refused(MOVING)
+        try:
+            return await pod.merge(directory)
+        except CheckpointFailed as error:
+            raise Refused(error.text if pod.phase == "running" else MOVING) from error
+
+    def _put_away(self, directory: Path) -> None:
+        """Out of sight at once, for the next attempt takes the same name."""
+        gone = directory.with_name(f"{directory.name}-{self._context.now()}{GONE}")
+        with contextlib.suppress(FileNotFoundError):
+            directory.rename(gone)
+            self._jobs.image_cleanup.remove(gone)
+
+    def _name(self, job: JobId) -> str:
+        home = self._jobs.homes.get(job)
+        return home.meta.name if home else self._jobs.records.about(job).name or job[:8]
+
+    def tell(self, job: JobId, told: tuple[str, ...]) -> None:
+        """Say what became of a job's files: in the events, and on its terminal or on that of the job that it left."""
+        home = self._jobs.homes.get(job)
+        whole = self._jobs.ancestry(home)[-1] if home else None
+        for sentence in told:
+            self._context.cluster.event("kept", self._name(whole.id if whole else job), sentence)
+            if whole is not None:
+                whole.terminal.tell(requests.Notice(sentence))
+
+
+def _few(told: tuple[str, ...]) -> tuple[str, ...]:
+    """Return these sentences as harmless text that fits a message."""
+    if len(told) > MOST_TOLD:
+        told = (*told[: MOST_TOLD - 1], f"and likewise for {len(told) - MOST_TOLD + 1} more files")
+    return tuple(clean(sentence, 600) for sentence in told)

@@ -1,0 +1,154 @@
+"""Stopped copies of jobs on this node, and what a person may say to one whose home is not there to say it."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from omcore.cluster.protocol import messages, requests
+from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.errors import OmError, RemoteProtocolError, UsageError
+from omcore.host.sensors.job_usage import tree_figures
+from omcore.jobs.ownership import check_holder
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.moves.state_machine.inputs import Carried, Carry
+from omcore.moves.state_machine.records import CopyState, Record
+from omcore.types import JobId, NodeId, StoppedCopy, StoppedView
+
+ANSWER_S = 3.0
+MOST_TOLD = 500
+"""Copies in one answer: what is more is as if it were on a node that does not answer, and there are never so many."""
+SHOWN = 12
+"""Characters of the word that a destination names when it gave its vote back."""
+PARKED = "parked"
+AS_SOURCE = (CopyState.FROZEN, CopyState.SEALED)
+AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
+
+
+def spoken(record: Record) -> str:
+    """The word that proves to the source which session the dest gave back; short enough to be read out aloud."""
+    said = f"{record.job} {record.move}".encode() + (record.session or b"")
+    return hashlib.sha256(said).hexdigest()[:SHOWN]
+
+
+class StoppedCopies:
+    """The stopped copies of one node."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={messages.AskStopped: self._answer},
+            front_ends={requests.AskStopped: lambda _, __: self.everywhere(), requests.Carry: self._carry},
+        )
+
+    async def _answer(self, _: NodeId, __: messages.AskStopped) -> messages.StoppedHere:
+        return messages.StoppedHere(await self.here())
+
+    def _carry(self, caller: Caller, request: requests.Carry) -> str:
+        check_holder(self._jobs, request.job, caller.actor)
+        return self.carry(request.job, request.word, request.said)
+
+    async def here(self) -> tuple[StoppedCopy, ...]:
+        """What this node holds stopped."""
+        held = [one for one in self._jobs.held.values() if one.machine.state in AS_SOURCE + AS_DEST or parked(one)]
+        return tuple([await self._copy(one) for one in held[:MOST_TOLD]])
+
+    async def _copy(self, held: LocalCopy) -> StoppedCopy:
+        record = held.machine.held
+        epoch = record.pod if record.state in AS_DEST else record.move or record.epoch
+        size, written = await asyncio.to_thread(weigh, self._jobs.records.images(held.id, epoch))
+        figures = tree_figures(held.pod.root_pid) if held.pod is not None and held.pod.root_pid else None
+        return StoppedCopy(
+            job=held.id,
+            state=PARKED if parked(held) else record.state.value,
+            home=record.authority,
+            peer=record.peer or NodeId(""),
+            epoch=record.move or record.epoch,
+            images_bytes=size,
+            rss_bytes=figures.rss_bytes if figures else 0,
+            age_s=max(0.0, time.time() - written) if written else None,
+        )
+
+    async def everywhere(self) -> AsyncIterator[StoppedView]:
+        """Ours, then those of all other nodes, as they answer."""
+        yield StoppedView(self._context.info.number, self._context.info.name, await self.here())
+        context, question = self._context, messages.AskStopped()
+        async for node, told in context.ask_each(context.others(), question, messages.StoppedHere, ANSWER_S):
+            number, name = context.cluster.number(node), context.cluster.name(node)
+            try:
+                if isinstance(told, OmError):
+                    raise told
+                yield StoppedView(number, name, checked(told.copies))
+            except OmError as error:
+                yield StoppedView(number, name, error=error.text)
+
+    # -- a person's word
+
+    def carry(self, job: JobId, word: str, said: str = "") -> str:
+        """Tell the copy that this node holds a word of the other end, or to go; answers a sentence.
+
+        Raises `UsageError` where it holds none, or the word makes no sense for it.
+        """
+        held = self._jobs.held.get(job)
+        record = held.record if held else None
+        if held is None or record is None or not (record.state in AS_SOURCE + AS_DEST or parked(held)):
+            raise UsageError("This node holds no stopped copy of that job.", "See: omview ps --stopped")
+        match Carry(word) if word in tuple(Carry) else None:
+            case Carry.VOID if record.state in AS_DEST:
+                return self._void(held, record)
+            case Carry.VOIDED if record.state is CopyState.SEALED:
+                return self._voided(held, record, said)
+            case Carry.DROP if record.state is not CopyState.FROZEN:
+                held.feed(Carried(Carry.DROP))
+                return "The stopped copy on this node is deleted."
+            case Carry.VOID:
+                raise UsageError("This node is the source of that move.", "Say void on its destination.")
+            case Carry.VOIDED:
+                raise UsageError("This node is not the source of that move, or resumes the job automatically.")
+            case _:
+                raise UsageError(f"{word} is no word for a stopped copy.", "void, voided or drop")
+
+    def _void(self, held: LocalCopy, record: Record) -> str:
+        held.feed(Carried(Carry.VOID))
+        source = self._context.cluster.name(record.peer) if record.peer else "the source"
+        text = f"omview resolve {held.id[:8]} voided {spoken(record)}"
+        return f"The copy on this node will never run. Now on {source}: {text}"
+
+    def _voided(self, held: LocalCopy, record: Record, said: str) -> str:
+        if said and said.strip().lower() != spoken(record):
+            raise UsageError("That word is not of this move.", "Its destination says it: omview resolve JOB void")
+        held.feed(Carried(Carry.VOIDED, record.session if said else None))
+        return "The job has resumed on this node, from the freeze."
+
+
+def parked(held: LocalCopy) -> bool:
+    """True if images are all that is left of the job, and could not be restored so far."""
+    return bool(held.machine.parked) and held.machine.state is CopyState.RUNNING
+
+
+def weigh(images: Path) -> tuple[int, float]:
+    """Bytes of the files of a directory of images, and when the newest was written (Unix seconds; 0: there is none)."""
+    size, newest = 0, 0.0
+    try:
+        for path in images.iterdir():
+            found = path.stat()
+            size, newest = size + found.st_size, max(newest, found.st_mtime)
+    except OSError:
+        return size, newest
+    return size, newest
+
+
+def checked(copies: tuple[StoppedCopy, ...]) -> tuple[StoppedCopy, ...]:
+    """What a node told, where it makes sense; raises `RemoteProtocolError`."""
+    states = {state.value for state in AS_SOURCE + AS_DEST} | {PARKED}
+    for one in copies:
+        if one.state not in states or min(one.images_bytes, one.rss_bytes) < 0 or len(one.job) != 32:
+            raise RemoteProtocolError("a stopped copy that makes no sense")
+    return copies

@@ -1,0 +1,152 @@
+"""How a request about a job finds its home: the engine where somebody asks carries it there, and home decides."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Protocol
+
+from omcore.cluster.protocol import messages, requests
+from omcore.cluster.protocol.requests import CONTROL
+from omcore.engine.runtime.foreign_words import marked
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.at_home import AtHome
+from omcore.moves.driver.takeover import Takeovers
+from omcore.moves.state_machine.records import How
+from omcore.types import Actor, JobId, JobView, NodeId, NodeState, replace
+
+MIGRATE_S = 600.0
+ANSWER_S = 15.0
+"""How long a home may take to answer: a move takes its time, a plan asks all nodes, a lock or signal neither."""
+SAID_AT_HOME = (
+    requests.AskPlan,
+    requests.Migrate,
+    requests.MovePart,
+    requests.AskPart,
+    requests.CancelMove,
+    requests.Resolve,
+    requests.Lock,
+    requests.SetJob,
+    requests.Signal,
+    requests.Suspend,
+    requests.Resume,
+    requests.AskTasks,
+    requests.AskTaskOutput,
+    requests.Retry,
+)
+
+
+class KnownJobs(Protocol):
+    """What this node has heard of jobs of other homes."""
+
+    def jobs(self) -> tuple[JobView, ...]:
+        """Jobs of all homes."""
+        ...
+
+    async def ask(self, node: NodeId) -> None:
+        """Hear of a home's jobs now."""
+        ...
+
+    async def watch_moves(self, home: NodeId) -> None:
+        """Hear of them often, until cancelled."""
+        ...
+
+
+class ToHome:
+    """Takes requests about jobs to their homes, and takes in those that come here from other nodes."""
+
+    def __init__(self, jobs: Jobs, at_home: AtHome, heirs: Takeovers, known: KnownJobs) -> None:
+        self._context = jobs.context
+        self._permissions = jobs.permissions
+        self._jobs = jobs
+        self._at_home = at_home
+        self._heirs = heirs
+        self._known = known
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={messages.Forward: self._forwarded},
+            front_ends=dict.fromkeys(SAID_AT_HOME, lambda caller, request: self.say(request, caller.actor)),
+        )
+
+    async def say(self, request: Any, actor: Actor) -> object | None:
+        """Have a request about a job carried out at its home, here or elsewhere.  Raises `OmError`."""
+        context = self._context
+        takes = isinstance(request, requests.Resolve) and request.choice == "takeover"
+        home = self._runs_at(request.job) if takes else self._home_of(request.job)
+        if home == context.me:
+            return await self._at_home.obey(request, actor)
+        if context.gossip.state(context.cluster.number(home), context.now()) is NodeState.LOST:
+            name = context.cluster.name(home)
+            raise PeerUnreachable(f"{name}, the home of that job, is not responding.", "See: omview jobs")
+        moves = isinstance(request, requests.Migrate | requests.MovePart | requests.Suspend | requests.Resume)
+        watching = asyncio.create_task(self._known.watch_moves(home)) if moves else None
+        question = messages.Forward(CONTROL.encode(request), actor)
+        try:
+            answer = await context.ask(home, question, messages.Forwarded, MIGRATE_S if moves else ANSWER_S)
+        finally:
+            if watching is not None:
+                watching.cancel()
+                await asyncio.wait({watching})
+                context.spawn(self._known.ask(home))
+        return marked(CONTROL.decode(answer.answer), context.cluster.name(home)) if answer.answer else None
+
+    def _home_of(self, job: JobId) -> NodeId:
+        if job in self._jobs.queued:
+            return self._context.me
+        ours = self._jobs.homes.get(job)
+        if ours is not None and (ours.end is None or ours.end.how is not How.SUPERSEDED):
+            return self._context.me
+        return self._context.cluster.numbers[self._view(job).home]
+
+    def home_name(self, job: JobId) -> str:
+        """The name of a job's home; raises `UsageError` for a job that nobody told of."""
+        return self._context.cluster.name(self._home_of(job))
+
+    def _runs_at(self, job: JobId) -> NodeId:
+        """The node that runs it: only that one can become its home."""
+        if self._heirs.holds(job):
+            return self._context.me
+        return self._context.cluster.numbers[self._view(job).node]
+
+    def _view(self, job: JobId) -> JobView:
+        for view in self._known.jobs():
+            if view.id == job:
+                return view
+        raise UsageError("There is no such job.", "See: omview jobs")
+
+    async def _forwarded(self, sender: NodeId, question: messages.Forward) -> messages.Forwarded:
+        """A request of a front end at another node, for a job whose home is here."""
+        request = CONTROL.decode(question.request)
+        if requests.who_may(type(request)) is not requests.Who.OWNER:
+            raise RemoteProtocolError("that is no request for a job's home")
+        cluster = self._context.cluster
+        actor = self._permissions.admitted(question.actor, sender, cluster)
+        self._at_home.check(request, actor)
+        reads = isinstance(request, requests.AskTasks | requests.AskTaskOutput)
+        if reads and not self._permissions.may_pull(sender, cluster.number(sender)):
+            raise Refused(f"{cluster.me.name} does not show its tasks on other nodes.", f"Look on {cluster.me.name}.")
+        moves = isinstance(request, requests.Migrate | requests.MovePart)
+        if moves and request.to != "home":
+            dest = cluster.find(request.to)
+            self._pulled(sender, request.job, dest)
+            request = replace(request, to=dest)  # a name may be another node's by the time that the job moves
+        answer = await self._at_home.obey(request, actor)
+        return messages.Forwarded(b"" if answer is None else CONTROL.encode(answer))
+
+    def _pulled(self, sender: NodeId, job: JobId, dest: NodeId) -> None:
+        """May a node order a job there?  Its word for the owner would bring his memory to itself, or to a friend.
+
+        One that has just sent it away, to be emptied, had that already, and has it back.
+        """
+        meta, cluster = self._jobs.home_of(job).meta, self._context.cluster
+        if dest == self._context.me or (dest == sender and meta.lent == (sender, meta.moves)):
+            return
+        if not self._permissions.may_pull(dest, cluster.number(dest)):
+            where = "comes to itself" if dest == sender else f"goes to {cluster.name(dest)}"
+            here = self._context.info.name
+            raise Refused(
+                f"{cluster.name(sender)} may not order that a job of {here} {where}.",
+                f'Its owner can, on {here}; or root there adds "{cluster.number(dest)}" to may_host in config.toml.',
+            )

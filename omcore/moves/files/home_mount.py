@@ -1,0 +1,155 @@
+"""Home's file system as the root of a job's pods elsewhere: the door at home, and what a pod needs to go through it.
+
+A door is a process of its own (`home_worker.py`) that outlives the engine; it stays open as long as its lease, a
+file beside the job's journal, exists. Behind it an `sftp-server` runs as the job's owner, in mounts of its own that
+hide the engine's directories and what no guest may see.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import json
+import os
+import pwd
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from omcore.common import remedies
+from omcore.errors import PodError, Refused
+from omcore.host.criu import Criu
+from omcore.types import Check, HomeDoor
+
+WORKER = (sys.executable, "-I", str(Path(__file__).parents[2] / "standalone.py"), "files.home_worker")
+HIDDEN = Path(__file__).with_name("sftp_jail.py")
+LEASE = "door-"
+"""Leases begin so, beside the journal."""
+CALLS = "calls.sock"
+"""In the runtime directory: there a mount asks its engine for a call of the home."""
+_START_S = 20.0
+_WORKER_FD = 5  # as `jobs.podroot` hands it over
+_SFTP = ("/usr/lib/openssh/sftp-server", "/usr/libexec/openssh/sftp-server", "/usr/lib/ssh/sftp-server")
+_GUEST_HIDE = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
+
+
+def sftp_server() -> str:
+    """The program that serves files; "" where there is none."""
+    return next((path for path in _SFTP if os.access(path, os.X_OK)), "")
+
+
+def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
+    """What keeps this node from mounting a home's files."""
+    checks = []
+    if shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin") is None:
+        checks.append(
+            Check(False, True, "sshfs_missing", "There is no sshfs on this node", f"There, {remedies.install('sshfs')}")
+        )
+    if not os.access("/dev/fuse", os.R_OK | os.W_OK):
+        text = "This node may not mount in user space: /dev/fuse is missing or not allowed"
+        checks.append(Check(False, True, "fuse_missing", text, "As root there: modprobe fuse"))
+    if criu is not None and not prefix_of(criu):
+        text = "The CRIU of this node is the system's, which is not seen from home's files"
+        checks.append(Check(False, True, "criu_system", text, "Run there: omview doctor --fix"))
+    return tuple(checks)
+
+
+def hidden(own: tuple[str, ...]) -> list[str]:
+    """What home's files show empty to guests: the engine's own directories, and keys of the owner."""
+    home = pwd.getpwuid(os.geteuid()).pw_dir
+    return [*own, *(os.path.join(home, name) for name in _GUEST_HIDE)]
+
+
+async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str]) -> HomeDoor:
+    """Start to serve, at the first of these ports that is free; raises `Refused` where that is not possible.
+
+    The lease keeps it open.
+    """
+    sftp = sftp_server()
+    if not sftp:
+        raise Refused("There is no sftp-server at home.", "Install openssh-sftp-server there.")
+    door, key = secrets.token_bytes(16), secrets.token_bytes(32)
+    await asyncio.to_thread(lease.touch, 0o600)
+    task = {
+        "role": "serve", "listen": [host, 0], "ports": list(ports), "door": door.hex(), "key": key.hex(),
+        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"], "hatch": _hatch(door),
+    }  # fmt: skip
+    process = await asyncio.create_subprocess_exec(
+        *WORKER,
+        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL,
+        env={}, cwd="/", start_new_session=True,
+    )  # fmt: skip
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        process.stdin.write(json.dumps(task).encode() + b"\n")
+        process.stdin.close()
+        async with asyncio.timeout(_START_S):
+            said = json.loads(await process.stdout.readline() or b'{"failed": "it died"}')
+    except (OSError, TimeoutError, ValueError) as error:
+        close_door(lease)
+        raise Refused("Home's files cannot be served: the server does not start.") from error
+    if "failed" in said:
+        close_door(lease)
+        raise Refused(f"Home's files cannot be served: {said['failed']}.")
+    return HomeDoor(host, int(said["port"]), door, key)
+
+
+def hand_to_door(door: bytes, connection: socket.socket) -> None:
+    """Give a door's server a connection, which it treats as any caller; raises OSError."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as hatch:
+        hatch.connect(_hatch(door))
+        socket.send_fds(hatch, [b"!"], [connection.fileno()])
+
+
+def _hatch(door: bytes) -> str:
+    """Name an abstract socket: it goes with its server, and leaves no file."""
+    return f"\0omview-door-{door.hex()}"
+
+
+def close_door(lease: Path) -> None:
+    """The server ends within two seconds, and with it what a pod still does with home's files."""
+    lease.unlink(missing_ok=True)
+
+
+def root_of(door: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dict[str, object]:
+    """What the shim needs to make home's files its root; raises `PodError`.
+
+    `engine` is the path of `CALLS`.  The mount asks there first if the way to the home is known to be `closed`.
+    """
+    sshfs = shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin")
+    prefix = prefix_of(criu) if criu else ""
+    if sshfs is None or not prefix:
+        raise PodError("home's files cannot be mounted here", "It takes sshfs, and the CRIU that omview got.")
+    task = {
+        "role": "mount", "address": [door.host, door.port], "door": door.door.hex(), "key": door.key.hex(),
+        "fd": _WORKER_FD, "engine": engine, "closed": closed,
+    }  # fmt: skip
+    return {
+        "worker": list(WORKER),
+        "task": json.dumps(task),
+        "sshfs": [sshfs, ":/", "/dev/fd/{fuse}", "-f", "-o", _options(sshfs)],
+        "criu": prefix,
+    }
+
+
+@functools.cache
+def _options(sshfs: str) -> str:
+    """Return the mount's options: a write is at home when it returns; others' changes show after two seconds.
+
+    Links are as they are at home: all of the pod's root is, so none leads to another place than there.
+    """
+    options = "passive,sshfs_sync,dcache_timeout=2"
+    said = subprocess.run([sshfs, "--help"], capture_output=True, text=True, timeout=10, check=False)
+    link = "no_contain_symlinks"  # since 2026 links that are absolute are refused without it
+    return f"{options},{link}" if link in said.stdout + said.stderr else options
+
+
+def prefix_of(criu: Criu) -> str:
+    """The directory that holds this CRIU with its loader and libraries; "" for one of the system."""
+    head, marker, _ = criu.command[0].partition("/root/usr/")
+    return head if marker else ""

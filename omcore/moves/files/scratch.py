@@ -1,0 +1,181 @@
+"""Places for scratch files, /tmp and its like, as engines see them: which nodes share them, and what a job has there.
+
+What is done with a job's files there is done as its owner, see `users/run_as.py`; what its pod does: `shim/scratch/`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from omcore.errors import Refused
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree, visible_pids
+from omcore.host.users import cgroups
+from omcore.moves.preflight.needs import Needs
+from omcore.pods.shim.caches import image as network_paths
+from omcore.pods.shim.scratch import places as scratch
+from omcore.pods.shim.scratch.files import PLACES, Entry, Wanted, closed_to_us, place_of, survey, tmpdirs_of, used_by
+from omcore.pods.shim.scratch.image import FILE, read
+from omcore.types import replace
+
+MOST_OTHERS = 2000
+_PER_FILE, _SPARE = 4096, 8 << 20  # bytes of memory beside the files' content
+MOST_CLOSED = 1000
+_BOOT = Path("/proc/sys/kernel/random/boot_id")
+
+
+class Question(msgspec.Struct, frozen=True):
+    """About the job with this root: `apart` and `since` as in `omcore.pods.shim.scratch.files`."""
+
+    pid: int
+    apart: tuple[str, ...]
+    since: int
+    parts: tuple[int, ...] = ()  # the roots of its parts here, which are no programs beside it
+
+
+class Measured(msgspec.Struct, frozen=True):
+    """How much would go along, and what programs beside the job use there."""
+
+    size: int = 0
+    others: tuple[str, ...] = ()
+    files: int = 0
+
+
+class Keeping(msgspec.Struct, frozen=True):
+    """Keep the files of the image in this directory; `anywhere`: also where a reboot deletes them."""
+
+    images: str
+    anywhere: bool
+    spooled: bool = False  # the directory is from `spool`, and is removed afterwards
+
+
+def places() -> dict[str, str]:
+    """Each such place here, with words that no other machine has for its own."""
+    boot = _BOOT.read_text().strip()
+    found = {}
+    for place in PLACES:
+        if os.path.isdir(place) and os.path.realpath(place) == place:
+            info = os.stat(place)
+            found[place] = f"{boot} {info.st_dev} {info.st_ino}"
+    return found
+
+
+def apart(home: dict[str, str]) -> tuple[str, ...]:
+    """Return this node's places for scratch files that are not those of a job's `home`."""
+    return tuple(place for place, ours in places().items() if home.get(place, ours) != ours)
+
+
+def place_below(path: str) -> str:
+    """The place that a path lies in, not the path itself; "" if it lies in none."""
+    place = place_of(os.path.normpath(path))
+    return "" if place == os.path.normpath(path) else place
+
+
+def elsewhere(needs: Needs, places: tuple[str, ...]) -> Needs:
+    """What a job needs beside its files in these places, which go along."""
+    files = tuple(file for file in needs.files if place_of(file.path) not in places)
+    return replace(
+        needs, files=files, directories=tuple(one for one in needs.directories if place_of(one) not in places)
+    )
+
+
+def measure(question: Question) -> Measured:
+    """Look before the job is stopped; blocking."""
+    others, entries = files_of(question)
+    sizes = [entry.takes for entry in entries]
+    return Measured(sum(sizes), others, len(sizes))
+
+
+def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[Entry]]:
+    """Return what programs beside the job use, and what would go along; blocking."""
+    pids = tree(question.pid)
+    beside = set(visible_pids()).difference(pids, *map(tree, question.parts))
+    root = f"/proc/{question.pid}/root"
+    closed = [path for place in PLACES if place not in question.apart for path in closed_to_us(root, place)]
+    others = (*sorted(used_by(beside) | tmpdirs_of(beside)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
+    wanted = Wanted(PLACES, question.since, others)
+    wanted.look(pids, root)
+    return others, survey(question.apart, wanted, root)
+
+
+def settle(directory: str) -> tuple[str, ...]:
+    """Put what a job brought home at its end into its places; returns what the user must hear.  Raises `Refused`."""
+    with _images(directory, "they can be neither placed nor kept at home: ") as images:
+        network_paths.load(images)
+        if _too_large(images):  # the kernel would end this process in the middle of a file, and then the user's others
+            kept = scratch.keep(images, _keeping(anywhere=False))
+            return (f"its files in /tmp and /dev/shm do not fit your memory limit here, and are kept in {kept}",)
+        return tuple(scratch.bring(images))
+
+
+def _too_large(images: int) -> bool:
+    """Whether the new and changed files for places in memory exceed what the control groups allow."""
+    try:
+        if (room := cgroups.memory_room()) is None:
+            return False
+    except OSError:
+        return False
+    kinds = {mount.point: mount.kind for mount in procfs.mounts()}
+    with open(os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW, dir_fd=images), "rb") as file:
+        entries, history = read(file.fileno())
+    size = 0
+    for entry in entries:
+        in_memory = place_of(entry.path) in PLACES and kinds.get(place_of(entry.path)) == "tmpfs"
+        if in_memory and not entry.link and not entry.state().same_content(history.get(entry.path, [None])[0]):
+            size += _PER_FILE + sum(length for _, length in entry.extents)
+    return size > max(0, room - _SPARE)
+
+
+def keep(order: Keeping) -> str:
+    """Keep the files of an ended job on this node; returns where, or "" if it has none.  Raises `Refused`."""
+    try:
+        with _images(order.images) as images:
+            return scratch.keep(images, _keeping(order.anywhere))
+    finally:
+        if order.spooled:
+            unspool(order.images)
+
+
+def spool(anywhere: bool) -> str:
+    """Make a directory for an image that does not fit into memory, and return its path.  Raises `Refused`."""
+    for place in _keeping(anywhere):
+        with contextlib.suppress(OSError):
+            return scratch.new_directory(place)
+    raise Refused("no directory can be made in /var/tmp")
+
+
+def unspool(directory: str) -> None:
+    """Remove a directory from `spool`."""
+    with contextlib.suppress(OSError):
+        for name in (FILE, network_paths.FILE):
+            Path(directory, name).unlink(missing_ok=True)
+        os.rmdir(directory)
+
+
+def _keeping(anywhere: bool) -> list[str]:
+    lasting, *passing = scratch.KEEPING
+    try:
+        home = [os.path.realpath(pwd.getpwuid(os.geteuid()).pw_dir)]
+    except KeyError:
+        home = []
+    return [os.path.realpath(lasting), *home, *(passing if anywhere else ())]
+
+
+@contextlib.contextmanager
+def _images(directory: str, failure: str = "") -> Iterator[int]:
+    try:
+        images = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            yield images
+        finally:
+            os.close(images)
+    except OSError as error:
+        raise Refused(f"{failure}{error.strerror} {error.filename or ''}".strip()) from error
+    except (ValueError, KeyError, TypeError, OverflowError) as error:
+        raise Refused(f"its files came damaged: {error}") from error

@@ -1,0 +1,157 @@
+"""The store: contents of files that came with guests, each under its digest, so that none comes twice.
+
+One directory per owner, 0700, hidden from all pods. Blocking: call it in a thread. What is taken in is hashed, and
+hashed again before each use: a disk may rot, and its owner may write into his own store.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import secrets
+import shutil
+import stat
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from omcore.common.paths import make_private
+from omcore.common.text import clean, mib
+from omcore.engine.runtime.user_shares import room_for
+from omcore.errors import Refused, TransportError
+from omcore.moves.files.parcel import DIGEST_BYTES, PERSON, parcel_bytes
+from omcore.types import ShippedFile
+
+_COMING = "coming-"
+_CHUNK = 1 << 20
+_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+
+
+class FileStore:
+    """One owner's store, at most `max_bytes` beside what is in use. Made when the first file comes."""
+
+    def __init__(self, directory: Path, max_bytes: int, share: float = 1.0) -> None:
+        """`share`: of the disk that others have left."""
+        self._share = share
+        self.directory = directory
+        self.max_bytes = max_bytes
+
+    def path(self, file: ShippedFile) -> Path:
+        """Where the content is kept."""
+        return self.directory / file.name
+
+    def holds(self, file: ShippedFile) -> bool:
+        """Test by name and size alone if a file is in the store."""
+        try:
+            info = os.lstat(self.path(file))
+        except OSError:
+            return False
+        return stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
+
+    def lacking(self, files: Iterable[ShippedFile]) -> tuple[ShippedFile, ...]:
+        """Which of them must come, one for each name; what is here but damaged is deleted."""
+        wanted = {file.name: file for file in files}
+        return tuple(file for file in wanted.values() if not self._whole(file))
+
+    def _whole(self, file: ShippedFile) -> bool:
+        if not self.holds(file):
+            with contextlib.suppress(FileNotFoundError):
+                self.path(file).unlink()
+            return False
+        if _digest(self.path(file)) != file.digest:
+            self.path(file).unlink()
+            return False
+        os.utime(self.path(file))
+        return True
+
+    def make_room(self, files: Collection[ShippedFile], keep: Collection[str]) -> None:
+        """Delete what was used longest ago until `files` fit; never the names in `keep`. Raises `Refused`."""
+        make_private(self.directory)
+        coming = parcel_bytes(files)
+        if coming > self.max_bytes:
+            raise Refused(
+                f"{mib(coming)} of files would come along; {mib(self.max_bytes)} are kept at most.",
+                "Its limit is keep_files_bytes in its config.",
+            )
+        kept = []
+        for entry in os.scandir(self.directory):
+            if entry.name.endswith(".img"):
+                info = entry.stat(follow_symlinks=False)
+                kept.append((info.st_mtime_ns, info.st_size, entry.name))
+        total = sum(size for _, size, _ in kept)
+        for _, size, name in sorted(kept):
+            if total + coming <= self.max_bytes:
+                break
+            if name not in keep:
+                (self.directory / name).unlink()
+                total -= size
+        if total + coming > self.max_bytes:
+            text = f"{mib(coming)} of files would come along; guests here use the {mib(self.max_bytes)}."
+            raise Refused(text, "Its limit is keep_files_bytes in its config.")
+        disk = os.statvfs(self.directory)
+        if coming > (free := max(0, room_for(total, disk.f_bavail * disk.f_frsize, self._share))):
+            raise Refused(
+                f"{mib(coming)} of files would come along; {self.directory} has room for {mib(free)}.",
+                "Free some there.",
+            )
+
+    def coming(self) -> Path:
+        """A fresh directory for what is on its way."""
+        path = self.directory / f"{_COMING}{secrets.token_hex(8)}"
+        path.mkdir(mode=0o700)
+        return path
+
+    def take(self, directory: Path, files: Iterable[ShippedFile]) -> None:
+        """Move what arrived in `directory` into the store, if it is what was announced; else nothing of it.
+
+        Raises `TransportError`. The directory is gone afterwards.
+        """
+        try:
+            files = {file.name: file for file in files}.values()
+            for file in files:
+                place = directory / file.name
+                info = os.lstat(place)
+                if not stat.S_ISREG(info.st_mode) or info.st_size != file.size or _digest(place) != file.digest:
+                    raise TransportError(f"{clean(file.path, 200)} arrived as another file than was announced")
+            for file in files:
+                place = directory / file.name
+                os.chmod(place, file.mode)
+                os.rename(place, self.path(file))
+        except OSError as error:
+            raise TransportError(f"the files that came cannot be kept: {error.strerror}") from error
+        finally:
+            self.discard(directory)
+
+    def discard(self, directory: Path) -> None:
+        """Delete what came, or came in part."""
+        shutil.rmtree(directory, ignore_errors=True)
+
+    def sweep(self) -> None:
+        """At the start of an engine: what was on its way will not go on."""
+        with contextlib.suppress(FileNotFoundError):
+            for path in self.directory.iterdir():
+                if path.name.startswith(_COMING):
+                    shutil.rmtree(path, ignore_errors=True)
+
+
+def in_place(file: ShippedFile) -> bool:
+    """Whether the file of that path has this very content here already; a symbolic link is another file."""
+    try:
+        info = os.lstat(file.path)
+    except OSError:
+        return False
+    same = stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
+    return same and _digest(Path(file.path)) == file.digest
+
+
+def _digest(path: Path) -> str:
+    """Return the digest of a file's content; "" if it cannot be read."""
+    digest = hashlib.blake2b(digest_size=DIGEST_BYTES, person=PERSON)
+    try:
+        fd = os.open(path, _FLAGS)
+    except OSError:
+        return ""
+    with open(fd, "rb", buffering=0) as file:
+        while data := file.read(_CHUNK):
+            digest.update(data)
+    return digest.hexdigest()

@@ -1,0 +1,93 @@
+"""A part lives and stops with its deputy.  Signals that no deputy can pass on are found by asking its runner.
+
+Only an answer decides, never silence: the deputy of a job that is moving, or whose node is not heard of, still stands.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.messages import AskDeputies, DeputyStates
+from omcore.errors import OmError
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.types import JobId
+
+ASK_S = 10.0
+
+
+class DeputyWatch:
+    """Watches the deputies of the parts whose home is here."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self.leaving: set[JobId] = set()  # parts whose first move is not over
+        self._stopped: set[JobId] = set()  # parts that we stopped because their deputy was
+        self._asking: set[JobId] = set()
+        self._waiting: set[JobId] = set()  # jobs with a part on a silent node
+
+    def tick(self) -> None:
+        """Once a second: ask about all deputies, and forget parts whose end has reached their job."""
+        parts = [home for home in self._jobs.homes.values() if home.meta.part_of]
+        self._name_silent([part for part in parts if part.terminal.awaited and part.hearing.silent_s is not None])
+        for part in parts:
+            if part.terminal.awaited:
+                self.ask_soon(part.meta.part_of)
+            elif part.ended.is_set() and not part.needed and part.id not in self.leaving:
+                self._jobs.forget_home(part)
+
+    def _name_silent(self, parts: list[HomeJob]) -> None:
+        """A worker may hold a lock for which all of its pool waits, so its job must say what has become of it."""
+        silent: dict[JobId, list[HomeJob]] = {}
+        for part in parts:
+            silent.setdefault(self._jobs.ancestry(part)[-1].id, []).append(part)
+        for job in silent.keys() | self._waiting:
+            nodes = sorted({self._context.cluster.name(part.owner) for part in silent.get(job, ())})
+            text = f"it waits for {', '.join(nodes[:3])}" if nodes else ""
+            if (whole := self._jobs.homes.get(job)) is not None and whole.waits_for != text:
+                whole.waits_for = text
+                self._context.changed()
+                for part in silent.get(job, ())[:1]:
+                    more = f" and {len(silent[job]) - 1} more" if len(silent[job]) > 1 else ""
+                    told = f"{whole.meta.name} waits for {part.meta.name}{more}, because {nodes[0]} does not answer."
+                    whole.terminal.tell(
+                        requests.Notice(f"{told} To give a part up: omview resolve {part.meta.name} drop")
+                    )
+        self._waiting = set(silent)
+
+    def ask_soon(self, job: JobId) -> None:
+        """Ask about the deputies in this job, unless that is under way."""
+        if job not in self._asking:
+            self._asking.add(job)
+            self._context.spawn(self.ask(job)).add_done_callback(lambda _: self._asking.discard(job))
+
+    async def ask(self, job: JobId) -> None:
+        """Find out how the deputies in this job are, and have their parts follow."""
+        whole = self._jobs.homes.get(job)
+        parts = [part for part in self._jobs.parts_of(job) if part.id not in self.leaving and not part.launching]
+        states = ""
+        if not self._jobs.is_stored(job) or (whole is not None and whole.given_up):
+            states = "X" * len(parts)
+        elif whole is not None and parts and not self._context.is_lost(whole.owner):
+            question = AskDeputies(job, tuple((part.id, part.meta.deputy) for part in parts))
+            with contextlib.suppress(OmError):
+                states = (await self._context.ask(whole.owner, question, DeputyStates, ASK_S)).states
+        for part, state in zip(parts, states, strict=False):
+            if part.terminal.awaited:
+                self._follow(part, state)
+
+    def _follow(self, part: HomeJob, state: str) -> None:
+        if state == "X":
+            self._stopped.discard(part.id)
+            part.terminal.abandon()
+            if not part.given_up:
+                part.signal(signal.SIGKILL)
+        elif state == "T" and not part.streams.stopped and part.id not in self._stopped:
+            self._stopped.add(part.id)
+            part.signal(signal.SIGSTOP)
+        elif state != "T" and part.id in self._stopped:
+            self._stopped.discard(part.id)
+            part.signal(signal.SIGCONT)  # the deputy's own may have come before our SIGSTOP

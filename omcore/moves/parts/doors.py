@@ -1,0 +1,139 @@
+"""Where deputies find their engine: a socket in the private /run of their pod, with the same name in every pod.
+
+CRIU cannot save a connection that leads out of a pod.  So a door is open only while its job runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import socket
+
+from omcore.cluster.protocol.messages import MOST_PARTS
+from omcore.host.linux import syscalls
+from omcore.jobs.registry import Jobs
+from omcore.moves.parts.call_lines import CallLines
+from omcore.moves.parts.tunnel import Tunnels
+from omcore.pods.control.pod import Pod
+from omcore.pods.shim.scratch.files import CALLS, DOOR
+from omcore.types import Account, JobId
+
+log = logging.getLogger(__name__)
+
+UNANSWERED, FULL_S = 16, 0.05
+"""Only home knows how many parts a job has.  While so many connections wait for its answer, others are not accepted."""
+
+
+class Doors:
+    """The doors of the pods on this node.  Whoever comes in is connected to the home of that pod's job."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._doors: dict[JobId, tuple[Pod, socket.socket]] = {}
+        self.calls = CallLines(jobs)
+        self.tunnels = Tunnels(jobs.context, to_home=True)
+
+    def open(self, job: JobId, pod: Pod) -> None:
+        """Listen in this pod, unless we do already; raises OSError."""
+        if job in self._doors and self._doors[job][0] is pod:
+            return
+        self.shut(job)
+        account = self._jobs.records.owner(job)
+        if pod.knows_workers:
+            self.calls.listen(job, _listen(pod.root_pid, account, CALLS))
+        door = _listen(pod.root_pid, account, DOOR)
+        self._doors[job] = pod, door
+        self._await_caller(job, door, account.uid if account else None)
+
+    def shut(self, job: JobId) -> None:
+        """Close a job's door and hang up on its deputies.  They dial until it is open again, here or elsewhere."""
+        self.calls.shut(job)
+        if job in self._doors:
+            _, door = self._doors.pop(job)
+            asyncio.get_running_loop().remove_reader(door)
+            door.close()
+            for tunnel in self.tunnels.of(job):
+                tunnel.close()
+
+    def follow(self, job: JobId) -> None:
+        """Have the job's door open if it runs here with deputies, and shut if it does not run."""
+        pod = self._jobs.running_pod(job)
+        if pod is None:
+            # Before its dump, `PartRunner.clear` still needs their calls, and then shuts the door itself.
+            if job not in self._doors or not self.borrowers(job):
+                self.shut(job)
+        elif pod.has_deputies and not self._jobs.held[job].is_being_saved:
+            try:
+                self.open(job, pod)
+            except OSError as error:  # it has just ended; else the next tick tries again
+                log.info("no door for deputies job=%s error=%s", job[:8], error)
+
+    def borrowers(self, job: JobId) -> dict[JobId, Pod]:
+        """The workers here that have mounted this job's /tmp."""
+        pods = {worker: self._jobs.running_pod(worker) for worker in self._jobs.held}
+        return {one: pod for one, pod in pods.items() if pod and pod.lender == job and self.same_owner(job, one)}
+
+    def same_owner(self, *jobs: JobId) -> bool:
+        """Whether these jobs here have one home and one user."""
+        held, owner = self._jobs.held, self._jobs.records.owner
+        return len({(job in held and held[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
+
+    def _accept(self, job: JobId, door: socket.socket, user: int | None) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(door)
+        ends = self.tunnels.of(job)
+        if sum(not end.answered for end in ends) >= UNANSWERED:
+            loop.call_later(FULL_S, self._await_caller, job, door, user)
+            return
+        try:
+            sock, _ = door.accept()
+        except OSError:
+            self.shut(job)  # out of descriptors: the next tick opens it again
+            return
+        home = self._jobs.held[job].home() if job in self._jobs.held else None
+        if home is None or len(ends) >= MOST_PARTS:
+            sock.close()
+        else:
+            self.tunnels.add(sock, home, job, secrets.randbits(62), user)
+        # A job may dial as fast as it likes, and must not get its node cut off for that.
+        loop.call_at(self.tunnels.next_turn(user), self._await_caller, job, door, user)
+
+    def _await_caller(self, job: JobId, door: socket.socket, user: int | None) -> None:
+        if door.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(door, self._accept, job, door, user)
+
+    def tick(self, now: float) -> None:
+        """Once a second."""
+        wanted = (job for job, held in self._jobs.held.items() for pod in held.pods.values() if pod.has_deputies)
+        for job in {*self._doors, *wanted}:
+            self.follow(job)
+        self.tunnels.tick(now)
+        self.calls.tick()
+
+    def close(self) -> None:
+        """Shut all doors: the engine ends."""
+        for job in tuple(self._doors):
+            self.shut(job)
+        self.calls.close()
+
+
+def _listen(pid: int, account: Account | None, name: str) -> socket.socket:
+    """Make the door in the pod of this process, as the job's owner: root is nobody there.  Raises OSError."""
+    with contextlib.ExitStack() as stack:
+        place = os.open(f"/proc/{pid}/root{os.path.dirname(name)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+        stack.callback(os.close, place)
+        if account is not None:
+            syscalls.files_as(account.uid, account.gid)
+            stack.callback(syscalls.files_as, os.geteuid(), os.getegid())
+        path = f"/proc/self/fd/{place}/{os.path.basename(name)}"
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        door = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        os.fchmod(door.fileno(), 0o600)
+        door.bind(path)
+        door.listen(MOST_PARTS)
+        door.setblocking(False)
+        return door.dup()

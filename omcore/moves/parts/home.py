@@ -1,0 +1,193 @@
+"""Parts as their home sees them.  A part is a job of its own, and has the home of the job that it left.
+
+Home writes the new job down, has the runner hold the process as that job (`runner.py`), and moves it as any other.  If
+the process stays, the new job ends without ever having run, and is forgotten (`deputy_watch.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
+from omcore.common.text import clean
+from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
+from omcore.jobs.guests import refuse_job
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.processors import kinds
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import Meta, new_job_id, valid_job_id
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.retry import MOST_TRIES, with_retries
+from omcore.moves.parts.deputy_watch import DeputyWatch
+from omcore.moves.state_machine.records import first_journal
+from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, replace
+
+ASK_S = 20.0
+
+
+class Parts:
+    """The parts of the jobs whose home is here."""
+
+    def __init__(self, jobs: Jobs, migrator: Migrator) -> None:
+        self._jobs = jobs
+        self._migrator = migrator
+        self._context = jobs.context
+        self.watch = DeputyWatch(jobs)
+
+    async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
+        """Bring a job and all its parts home.  If one stays away, its error is raised when the others are here."""
+        began, here = self._context.now(), self._context.info.name
+        away = [one for one in self._jobs.family(job) if one.owner != self._context.me]
+        if not away:
+            raise Refused(f"{self._jobs.home_of(job).meta.name} and its parts already run on {here}.")
+        source = self._context.cluster.name(away[0].owner)
+        results = await asyncio.gather(*(move(one.id) for one in away), return_exceptions=True)
+        for one, result in zip(away, results, strict=True):
+            if isinstance(result, BaseException) and one.end is None:
+                raise result
+        moved = [result for result in results if isinstance(result, MoveResult)]
+        frozen_s = max((result.freeze_s or 0.0 for result in moved), default=0.0)
+        size = sum(result.bytes for result in moved)
+        return MoveResult(job, source, here, True, frozen_s, self._context.now() - began, size)
+
+    def _whole(self, job: JobId, pid: int) -> HomeJob:
+        """Return the job whose runner can be asked about this process; raises OmError."""
+        whole = self._jobs.home_of(job)
+        name = whole.meta.name
+        if not 0 < pid < 1 << 31:
+            raise UsageError(f"{name} has no process {pid}.", "omview ps")
+        if whole.end is not None:
+            raise NotMovable(f"{name} has ended.")
+        if whole.streams.older_runner:
+            there = self._context.cluster.name(whole.owner)
+            raise Refused(f"{name} runs on {there}, whose omview is too old for parts.", f"omview migrate {name} home")
+        return whole
+
+    def _obstacle(self, whole: HomeJob) -> Check | None:
+        """Return what keeps all processes of this job in it just now."""
+        name = whole.meta.name
+        if (locked := self._jobs.locker(whole)) is not None:
+            return Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
+        if whole.moving:
+            return Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
+        if whole.meta.ties.own_net:
+            text = f"{name} has a network of its own, which cannot be on two nodes"
+            return Check(False, True, "own_net", text, "Move all of the job.")
+        if whole.meta.checkpoints:
+            text = f"{name} has checkpoints, which hold its processes on one node only"
+            return Check(False, True, "checkpoints", text, "Move all of the job.")
+        if len(self._jobs.parts_of(whole.id)) >= MOST_PARTS:
+            return Check(False, True, "parts", f"{name} has {MOST_PARTS} parts", "Wait until one has ended.")
+        try:
+            refuse_job(self._jobs, whole.meta.uid)
+        except Refused as error:
+            return Check(False, True, "share", error.text.rstrip("."), error.hint)
+        return None
+
+    def _live_everywhere(self, job: HomeJob) -> bool:
+        """A part keeps its view of /tmp for good, so a live one is the default only if it closes no node."""
+        able = all(info.live_tmp for info in self._context.cluster.infos.values()) and len(kinds(self._context)) < 2
+        return able and job.meta.files != "home"
+
+    async def plan(self, job: JobId, pid: int) -> MovePlan:
+        """Return what would happen if a process left its job; touches nothing."""
+        whole = self._whole(job, pid)
+        question = ExaminePart(job, pid, workers=True, live_tmp=self._live_everywhere(whole))
+        told = await self._context.ask(whole.owner, question, PartExamined, ASK_S)
+        targets = await self._migrator.forecast_process(told.examined, whole)
+        checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
+        number, name, files = self._context.cluster.number(whole.owner), clean(told.name, 64), whole.meta.files
+        return MovePlan(
+            JobId(""), number, told.examined.rss_bytes, targets, checks, name, told.pid, files=files, part_of=job
+        )
+
+    async def part(
+        self,
+        job: JobId,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        by: str = "you",
+        name: JobId | None = None,
+        allow_unknown: bool = False,
+    ) -> MoveResult:
+        """Move a process of a job, with all below it; raises OmError, and then it runs on on its node.
+
+        `pid`: its number in the job, or on its node.  `name`: the id that it gets as a job; None: any.  A failure uses
+        an id up, so only then is it tried again.
+        """
+        tries = 1 if name else MOST_TRIES
+        return await with_retries(
+            lambda _: self._try(job, pid, to, files, by, name or new_job_id(), allow_unknown), "check", Pace(), tries
+        )
+
+    async def _try(
+        self, job: JobId, pid: int, to: str, files: Files | None, by: str, name: JobId, allow_unknown: bool
+    ) -> MoveResult:
+        whole = self._whole(job, pid)
+        if (self._context.me if to == "home" else self._context.cluster.find(to)) == whole.owner:
+            raise Refused(f"Process {pid} already runs on {self._context.cluster.name(whole.owner)}.")
+        if (obstacle := self._obstacle(whole)) is not None:
+            raise Refused(f"{obstacle.text}.", obstacle.hint)
+        if by != "you" and whole.meta.wishes.together:
+            raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
+        if not valid_job_id(name) or self._jobs.is_stored(name):
+            raise UsageError("That part cannot be begun twice.")
+        part, token = self._write_down(whole, name, files)
+        # Who asked may hang up at any moment; half a part would be in nobody's hands.
+        order = BeginPart(job, pid, name, token, allow_unknown, workers=True, live_tmp=self._live_everywhere(part))
+        work = asyncio.create_task(self._part(whole, part, order, to, by))
+        self._context.tasks.keep(work)
+        return await asyncio.shield(work)
+
+    def _write_down(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
+        of, token = whole.meta, secrets.token_bytes(16)
+        meta = Meta(job, of.name, (), of.user, of.uid, of.cwd, time.time(), (), gid=of.gid, part_of=of.id)
+        meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or of.files, wishes=of.wishes)
+        try:
+            self._jobs.homes_store.save(meta)
+            self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, whole.owner, token), new=True)
+        except OSError as error:
+            self._jobs.homes_store.forget(job)
+            raise _not_written(error) from error
+        self.watch.leaving.add(job)
+        return self._jobs.homes[job], token
+
+    async def _begin(self, whole: HomeJob, part: HomeJob, order: BeginPart) -> None:
+        try:
+            begun = await self._context.ask(part.owner, order, PartBegun, ASK_S)
+        except OmError as error:
+            if not isinstance(error, PeerUnreachable):  # else the runner may hold it, and will tell
+                self._jobs.forget_home(part)
+            raise
+        finally:
+            part.launching = False
+        about, name = checked_about(unpack(begun.about, About)), f"{whole.meta.name}/{begun.pid}"
+        meta = replace(part.meta, name=name, command=about.command, cwd=about.cwd, tty=about.tty, deputy=begun.pid)
+        try:  # on the disk: without its deputy's number a home that starts again would end it
+            await asyncio.to_thread(self._jobs.homes_store.save, meta, True)
+        except OSError as error:
+            raise _not_written(error) from error
+        part.meta, part.streams.started = meta, True
+
+    async def _part(self, whole: HomeJob, part: HomeJob, order: BeginPart, to: str, by: str) -> MoveResult:
+        try:
+            await self._begin(whole, part, order)
+            result = await self._migrator.migrate(part.id, to, by=by, allow_unknown=order.allow_unknown, tries=1)
+        except OmError:
+            self.watch.leaving.discard(part.id)
+            await self.watch.ask(whole.id)  # so that it can be tried again at once
+            raise
+        finally:
+            self.watch.leaving.discard(part.id)
+        self._context.audit.note("parted", job=part.id, pid=part.meta.deputy, of=whole.id)
+        return result
+
+
+def _not_written(error: OSError) -> PodError:
+    return PodError(f"The part cannot be written down: {error.strerror}.", "Is the disk full?")

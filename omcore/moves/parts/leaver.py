@@ -1,0 +1,153 @@
+"""A process on its way out of its job, until a deputy has its place.
+
+It moves as every job does, with two differences.  It is saved alone (`shim/part.py`).  And when all of it has been
+sent, just before the destination may restore it, it becomes its deputy by one execve().  Before that call the process
+is the job, and every failure lets it go on where it is.  After it the images are the job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+from pathlib import Path
+
+import msgspec
+
+from omcore.adoption import image
+from omcore.adoption.deputy_registry import deputy_stands
+from omcore.adoption.part_rules import STOPPED, shares_input
+from omcore.adoption.steps import Stood, stand
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages.parts import BeginPart
+from omcore.common import faults
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, PodError
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import RecordStore, replace_file
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.steps import Look, Seen
+from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.state_machine.records import FIRST, CopyState, Record
+from omcore.moves.state_machine.source_restart import part_record
+from omcore.pods.control.part import Departure, Streams
+from omcore.pods.control.pod import DumpReport, Scratch
+from omcore.types import replace
+
+log = logging.getLogger(__name__)
+
+ORIGIN = "origin"
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The process that a part was; written beside its record."""
+
+    pid: int
+    start: int  # clock ticks since boot
+    gone: bool = False  # its deputy stands
+
+
+class Leaver:
+    """One such process; `jobs/runner/source.py` has it saved and replaced when its move comes to that."""
+
+    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, stood: Stood, line: Departure) -> None:
+        self._jobs = jobs
+        self._job = order.part
+        self._allow_unknown = order.allow_unknown
+        self._new_home = order.workers  # an older one drops a signal that is for one process
+        self._question = question
+        self._stood = stood
+        self._line = line
+        self._one = asyncio.Lock()  # it is replaced or let go, never both
+        self.whole = order.job
+        self.pid = stood.standing.pid
+        self.began = jobs.context.now()
+        self.worker = stood.standing.worker
+        self.gone = False
+        self.over = False
+
+    def seen(self) -> Seen:
+        """Return what it needs elsewhere."""
+        if self.over or self._stood.seen is None:
+            raise NotMovable("It stays in its job.")
+        return self._stood.seen
+
+    def write_down(self) -> None:
+        """Write what a starting engine must know; raises OSError."""
+        origin = Origin(self.pid, self._stood.standing.start, self.gone)
+        replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin))
+
+    async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
+        """Have it stopped and its images written; raises OmError, and then it runs on."""
+        criu, records, standing = self._jobs.criu, self._jobs.records, self._stood.standing
+        if criu is None:
+            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
+        if scratch is not None:  # should it be restored here after all, then with the files that it took along
+            records.write_files(self._job, replace(records.files(self._job), apart=scratch.elsewhere))
+        key = standing.ends[standing.tty_fds[0]].key if standing.tty_fds else ""
+        streams = Streams(standing.tty_fds, key, tuple(image.names(standing)), shares_input(standing), standing.relayed)
+        async with self._one:
+            self.seen()
+            done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout)
+        log.info("part saved pid=%d parent_ms=%.1f ms=%.1f", self.pid, done["parent"] / 1e3, done["took"] / 1e3)
+        faults.point("source.part.saved")
+        return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)
+
+    async def _look_again(self) -> None:
+        """Raise CheckpointFailed if the stopped process is tied to its job otherwise than when it still ran."""
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
+        stood = await owner.do(stand, self._question)
+        if check := first_obstacle((check for check in stood.checks if check.code != STOPPED), self._allow_unknown):
+            raise CheckpointFailed(check.text, check.hint)
+        before, now = self._stood.standing, stood.standing
+        if _ties(now) != _ties(before):
+            raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT)
+
+    async def replace(self) -> None:
+        """Put its deputy in its place; raises OmError while it is there as it was."""
+        await self._look_again()
+        standing = self._stood.standing
+        digits = "".join(map(str, standing.tty_fds)), "".join(map(str, standing.pipe_fds))
+        witness = "+witness" if self._new_home and standing.has_children else ""
+        words = [self._job, *digits, ("shared" if shares_input(standing) else "own") + witness]
+        program = Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes()
+        async with self._one:
+            self.seen()
+            faults.point("source.part.armed")
+            try:
+                await self._line.replace(program, words)
+            except (CheckpointFailed, PodError):
+                await self._line.close()  # nobody can put it there any more, and the kernel knows whether it stands
+                self.over = not await asyncio.to_thread(deputy_stands, self.pid, standing.start, self._job)
+                if self.over:
+                    raise
+            self.gone = self.over = True
+            faults.point("source.part.execed")
+            with contextlib.suppress(OSError):  # a starting engine then asks the kernel
+                self.write_down()
+
+    async def let_go(self) -> None:
+        """Let it go on where it is, unless it is gone.  Afterwards nothing of ours is in its job's pod."""
+        async with self._one:
+            await self._line.close()
+            self.over = True
+
+
+def _ties(standing: Standing) -> tuple[object, ...]:
+    as_worker = standing.worker, standing.for_files, standing.relayed, bool(standing.regions)
+    return standing.start, standing.ends, as_worker, shares_input(standing)
+
+
+def recovered(records: RecordStore, record: Record) -> Record:
+    """Settle for a starting engine whether a part is still its process or already its images.  Blocking."""
+    path = records.root / record.job / ORIGIN
+    if record.pod != FIRST or record.move is None or not path.exists():
+        return record
+    origin = unpack(path.read_bytes(), Origin)
+    if origin.gone or record.state is CopyState.SEALED or deputy_stands(origin.pid, origin.start, record.job):
+        with contextlib.suppress(OSError):
+            replace_file(path, pack(replace(origin, gone=True)))
+        return part_record(record)
+    shutil.rmtree(records.images(record.job, record.move), ignore_errors=True)  # they would make a second copy
+    return record

@@ -1,0 +1,270 @@
+"""What the runner of a job does for its parts: look at a process, let it leave, and tell whether its deputy stands."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from weakref import WeakValueDictionary
+
+from omcore.adoption.part_rules import STOPPED
+from omcore.adoption.steps import Stood, stand
+from omcore.cluster.protocol.codec import pack
+from omcore.cluster.protocol.messages import (
+    AskDeputies,
+    BeginPart,
+    DeputyStates,
+    Examined,
+    ExaminePart,
+    JoinCalls,
+    PartBegun,
+    PartExamined,
+)
+from omcore.common.text import clean
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.host.linux.proc import tree
+from omcore.host.processor.history import history_of
+from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
+from omcore.jobs.info import About, checked_about
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import valid_job_id
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.parts.doors import Doors
+from omcore.moves.parts.leaver import Leaver
+from omcore.moves.preflight.needs import NO_FUSE
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.steps import Look
+from omcore.moves.state_machine.records import FIRST, first_record
+from omcore.pods.control.part import Departure, inner_pid
+from omcore.pods.control.pod import Pod
+from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.forwarding.holdings import MACHINE
+from omcore.types import Check, JobId, NodeId, replace
+
+PLACES_S = 15.0
+UNMOVED_S = 600.0
+"""A process whose move has not begun after so long stays: its home has died over it."""
+
+
+class PartRunner:
+    """The processes that leave jobs on this node."""
+
+    def __init__(self, jobs: Jobs, preflight: Preflight) -> None:
+        self._jobs = jobs
+        self._preflight = preflight
+        self._context = jobs.context
+        self._leavers: dict[JobId, Leaver] = {}
+        self._turns: WeakValueDictionary[JobId, asyncio.Lock] = WeakValueDictionary()
+        self.doors = Doors(jobs)
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                ExaminePart: self._examine,
+                BeginPart: self._begin,
+                AskDeputies: self._deputies,
+                JoinCalls: self.doors.calls.answer,
+            }
+        )
+
+    # -- looking
+
+    async def look(
+        self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False
+    ) -> Stood:
+        """Return how a process of a job here stands, with all checks; raises UsageError if it has ended.
+
+        `workers`: the job's home knows them.  `unasked`: the balancer wants to know.  `live`: see `BeginPart`.
+        """
+        account = self._jobs.records.owner(job)
+        question = replace(
+            await self._question(job, pid, workers), unasked=unasked, live_tmp="childless" if live else ""
+        )
+        stood = await self._jobs.permissions.as_user(account).do(stand, question)
+        if any(check.code == STOPPED for check in stood.checks):
+            async with self._turn(job):  # the first worker that leaves holds all of its pool for a moment
+                stood = await self._jobs.permissions.as_user(account).do(stand, question)
+        if stood.seen is None:
+            raise UsageError(f"Process {pid} has ended.")
+        checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]
+        if stood.standing.users != (account.uid if account else os.getuid(),):
+            checks.append(Check(False, True, "user", "it runs as another user than its job", "Move all of the job."))
+        if self._jobs.records.files(job).home:
+            text = "its job works on home's files from another node"
+            checks.append(Check(False, True, "home_files", text, "Bring the job home first: omview migrate JOB home"))
+        if (history := history_of(question.history)) and history.lacking(history.last):
+            checks.append(Check(False, True, "traced_job", *TRACED_JOB))
+        if stood.seen.needs.worker and not stood.standing.worker:
+            text = "it belongs to a worker, or to a part that sees its job's /tmp live"
+            hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
+            checks.append(Check(False, True, "worker_holds", text, hint))
+        if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
+            text = f"its calls must be forwarded to its job, which takes /dev/fuse on {self._context.info.name}"
+            checks.append(Check(False, True, "fuse_missing", text, NO_FUSE))
+        if stood.standing.worker and history and history.hidden(history.last):
+            checks.append(Check(False, True, "traced_job", *TRACED_WORKER))
+        return replace(stood, checks=tuple(checks))
+
+    async def _question(self, job: JobId, pid: int, workers: bool) -> Look:
+        pod = self._jobs.running_pod(job)
+        workers = workers and pod is not None and pod.knows_workers and os.uname().machine == MACHINE
+        history = pod.history if pod else ""
+        question = replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
+        paging = workers and pod is not None and pod.knows_paging
+        return replace(question, paging=paging, no_live_tmp=self._why_no_worker(workers, history))
+
+    def _why_no_worker(self, known: bool, history: str) -> str:
+        if not known:
+            return "a live one takes x86-64, and a job that this version of omview has started"
+        if not fuse.may_mount():
+            return f"a live one takes /dev/fuse on {self._context.info.name}"
+        return "its job is traced" if (met := history_of(history)) and met.hidden(met.last) else ""
+
+    def _pod(self, job: JobId, asker: NodeId) -> Pod:
+        """Return the pod in which a job of that home runs; raises Refused."""
+        pod = self._jobs.running_pod(job)
+        if pod is None or self._jobs.held[job].home() != asker:
+            raise Refused("The job is moving, or has ended.", "Try again in a moment.")
+        return pod
+
+    async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
+        pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
+        stood = await self.look(question.job, pid, question.workers, live=question.live_tmp)
+        seen = stood.seen
+        assert seen is not None
+        load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
+        apart = self._jobs.records.files(question.job).apart
+        examined = Examined(seen.movable, stood.checks, pack(seen.needs), seen.rss_bytes, load, seen.tasks, apart=apart)
+        return PartExamined(examined, stood.standing.name, pid)
+
+    # -- leaving
+
+    async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
+        pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
+        stood = await self.look(order.job, pid, order.workers, live=order.live_tmp)
+        standing, question = stood.standing, await self._question(order.job, pid, order.workers)
+        question = replace(question, live_tmp="any" if standing.for_files else "")  # children come and go
+        if (check := first_obstacle(stood.checks, order.allow_unknown)) is not None:
+            raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
+        about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))
+        async with self._turn(order.job):
+            pod = self._pod(order.job, sender)
+            if not valid_job_id(order.part) or order.part in self._jobs.held:
+                raise UsageError("That part cannot be begun twice.")
+            for other in self._leavers.values():
+                if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
+                    raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
+            line = await Departure.begin(pod, pid, self._context.patience(), standing.worker, bool(standing.regions))
+            try:
+                self.doors.open(order.job, pod)  # or nobody would hear its deputy
+                self._hold(sender, order, Leaver(self._jobs, order, question, stood, line))
+            except OSError as error:
+                self._jobs.events.dropped(order.part)
+                await line.close()
+                raise PodError(f"Process {pid} cannot leave its job: {error.strerror}.", "It runs on.") from error
+        return PartBegun(line.inner, pack(about))
+
+    def _hold(self, home: NodeId, order: BeginPart, leaver: Leaver) -> None:
+        """Write the process down as a job that runs here; raises OSError."""
+        records = self._jobs.records
+        records.write_ties(order.part, records.ties(order.job))
+        records.write_owner(order.part, records.owner(order.job))
+        records.write_files(order.part, records.files(order.job))
+        leaver.write_down()
+        copy = self._jobs.held[order.part] = LocalCopy(self._jobs, order.part)
+        copy.begin_as_part(first_record(order.part, home, order.token), leaver)
+        self._leavers[order.part] = leaver
+        self._jobs.events.runs(order.part)
+
+    async def _finish(self, part: JobId) -> None:
+        """Let a process stay if it has not left by now, and end the job that it was to be."""
+        if (leaver := self._leavers.get(part)) is None:
+            return
+        await leaver.let_go()
+        copy = self._jobs.held.get(part)
+        if copy is not None and not leaver.gone:
+            if self._moves(part):
+                return  # its move fails now, and a later tick comes back here
+            copy.only_images(FIRST)  # there are none, so that is its end
+        self._leavers.pop(part, None)
+
+    def _moves(self, part: JobId) -> bool:
+        """Test if this part is in the middle of leaving its job."""
+        copy = self._jobs.held.get(part)
+        return copy is not None and copy.part is not None and copy.record is not None and copy.record.move is not None
+
+    async def clear(self, job: JobId) -> None:
+        """Make a job's pod fit for a dump: no process is leaving it, no worker has its /tmp, no deputy is connected."""
+        async with self._turn(job):
+            leaving = [part for part, leaver in self._leavers.items() if leaver.whole == job]
+        for part in leaving:
+            await self._finish(part)
+        await asyncio.gather(*(self._take_back(*one) for one in self.doors.borrowers(job).items()))
+        self.doors.shut(job)
+        if (held := self._jobs.held.get(job)) and held.pod and held.pod.is_worker:
+            await self.doors.calls.connected(job)  # its job may just have moved
+
+    async def _take_back(self, worker: JobId, pod: Pod) -> None:
+        """A worker can be stopped only while its calls are answered; raises CheckpointFailed if they are not."""
+        if not await self.doors.calls.connected(worker):
+            raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT)
+        with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
+            async with asyncio.timeout(PLACES_S * self._context.patience()):
+                await pod.give_back()
+
+    async def lend_places(self, job: JobId, worker: JobId) -> None:
+        """Give a worker the /tmp of its job; raises Refused unless both run here, or another OmError."""
+        async with self._turn(job):
+            lender, pod = self._jobs.running_pod(job), self._jobs.running_pod(worker)
+            if lender is None or pod is None or not self.doors.same_owner(job, worker):
+                raise Refused("The job is moving, or has ended.")
+            try:
+                async with asyncio.timeout(PLACES_S * self._context.patience()):
+                    await pod.borrow(job, lender)
+            except OSError as error:
+                raise PodError(f"Its job's /tmp cannot be mounted: {error.strerror or 'no answer'}.") from error
+
+    def _turn(self, job: JobId) -> asyncio.Lock:
+        """A pod takes one line at a time; one that its owner has stopped holds up no other."""
+        return self._turns.setdefault(job, asyncio.Lock())
+
+    # -- deputies
+
+    async def _deputies(self, sender: NodeId, question: AskDeputies) -> DeputyStates:
+        self._pod(question.job, sender)
+        for part, _ in question.parts:
+            if part in self._leavers and self._leavers[part].whole == question.job:
+                await self._finish(part)
+        return DeputyStates(await self._pod(question.job, sender).deputies([pid for _, pid in question.parts]))
+
+    def tick(self, now: float) -> None:
+        """Once a second."""
+        self.doors.tick(now)
+        for part, leaver in self._leavers.items():
+            unwanted = now - leaver.began > UNMOVED_S or self._jobs.running_pod(leaver.whole) is None
+            if (leaver.over or unwanted) and not self._moves(part):
+                self._context.spawn(self._finish(part))
+
+    async def close(self) -> None:
+        """The engine ends: what has not left yet stays."""
+        self.doors.close()
+        for leaver in tuple(self._leavers.values()):
+            await leaver.let_go()
+
+
+def _find(root: int, pid: int) -> int:
+    """Return the PID here of a process below `root`, named by that or by its number in the job; raises UsageError."""
+    pids = tree(root)
+    for one in pids:
+        with contextlib.suppress(PodError):
+            if inner_pid(one) == pid:
+                pid = one
+                break
+    if pid not in pids:
+        hint = "It is the number that the job itself has for it ($!), or ps on its node."
+        raise UsageError(f"The job has no process {pid}.", hint)
+    if pid == root:
+        raise UsageError(f"Process {pid} is the job itself.", "omview migrate JOB NODE")
+    return pid

@@ -1,0 +1,147 @@
+"""A deputy's connection, carried between the runner of its job and the job's home.
+
+Nothing is sent twice here.  Pieces are numbered, and a missing one ends the connection.  The deputy then dials again
+and says how far it has got, as it does after a move of its job or the restart of an engine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+
+from omcore.cluster.protocol.codec import CHUNK
+from omcore.cluster.protocol.messages import DeputyBytes
+from omcore.engine.runtime.context import Context
+from omcore.types import JobId, NodeId
+
+ALIVE_S, SILENT_S = 3.0, 15.0
+"""An idle end sends an empty piece so often, which also shows a lost last one; a silent end is given up."""
+PAUSE_S = 0.002
+"""Between two pieces of all tunnels together, so that they stay below the rate that a node accepts."""
+MOST_WAITING = 2 << 20
+"""Bytes that may wait for a socket.  The windows of a job's streams allow less than half of it."""
+
+
+class Tunnel:
+    """One end: what its socket says goes to `peer`, and what `peer` sends goes into the socket."""
+
+    def __init__(
+        self, ends: Tunnels, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None
+    ) -> None:
+        self._ends = ends
+        self.user = user
+        self._sock = sock
+        self.peer, self.job, self.line = peer, job, line
+        self._loop = asyncio.get_running_loop()
+        self._sent = self._received = 0
+        self._sent_at = self._heard_at = self._loop.time()
+        self._waiting = bytearray()
+        sock.setblocking(False)
+        self._listen()
+
+    @property
+    def answered(self) -> bool:
+        """Whether the other end has sent anything."""
+        return self._received > 0
+
+    def _listen(self) -> None:
+        if self._sock.fileno() >= 0:
+            self._loop.add_reader(self._sock, self._read)
+
+    def _read(self) -> None:
+        try:
+            data = self._sock.recv(CHUNK)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            self.close()
+            return
+        self._send(data)
+        self._loop.remove_reader(self._sock)
+        self._loop.call_at(self._ends.next_turn(self.user), self._listen)
+
+    def _send(self, data: bytes = b"", last: bool = False) -> None:
+        self._ends.post(self.peer, DeputyBytes(self.job, self.line, self._ends.to_home, self._sent, data, last))
+        self._sent, self._sent_at = self._sent + 1, self._loop.time()
+
+    def received(self, piece: DeputyBytes) -> None:
+        """Take a piece of the other end."""
+        if piece.last or piece.number != self._received or len(self._waiting) > MOST_WAITING:
+            self.close(tell=not piece.last)
+            return
+        self._received, self._heard_at = self._received + 1, self._loop.time()
+        self._waiting += piece.data
+        self._write()
+
+    def _write(self) -> None:
+        try:
+            while self._waiting:
+                del self._waiting[: self._sock.send(self._waiting)]
+        except BlockingIOError:
+            self._loop.add_writer(self._sock, self._write)
+        except OSError:
+            self.close()
+        else:
+            self._loop.remove_writer(self._sock)
+
+    def tick(self, now: float, patience: float) -> None:
+        """Show that this end lives, and give up on the other one if it does not."""
+        if now - self._heard_at > SILENT_S * patience:
+            self.close()
+        elif now - self._sent_at > ALIVE_S:
+            self._send()
+
+    def close(self, tell: bool = True) -> None:
+        """Close the socket at once."""
+        del self._ends.open[self.peer, self.line]
+        self._loop.remove_reader(self._sock)
+        self._loop.remove_writer(self._sock)
+        self._sock.close()
+        if tell:
+            self._send(last=True)
+
+
+class Tunnels:
+    """All ends of one side: a runner's, which send `to_home`, or a home's."""
+
+    def __init__(self, context: Context, to_home: bool) -> None:
+        self._context = context
+        self.post: Callable[[NodeId, object], None] = context.post
+        self.to_home = to_home
+        self.open: dict[tuple[NodeId, int], Tunnel] = {}
+        self._turns: dict[int | None, float] = {}
+
+    def add(self, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None) -> None:
+        """Carry this socket from now on, and own it.  `user`: the uid of the job's owner; None for the engine's."""
+        self.open[peer, line] = Tunnel(self, sock, peer, job, line, user)
+
+    def of(self, job: JobId) -> list[Tunnel]:
+        """Return the ends that serve deputies in this job."""
+        return [end for end in self.open.values() if end.job == job]
+
+    def next_turn(self, user: int | None) -> float:
+        """Return when an end that has just sent a piece may send its next one.  Users who wait share the pace."""
+        now = self._context.now()
+        self._turns = {user: now} | {who: turn for who, turn in self._turns.items() if turn > now}
+        self._turns[user] += PAUSE_S * len(self._turns)
+        return self._turns[user]
+
+    def received(self, sender: NodeId, piece: DeputyBytes) -> None:
+        """Hand a piece to its end; tell the sender if there is none."""
+        if (end := self.open.get((sender, piece.line))) is not None:
+            end.received(piece)
+        elif not piece.last:
+            self.post(sender, DeputyBytes(piece.job, piece.line, self.to_home, 0, last=True))
+
+    def tick(self, now: float) -> None:
+        """Once a second."""
+        for end in tuple(self.open.values()):
+            end.tick(now, self._context.patience(end.peer))
+
+    def close(self) -> None:
+        """Hang up on all."""
+        for end in tuple(self.open.values()):
+            end.close()

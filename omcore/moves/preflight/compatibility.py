@@ -1,0 +1,266 @@
+"""Whether programs that were started on one machine can go on at another: CRIU, CPU, kernel, C library.
+
+machine = this_machine(criu)          # blocking, once in an engine's life
+checks = compare(source, dest)        # pure
+problem = criu_says(criu, cpuinfo)    # blocking, the first time for each kind of CPU
+
+`processors.py` compares x86-64 processors.  The flags and CRIU decide on other architectures, and wherever a node, a
+pod or a checkpoint is of an older omview.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import platform
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+from omcore.common.text import clean
+from omcore.host.criu import Criu, last_errors
+from omcore.host.get_criu import MINIMUM
+from omcore.host.processor.history import History, history_of, new_history
+from omcore.host.processor.kind import kind_of
+from omcore.moves.preflight import processors
+from omcore.moves.preflight.processors import ProcessorUse
+from omcore.types import Check, Machine
+
+MAX_CPUINFO = 4096
+_ELSEWHERE = "Choose a node of the same architecture."
+NO_ANSWER = "CRIU could not be asked"
+_SAME_CPU = "Choose a node with the same kind of processor."
+_IN_USER_NAMESPACE = (
+    f"import os, sys; sys.path.insert(0, {str(Path(__file__).parents[3])!r}); from omcore.host.linux import namespaces; "
+    "namespaces.enter_user_namespace(0, 0); os.execvp(sys.argv[1], sys.argv[1:])"
+)
+_IMAGE = "cpuinfo.img"
+_MOST_CACHED = 128
+_SECONDS = 20
+_SHOWN = 4
+_USER_INSTRUCTIONS = frozenset(
+    "3dnow 3dnowext 3dnowprefetch abm adx aes avx avx2 avx_ifma avx_ne_convert avx_vnni avx_vnni_int8 avx_vnni_int16"
+    " bmi1 bmi2 cldemote clflush clflushopt clwb clzero cmov cx16 cx8 enqcmd f16c fma fma4 fsgsbase fxsr gfni lahf_lm"
+    " mmx mmxext monitorx movbe movdir64b movdiri pclmulqdq pku pni popcnt ptwrite rdpid rdrand rdseed rdtscp rtm"
+    " serialize sha_ni sha512 sm3 sm4 sse sse2 sse4_1 sse4_2 sse4a ssse3 tbm tsxldtrk vaes vpclmulqdq waitpkg xop"
+    " xgetbv1 xsave xsavec xsaveopt".split()
+)
+"""Flags of x86 that mean instructions a program may use; the others in /proc/cpuinfo are the kernel's affair."""
+_PREFIXES = ("avx512", "avx10", "amx_")
+
+_answers: dict[bytes, str] = {}
+_one_at_a_time = threading.Lock()
+_PATIENCE_S = 2.0
+
+
+def this_machine(criu: Criu | None, processor: str = "") -> Machine:
+    """Describe this machine for comparison with others; never raises, unknown fields stay empty."""
+    model, features = _cpu()
+    return Machine(
+        arch=platform.machine(),
+        kernel=platform.release(),
+        distro=_distro(),
+        libc=_libc(),
+        criu=criu.version if criu else (),
+        cpu=model,
+        features=features,
+        cpuinfo=_cpuinfo(criu) if criu else b"",
+        page_bytes=os.sysconf("SC_PAGE_SIZE"),
+        keeps_clocks=os.path.exists("/proc/self/ns/time"),
+        processor=processor,
+    )
+
+
+def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, lazy: bool = False) -> tuple[Check, ...]:
+    """The reasons why a program of `source` cannot, or might not, go on at `dest`; "here" in them is `dest`.
+
+    `use` is that of one job; None: of any new one.
+    """
+    use = use or ProcessorUse(new_history(source.processor))
+    history, kind = history_of(use.history), kind_of(dest.processor)
+    return (
+        *versions(source.arch, source.criu, dest.arch, dest.criu),
+        *_kernels(source, dest),
+        *(processors.checks(history, use, kind, lazy) if history and kind else _cpus(source, dest, history)),
+        *_systems(source, dest),
+    )
+
+
+def versions(arch: str, criu: tuple[int, ...], arch_here: str, criu_here: tuple[int, ...]) -> Iterator[Check]:
+    """Check the processor architecture and the version of CRIU."""
+    if arch != arch_here:
+        yield Check(
+            False, True, "arch", f"This node is {clean(arch_here, 32)}, the job runs on {clean(arch, 32)}", _ELSEWHERE
+        )
+    if not criu_here:
+        yield Check(False, True, "criu_missing", "There is no CRIU on this node", "Run here: omview doctor --fix")
+    elif criu_here < criu or criu_here < MINIMUM:
+        least = max(MINIMUM, criu)
+        text = f"CRIU {dotted(criu_here)} here is older than {dotted(least)}, which it takes"
+        yield Check(False, True, "criu_old", text, "Install the same version here.")
+
+
+FATAL_KERNEL = ("page_size", "no_clocks")
+
+
+def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
+    """Check the page size and time namespaces, which CRIU's images do not record."""
+    ours, theirs = dest.page_bytes, source.page_bytes
+    if ours and theirs and ours != theirs:
+        text = f"Memory comes in pages of {ours >> 10} KiB here, and of {theirs >> 10} KiB there"
+        yield Check(False, True, "page_size", text, "Boot the kernel with the same page size on both.")
+    if not dest.keeps_clocks:
+        text = "The kernel here has no time namespaces: what counts time since the start would hang or race"
+        yield Check(False, True, "no_clocks", text, "Boot a kernel with CONFIG_TIME_NS.")
+
+
+def _cpus(source: Machine, dest: Machine, history: History | None) -> Iterator[Check]:
+    if history and history.lacking(history.last):
+        text = "The job has run on different processors, and the omview here is too old for that"
+        yield Check(False, True, "cpu", text, "Update omview here.")
+    missing = sorted(set(source.features) - set(dest.features))
+    if missing and dest.features:
+        names = clean(", ".join(missing[:_SHOWN]), 100)
+        more = f" and {len(missing) - _SHOWN} more" if len(missing) > _SHOWN else ""
+        text = f"The CPU here lacks {names}{more}, which what was started there may use"
+        yield Check(False, True, "cpu", text, _SAME_CPU)
+
+
+def _systems(source: Machine, dest: Machine) -> Iterator[Check]:
+    ours, theirs = _numbers(dest.kernel), _numbers(source.kernel)
+    if ours and theirs and ours < theirs:
+        text = f"Kernel {clean(dest.kernel, 40)} here is older than {clean(source.kernel, 40)} there"
+        yield Check(False, False, "kernel_older", text, "Calls that only the newer one has will fail here.")
+    if (source.libc, source.distro) != (dest.libc, dest.distro):
+        here, there = (clean(f"{one.distro}, {one.libc}".strip(", "), 80) for one in (dest, source))
+        text = f"{here} here, {there} there: programs and libraries may differ"
+        yield Check(False, False, "system", text, "omview can-move compares the files of a job.")
+
+
+def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
+    """This node's CRIU's objection to the CPU in a `Machine.cpuinfo` image; "" if it has none.
+
+    The image is a peer's: it is bounded, its answer is kept, so that asking again costs nothing, and one run of CRIU
+    goes on at a time.  Returns `NO_ANSWER` if CRIU does not run, or the wait for it is too long.
+    """
+    if criu is None or not cpuinfo:
+        return ""
+    if len(cpuinfo) > MAX_CPUINFO:
+        return "its description is too long"
+    key = hashlib.sha256(cpuinfo).digest()
+    if key in _answers:
+        return _answers[key]
+    if not _one_at_a_time.acquire(timeout=_PATIENCE_S):
+        return NO_ANSWER
+    try:
+        with tempfile.TemporaryDirectory(prefix="omview-cpu-") as place:
+            Path(place, _IMAGE).write_bytes(cpuinfo)
+            done = _run(criu, "check", place)
+    finally:
+        _one_at_a_time.release()
+    errors = last_errors(done.stderr + done.stdout) if done else []
+    if done is None or (done.returncode and not errors):
+        return NO_ANSWER
+    if len(_answers) >= _MOST_CACHED:
+        _answers.clear()
+    return _answers.setdefault(key, clean(errors[-1], 200) if done.returncode else "")
+
+
+def cpu_checks(source: Machine, dest: Machine, problem: str) -> Iterator[Check]:
+    """Turn what `criu_says` returns at `dest` into a check.
+
+    A restore does not compare processors, and on x86 a job crashes after the commit if the registers take more room.
+    So without CRIU's answer only the very same model will do there.
+    """
+    unlike = source.arch == "x86_64" and (source.cpu, source.features) != (dest.cpu, dest.features)
+    if problem and problem != NO_ANSWER:
+        text = f"CRIU cannot restore here what ran on that CPU: {clean(problem, 200)}"
+        yield Check(False, True, "cpu", text, _SAME_CPU)
+    elif (problem or not source.cpuinfo) and unlike and dest.criu and source.criu:
+        text = "The two processors differ, and CRIU could not be asked whether that matters"
+        yield Check(False, True, "cpu", text, "Try again, or run `omview doctor` on both nodes.")
+
+
+def _cpuinfo(criu: Criu) -> bytes:
+    with tempfile.TemporaryDirectory(prefix="omview-cpu-") as place:
+        done = _run(criu, "dump", place)
+        try:
+            data = Path(place, _IMAGE).read_bytes() if done is not None and done.returncode == 0 else b""
+        except OSError:
+            return b""
+    return data if len(data) <= MAX_CPUINFO else b""
+
+
+def _run(criu: Criu, what: str, place: str) -> subprocess.CompletedProcess[str] | None:
+    """`criu cpuinfo`; for an ordinary user in a user namespace, where it finds the capability that it wants."""
+    argv = [*criu.command, "cpuinfo", what, "--no-default-config", "-D", place]
+    if os.geteuid():
+        argv = [*_in_user_namespace(), *argv, "--unprivileged"]
+    elif what == "check":
+        argv.append("--cpu-cap=fpu,ins")
+    try:
+        return subprocess.run(argv, capture_output=True, text=True, timeout=_SECONDS, check=False, cwd=place)
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+
+
+def _in_user_namespace() -> tuple[str, ...]:
+    """The words before a command that run it in a new user namespace.
+
+    Our own Python is preferred, because its AppArmor profile does not cover the program `unshare`.  An engine for
+    all users may be installed where the user for whom it asks cannot read it.
+    """
+    if os.access(sys.executable, os.X_OK) and os.access(__file__, os.R_OK):
+        return (sys.executable, "-I", "-c", _IN_USER_NAMESPACE)
+    return ("unshare", "--user", "--map-root-user")
+
+
+def _cpu() -> tuple[str, tuple[str, ...]]:
+    """Name of the CPU, and the instructions it has beside the basic ones."""
+    model, features = "", frozenset[str]()
+    try:
+        with open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:
+            for line in file:
+                name, _, value = line.partition(":")
+                name = name.strip().lower()
+                if name in ("model name", "cpu part") and not model:
+                    model = clean(value.strip(), 64)
+                elif name == "flags":
+                    features = frozenset(
+                        flag for flag in value.split() if flag in _USER_INSTRUCTIONS or flag.startswith(_PREFIXES)
+                    )
+                elif name == "features":  # ARM, s390: all of them are what programs are told
+                    features = frozenset(value.split())
+                elif not line.strip() and features:
+                    break  # one core is like the next
+    except OSError:
+        pass
+    return model, tuple(sorted(clean(feature, 24) for feature in features))
+
+
+def _distro() -> str:
+    try:
+        found = platform.freedesktop_os_release()
+    except OSError:
+        return ""
+    return clean(f"{found.get('NAME', '')} {found.get('VERSION_ID', '')}".strip(), 48)
+
+
+def _libc() -> str:
+    try:
+        return clean(os.confstr("CS_GNU_LIBC_VERSION") or "", 32)
+    except (ValueError, OSError):
+        return "musl" if any(Path("/lib").glob("ld-musl-*")) else ""
+
+
+def _numbers(release: str) -> tuple[int, int] | None:
+    words = release.split("-")[0].split(".")
+    return (int(words[0]), int(words[1])) if len(words) > 1 and all(w.isdecimal() for w in words[:2]) else None
+
+
+def dotted(version: tuple[int, ...]) -> str:
+    """Format a version: (4, 2, 1) becomes "4.2.1"."""
+    return ".".join(map(str, version))

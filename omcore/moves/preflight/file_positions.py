@@ -1,0 +1,92 @@
+"""Where a process stands in its open files, and with whom it shares that position.
+
+`./run.sh > log` gives all of its programs one open file, and so one position: each writes behind what the others
+wrote.  A copy of one program would have a position of its own, and overwrite their lines.  So output that only ever
+goes to the end of a file is carried by the deputy, which keeps the open file; see `omcore.adoption.image`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import stat as st
+
+import msgspec
+
+from omcore.host.linux import procfs
+
+_KCMP = {"x86_64": 312, "aarch64": 272}  # numbers of the system call
+_DELETED = " (deleted)"
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class Position(msgspec.Struct, frozen=True):
+    """One descriptor of a regular file."""
+
+    pid: int
+    fd: int
+    path: str  # as the kernel names it, also where that is no text
+    flags: int
+    offset: int
+    size: int
+    unlinked: bool
+
+    @property
+    def reads(self) -> bool:
+        """Whether it is open for reading only."""
+        return self.flags & os.O_ACCMODE == os.O_RDONLY
+
+    @property
+    def appends(self) -> bool:
+        """Whether the kernel looks for the end at each write, so that no two writers meet."""
+        return bool(self.flags & os.O_APPEND)
+
+    @property
+    def at_end(self) -> bool:
+        """Whether what is written next comes behind all that is there."""
+        return self.appends or self.offset >= self.size
+
+    @property
+    def key(self) -> str:
+        """The name by which CRIU finds it in an image."""
+        return (self.path.removesuffix(_DELETED) if self.unlinked else self.path).removeprefix("/")
+
+
+class Turns(msgspec.Struct, frozen=True):
+    """A file in which a process outside the tree has the same position as the tree."""
+
+    path: str
+    owner: str  # "bash 4711"
+    reads: bool
+    appends: bool = False  # then the position does not matter
+
+
+def position(pid: int, fd: int, path: str) -> Position | None:
+    """Where that descriptor stands; None if it is no regular file.  Raises FileNotFoundError when it was closed."""
+    s = os.stat(f"/proc/{pid}/fd/{fd}")  # the size first: a file that only grows is then never behind the position
+    if not st.S_ISREG(s.st_mode):
+        return None
+    info = procfs.fdinfo(pid, fd)
+    flags, offset = int(info["flags"], 8), int(info["pos"])
+    return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0)
+
+
+def is_carried(end: Position, others: list[Position]) -> bool:
+    """Whether a standard stream that goes to this file can go through a pipe instead.
+
+    `others`: all descriptors of regular files in the tree.  CRIU puts the pipe in place of each that has this name.
+    """
+    if end.reads or not end.at_end or "\ufffd" in end.path or "\n" in end.path:
+        return False
+    return all(other.fd in (1, 2) and not other.reads for other in others if other.path == end.path)
+
+
+def is_shared(position: Position, pid: int, fd: int) -> bool:
+    """Whether another process's descriptor is the same open file, not just a file of the same name."""
+    number = _KCMP.get(os.uname().machine)
+    if number is None:
+        return True
+    result = _libc.syscall(number, position.pid, pid, 0, ctypes.c_ulong(position.fd), ctypes.c_ulong(fd))
+    # Where the kernel does not tell, the same name has to do: rather one program too many that stays.
+    return result == 0 or (result < 0 and ctypes.get_errno() in (errno.ENOSYS, errno.EPERM))

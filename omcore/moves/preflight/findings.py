@@ -1,0 +1,359 @@
+"""What a job's tree holds, as /proc tells: everything that "can it move?" depends on. Touches nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Iterable
+from functools import cache
+
+from omcore.host.linux import proc, procfs
+from omcore.host.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, parse_stat, read_bytes, task_ids, tree
+from omcore.host.linux.proc import stat as read_stat
+from omcore.host.linux.procfs import DELETED
+from omcore.host.linux.sockets import Sock, SocketReader
+from omcore.moves.preflight import (
+    losses,
+    mapped_locks,
+    outsiders,
+    priorities,
+    process_state,
+    relayed_sockets,
+    unopened_paths,
+)
+from omcore.moves.preflight.descriptors import Descriptors
+from omcore.moves.preflight.job_facts import Findings, Held, Task
+from omcore.moves.preflight.mappings import Mappings
+from omcore.moves.preflight.process_state import ends
+from omcore.moves.preflight.shared_memory import find_sharers
+from omcore.moves.preflight.table import Fate, row_of
+from omcore.pods.shim.forwarding.holdings import SERVER, is_worker
+from omcore.pods.shim.forwarding.memory.regions import is_mounted
+from omcore.pods.shim.processes import MOUNTS_NOTE
+from omcore.types import replace
+
+_FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
+_NAMESPACES = tuple(sorted(kind for kind in os.listdir("/proc/self/ns") if not kind.endswith("_for_children")))
+_AT_A_PROMPT = 1 << 19 | 1 << 21
+_CAP_SYS_RESOURCE = 24
+_OF_A_PROCESS = re.compile(r"/proc/(\d+)")
+_SIGKILL = 1 << 8
+_OURS = ("/run/criu.kdat", MOUNTS_NOTE)
+_GLANCE_BYTES = 256 << 20
+Regions = tuple[tuple[str, int], ...]
+
+
+def examine(
+    root_pid: int, glance: bool = False, worker: bool = False, relayed: tuple[int, ...] = (), regions: Regions = ()
+) -> Findings:
+    """List what the tree of `root_pid` holds: blocking, about 4 ms for a small program and 2 ms per further process.
+
+    To show the flags of mappings the kernel walks all page tables, some ms for each GiB.  A `glance` leaves those of
+    large processes out, and must not decide a move.  Never raises for a process that ends meanwhile: then `alive` is
+    False, or it is just not in the list.  `worker`: it is to leave its job as one, with these sockets `relayed`
+    and these `regions` of shared memory paged.
+    """
+    found = _Examination(root_pid, glance, worker, regions).run()
+    # A program that changes its descriptors between two readings can seem to have an obstacle.
+    refused = any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds)
+    found = _Examination(root_pid, glance, worker, regions).run() if refused else found
+    if found.worker:
+        found.sockets = relayed_sockets.marked(found.sockets, relayed)
+    return found
+
+
+def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:
+    """Read only a tree's sockets, and whether it is in a user namespace; blocks about 1 ms, never raises."""
+    look = _Examination(root_pid)
+    look.sockets_only()
+    return look.found.sockets, look.found.rootless
+
+
+class _Examination:
+    """State of one look at a tree."""
+
+    def __init__(self, root_pid: int, glance: bool = False, worker: bool = False, regions: Regions = ()) -> None:
+        self.found = Findings(root_pid, arch=os.uname().machine, worker=worker, regions=regions)
+        self._glance = glance
+        self._pids: set[int] = set()
+        self._numbers: set[int] = set()  # the same, as they know themselves
+        self._in_proc: list[Held] = []  # working directories
+        self._space: dict[str, str] = {}
+        self._root_dir = "/"
+        self._session = 0
+        self._cgroup: bytes | None = None
+        self._usual: dict[str, str] = {}  # the status of the root's parent, from which the job has its settings
+        self._mappings = Mappings(self.found)
+        self._descriptors = Descriptors(self.found, self._pids, glance)
+
+    def run(self) -> Findings:
+        found, root = self.found, self.found.root_pid
+        pids = tree(root)
+        self._pids.update(pids)
+        try:
+            self._look_around(root)
+        except (FileNotFoundError, ProcessLookupError):
+            self._without_main_thread(root)
+            return found
+        except PermissionError:
+            pass  # each process of it says so below
+        for pid in pids:
+            try:
+                self._process(pid)
+            except (FileNotFoundError, ProcessLookupError):
+                continue  # ended while we looked
+        found.alive = any(task.pid == root for task in found.tasks)
+        for ring, who in self._mappings.rings.items():
+            if ring not in self._descriptors.rings:
+                found.hold("io_uring", who, "io_uring")
+        found.highest_pid = max(self._numbers, default=0)
+        self._directories_of_strangers()
+        self._mapped_files()
+        found.sockets = SocketReader(self._descriptors.sockets, self._pids).read()
+        if any(sock.external for sock in found.sockets):
+            # A server may have accepted the connection, or forked for it, after we had listed its descriptors.
+            still = {sock.peer for sock in read_sockets(root)[0] if sock.external}
+            found.sockets = [replace(sock, external=sock.external and sock.peer in still) for sock in found.sockets]
+        if any(sock.renewable and not sock.inside for sock in found.sockets):  # the same for TCP on loopback
+            paired = {(sock.local, sock.peer) for sock in read_sockets(root)[0] if sock.inside}
+            found.sockets = [
+                replace(one, inside=one.inside or (one.local, one.peer) in paired) for one in found.sockets
+            ]
+        if any(sock.kind == "udp" for sock in found.sockets):
+            for pid, fd, who in self._descriptors.sockets.values():
+                for group in losses.multicast_groups(pid, fd):
+                    found.hold("multicast", who, group)
+        found.asked = priorities.of_tree(((task.pid, task.name) for task in found.tasks), root if found.in_pod else 0)
+        unopened_paths.add_watched(found, pids)
+        unopened_paths.add_places_of_sockets(found)
+        if found.in_pod and not self._glance:
+            self._outsiders(root)
+        if self._mappings.shared:
+            sharers = list(find_sharers(self._mappings.shared, self._pids))
+            born = set(tree(root)) if sharers else set()  # a server's next child is no stranger
+            found.sharers += [Held(_name(pid), name.removesuffix(DELETED)) for pid, name in sharers if pid not in born]
+        return found
+
+    def _outsiders(self, root: int) -> None:
+        held = self._descriptors
+        for key, sharers in (
+            ("deleted_shared", outsiders.of_deleted(held.deleted, root)),
+            ("scratch_shared", outsiders.of_scratch(held.scratch, root)),
+            ("lock_awaited", outsiders.of_locks(held.locked, root)),
+        ):
+            for pid, path in sharers:
+                self.found.hold(key, _name(pid), path)
+        for key, pid, path in outsiders.of_pipes(held.pipes, root):
+            self.found.hold(key, _name(pid), path)
+
+    def _mapped_files(self) -> None:
+        """A lease may be held through a mapping alone, or through the descriptor of a parent that stays."""
+        found, own = self.found, self._descriptors.leased
+        anybodys = cache(procfs.leased)  # only if needed: the kernel takes milliseconds to list the locks
+        found.mapped = self._mappings.files(lambda file: file in own or file in anybodys())
+        closed = [] if self._glance else mapped_locks.find(self._mappings.lockable, self._pids)
+        for file, held in self._mappings.lockable.items():
+            if held in closed:
+                found.hold("mapped_lock", held.owner, held.thing)
+            elif file in own or (not self._glance and file in anybodys()):
+                found.hold("mapped_lease", held.owner, held.thing)
+
+    def _directories_of_strangers(self) -> None:
+        """Note each /proc/PID in use whose process lives and stays behind; every pod has a process 1."""
+        found = self.found
+        for held in (*self._in_proc, *(Held(file.owner, file.path) for file in found.files)):
+            named = _OF_A_PROCESS.fullmatch(held.thing)
+            if named and int(named[1]) not in self._numbers and not (found.in_pod and named[1] == "1"):
+                found.hold("process_directory", held.owner, held.thing)
+
+    def _without_main_thread(self, pid: int) -> None:
+        """Note a process whose main thread has ended while others run; /proc shows little else of it."""
+        stat = read_stat(pid)
+        if stat is not None and stat.threads > 1 and not all(map(_killed, task_ids(pid))):
+            self.found.alive = self.found.alive or pid == self.found.root_pid
+            self.found.hold("main_thread", f"{stat.comm} {pid}")
+
+    def sockets_only(self) -> None:
+        """Fill in `sockets` and `rootless`, nothing else."""
+        pids = tree(self.found.root_pid)
+        inodes: dict[int, tuple[int, int, str]] = {}
+        for pid, fd, target in procfs.descriptors(pids):
+            if target.startswith("socket:["):
+                inodes.setdefault(int(target[8:-1]), (pid, fd, ""))
+        with contextlib.suppress(OSError):
+            self.found.rootless = _in_user_namespace(self.found.root_pid)
+        self.found.sockets = SocketReader(inodes, set(pids)).read()
+
+    def _look_around(self, root: int) -> None:
+        """The pod of the root: its namespaces, its mounts, and processes in it that are not below the root."""
+        found = self.found
+        stat = _stat(root)
+        found.name = stat.comm
+        self._session = self._descriptors.session = stat.session
+        found.weak_root = os.geteuid() == 0 and not _capable(_CAP_SYS_RESOURCE)
+        parent = self._usual = _status(stat.ppid) if stat.ppid else {}
+        numbers = parent.get("NSpid", "").split()
+        found.in_pod = len(numbers) > 1 and numbers[-1] == "1"
+        found.rootless = _in_user_namespace(root)
+        # IPC and network may be the job's alone, made by the pod for the root.
+        self._space, self._root_dir = _namespaces(root), os.readlink(f"/proc/{root}/root")
+        if found.in_pod:
+            # Of a pod without root the shim shows nothing, and in there nobody can leave them.
+            with contextlib.suppress(PermissionError):
+                self._space |= _namespaces(stat.ppid, ("mnt", "pid", "user", "uts", "cgroup"))
+                self._root_dir = os.readlink(f"/proc/{stat.ppid}/root")
+        mounts = procfs.read(root, "mountinfo")
+        found.worker |= is_worker(mounts)
+        found.paging = is_mounted(mounts)
+        self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
+        self._cgroup = control_groups(root)
+        if found.in_pod:
+            found.private = private_files(root, _name(root), mounts)
+            if not found.rootless and b" omview-run " in mounts:
+                for path in losses.own_mounts(root, mounts):
+                    found.hold("mount", _name(root), path)
+            ours: set[int] = set()  # what sends a part of the job off just now, and the CRIU below it
+            for pid in tree(stat.ppid, skip=self._pids)[1:]:
+                stray = proc.stat(pid)
+                if stray is not None and (stray.comm in ("omview-part", SERVER) or stray.ppid in ours):
+                    ours.add(pid)
+                elif stray is not None and stray.state not in "ZX":
+                    found.hold("stray", f"{stray.comm} {pid}")
+
+    def _process(self, pid: int) -> None:
+        found = self.found
+        stat = _stat(pid)
+        status = _status(pid)
+        who = f"{stat.comm} {pid}"
+        tracer = int(status.get("TracerPid", "0"))
+        found.tasks.append(
+            Task(
+                pid=pid,
+                name=stat.comm,
+                threads=stat.threads,
+                session=stat.session,
+                group=stat.group,
+                uids=tuple(map(int, status.get("Uid", "").split())),
+                gid=int((status.get("Gid", "").split() or ["0"])[0]),
+                tracer=_name(tracer) if tracer and not _is_shim(tracer) else "",
+                seccomp=status.get("Seccomp", "0") != "0" or (found.rootless and process_state.thread_filters(pid)),
+                parent=stat.ppid,
+            )
+        )
+        self._numbers.add(int((status.get("NSpid", "").split() or [str(pid)])[-1]))
+        found.rss_bytes += stat.rss_pages * PAGE_BYTES
+        found.cpu_s = max(found.cpu_s, cpu_ns(pid) / 1e9)
+        if stat.state in "ZX":
+            found.hold("zombie", who)
+            self._without_main_thread(pid)
+            return  # a zombie has nothing but its exit status, which CRIU keeps
+        if stat.tty_nr and stat.session not in (pid, self._session) and _controls_jobs(status):
+            found.hold("inner_shell", who)
+        try:
+            self._surroundings(pid, who)
+            flags = not self._glance or stat.rss_pages * PAGE_BYTES < _GLANCE_BYTES
+            self._mappings.add(pid, who, flags)
+            self._descriptors.add(pid, who)
+            parent = stat.ppid if stat.ppid in self._pids else 0
+            for key, thing in process_state.holds(pid, parent, status, self._usual):
+                found.hold(key, who, thing)
+        except PermissionError:
+            if not ends(pid):
+                uid = status.get("Uid", "?").split()[0]
+                found.hold("hidden" if uid == str(os.geteuid()) else "unreadable", who, f"uid {uid}")
+
+    def _surroundings(self, pid: int, who: str) -> None:
+        spaces = _namespaces(pid)
+        for kind, name in spaces.items():
+            if name != self._space.get(kind, name):
+                self.found.hold(f"ns {kind}", who, kind)
+        if os.readlink(f"/proc/{pid}/root") != self._root_dir:
+            self.found.hold("chroot", who, os.readlink(f"/proc/{pid}/root"))
+        group = control_groups(pid)
+        if self._cgroup and group and group != self._cgroup and not ends(pid):
+            path, roots = _group_path(group), _group_path(control_groups(self.found.root_pid))
+            if not f"{roots}/".startswith(f"{path.rstrip('/')}/"):  # else it is about to be put where the root is
+                self.found.hold("cgroup", who, path)
+        cwd = os.readlink(f"/proc/{pid}/cwd")
+        if _OF_A_PROCESS.match(cwd):  # no destination has that before the job is there
+            self._in_proc.append(Held(who, cwd))
+        elif not cwd.endswith(DELETED) and cwd not in self.found.directories:
+            self.found.directories.append(cwd)
+
+
+def _group_path(data: bytes | None) -> str:
+    lines = (data or b"").decode(errors="surrogateescape").splitlines()
+    return lines[-1].split(":", 2)[-1] if lines else ""
+
+
+def _in_user_namespace(pid: int) -> bool:
+    return os.readlink(f"/proc/{pid}/ns/user") != _FIRST_USER_NAMESPACE
+
+
+def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Held]:
+    """Files below /run of a pod whose /run is its own: what a program keeps there does not move with it."""
+    if b" /run " not in mounts or b" omview-run " not in mounts:
+        return []
+    top = f"/proc/{pid}/root/run"
+    found: list[Held] = []
+    try:
+        device = os.stat(top).st_dev
+        for place, folders, names in os.walk(top):
+            folders[:] = [name for name in folders if os.lstat(f"{place}/{name}").st_dev == device]
+            where = place.removeprefix(f"/proc/{pid}/root")
+            found += [Held(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" not in _OURS]
+            if len(found) >= most:
+                break
+    except OSError:
+        return found  # not ours to read, or just gone: CRIU will meet what is open there
+    return found[:most]
+
+
+def _capable(number: int) -> bool:
+    """Whether this process has a capability."""
+    return bool(int(_status(os.getpid()).get("CapEff", "0"), 16) >> number & 1)
+
+
+def _namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:
+    spaces = {kind: os.readlink(f"/proc/{pid}/ns/{kind}") for kind in kinds}
+    if "pid" in spaces:
+        # unshare without a fork: the namespace of its children differs from its own.
+        later = os.readlink(f"/proc/{pid}/ns/pid_for_children")
+        spaces["pid"] = later or spaces["pid"]
+    return spaces
+
+
+def _stat(pid: int) -> Stat:
+    return parse_stat(procfs.read(pid, "stat"))
+
+
+def _killed(thread: int) -> bool:
+    """Whether a thread is ending or has been told to: when a process exits, its main thread may be gone first."""
+    return bool(int(_status(thread).get("SigPnd", "0"), 16) & _SIGKILL) or ends(thread)
+
+
+def _status(pid: int) -> dict[str, str]:
+    try:
+        return procfs.status(pid)
+    except OSError:
+        return {}
+
+
+def _is_shim(pid: int) -> bool:
+    """Whether this is the PID 1 of a pod, which hands the job over to CRIU, or the server of a worker."""
+    status = _status(pid)
+    if status.get("Name") == SERVER:
+        return _is_shim(int(status["PPid"]))
+    return status.get("Name") == "omview-pod" and status.get("NSpid", "").split()[1:][-1:] == ["1"]
+
+
+def _controls_jobs(status: dict[str, str]) -> bool:
+    """Whether a process ignores SIGTSTP and SIGTTOU, as all shells do at their prompt."""
+    return int(status.get("SigIgn", "0"), 16) & _AT_A_PROMPT == _AT_A_PROMPT
+
+
+def _name(pid: int) -> str:
+    """ "name pid" of any process, for people."""
+    comm = read_bytes(f"/proc/{pid}/comm", 64)
+    return f"{comm.decode(errors='surrogateescape').rstrip()} {pid}" if comm else f"process {pid}"

@@ -1,0 +1,167 @@
+"""All that a job holds, by the keys of the table: what `examine` noted, and what follows from its findings.  Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from omcore.common.text import clean
+from omcore.host.linux.sockets import Sock
+from omcore.moves.preflight.job_facts import Findings, Held
+
+DEPUTY = "omview-deputy"
+"""The name of what stands where a process was that runs elsewhere."""
+GHOST_LIMIT_BYTES = 256 * 2**20
+"""Deleted files up to this size travel inside the image (criu --ghost-limit 256M)."""
+
+_NOTED_CPU_S = 5.0
+_Holds = Iterator[tuple[str, str, str]]
+"""Key, owner, detail."""
+
+
+def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_LIMIT_BYTES) -> dict[str, list[Held]]:
+    """Who holds what.  `tcp` says what the move would do with connections: "refuse", "close" or "keep" them."""
+    found = {key: list(holders) for key, holders in findings.holds.items()}
+    for key, owner, thing in (
+        *_tasks(findings),
+        *_users(findings),
+        *_leaders(findings),
+        *_groups(findings),
+        *_memory(findings),
+        *_files(findings, ghost_limit),
+        *_sockets(findings),
+        *_connections(findings, tcp),
+    ):
+        found.setdefault(key, []).append(Held(owner, thing))
+    return found
+
+
+def named(findings: Findings) -> str:
+    """Name and PID of the job's root."""
+    return clean(f"{findings.name or 'the job'} {findings.root_pid}", 40)
+
+
+def count(number: int, one: str, many: str = "") -> str:
+    """A number with its noun."""
+    return f"{number} {one if number == 1 else many or one + 's'}"
+
+
+def _tasks(findings: Findings) -> _Holds:
+    for task in findings.tasks:
+        name = f"{task.name} {task.pid}"
+        if task.tracer:
+            yield "traced", name, task.tracer
+        if task.seccomp:
+            yield "seccomp" if findings.rootless else "seccomp_root", name, ""
+    if not (findings.rootless and findings.in_pod):  # there every process has it
+        for held in findings.holds.get("status NoNewPrivs", ()):
+            yield "landlock", held.owner, ""  # Landlock requires that switch, and shows no other sign
+    with_alias = {held.owner for held in findings.holds.get("fd tty", ())}
+    for held in findings.holds.get("inner_shell", ()):
+        if held.owner in with_alias:
+            yield "inner_terminal", held.owner, "/dev/tty"
+    if findings.cpu_s >= _NOTED_CPU_S:
+        yield "cpu_clock", named(findings), ""
+
+
+def _users(findings: Findings) -> _Holds:
+    """Programs that run as somebody else. Root's own jobs may do so."""
+    root = next((task for task in findings.tasks if task.pid == findings.root_pid), None)
+    if root is None or not root.uids:
+        return
+    owner = root.uids[0]
+    for task in findings.tasks:
+        name = f"{task.name} {task.pid}"
+        if findings.weak_root and not findings.rootless and any(task.uids):
+            yield "weak_root", name, ""
+        others = sorted(set(task.uids) - {owner})
+        if others and (owner != 0 or findings.rootless):
+            yield "setuid" if owner else "foreign_uid", name, str(others[0])
+
+
+def _leaders(findings: Findings) -> _Holds:
+    """Processes whose session CRIU cannot make again: their parent is not in it, and nobody above leads it.
+
+    Daemons of which the job's root is the parent now are none of them: the shim sees to those.
+    """
+    tasks = {task.pid: task for task in findings.tasks}
+    for task in findings.tasks:
+        parent = above = tasks.get(task.parent)
+        if parent is None or parent.pid == findings.root_pid or task.session in (task.pid, parent.session):
+            continue
+        while above is not None and above.pid != task.session:
+            above = tasks.get(above.parent)
+        if above is None:
+            yield "leaderless", f"{task.name} {task.pid}", f"{parent.name} {parent.pid}"
+
+
+def _groups(findings: Findings) -> _Holds:
+    """Processes in a group that its founder has left for another; CRIU lets only the founder make it again."""
+    tasks = {task.pid: task for task in findings.tasks}
+    for task in findings.tasks:
+        if (founder := tasks.get(task.group)) and founder.group != founder.pid:
+            yield "group_left", f"{task.name} {task.pid}", f"{founder.name} {founder.pid}"
+
+
+def _memory(findings: Findings) -> _Holds:
+    for held in findings.sharers:
+        yield "shared_memory", held.owner, held.thing
+    left = max(0, findings.own_sysv[0] - len(findings.attached)), *findings.own_sysv[1:]
+    if findings.rootless and any(left):
+        kinds = zip(left, ("memory segment without a user", "message queue", "semaphore set"), strict=True)
+        yield "sysv_unattached", named(findings), ", ".join(count(number, kind) for number, kind in kinds if number)
+
+
+def _files(findings: Findings, ghost_limit: int) -> _Holds:
+    for file in findings.files:
+        if file.foreign_mount:
+            yield "foreign_mount", file.owner, file.path
+        if file.deleted and file.size > ghost_limit:
+            yield "ghost_limit", file.owner, f"{file.path} ({file.size / 2**20:.0f} MiB, at most {ghost_limit >> 20})"
+
+
+def _sockets(findings: Findings) -> _Holds:
+    for sock in findings.sockets:
+        for kind, word in (("socket", sock.sort), ("tcp", sock.phase), ("ulp", sock.layer)):
+            if word:
+                yield f"{kind} {word}", sock.owner, sock.local or word
+        if sock.kind == "unix" and sock.external and not sock.owner.startswith(DEPUTY):
+            yield "unix_external", sock.owner, sock.peer
+        if sock.state == "listen" and not sock.own_net:
+            yield "tcp_listen", sock.owner, f"port {sock.port}"
+        if sock.kind in ("udp", "raw", "packet"):
+            yield "datagrams", sock.owner, sock.local or "no address yet"
+        if sock.trouble:
+            yield sock.trouble, sock.owner, sock.peer or sock.local or "no name"
+
+
+def _connections(findings: Findings, tcp: str) -> _Holds:
+    """TCP connections that forbid the move, or break with it; those in a network of its own go along."""
+    connected = [s for s in findings.sockets if s.kind == "tcp" and s.state == "established" and not s.own_net]
+    fate = fate_of_connections(findings.sockets, findings.rootless, tcp)
+    if fate == "inner" and not findings.in_pod:
+        fate = ""  # only a whole job has a pod that does this
+    outside = [s for s in connected if not s.inside]
+    inside = [s for s in connected if s.inside]
+    if fate == "close":
+        yield from (("tcp_closes", s.owner, s.peer) for s in (*outside, *inside))
+    elif fate == "":
+        own = {f"{host}:{s.port}" for s in findings.sockets if s.port for host in ("127.0.0.1", "[::1]")}
+        key = "tcp_calling" if all(s.peer in own for s in outside) else "tcp_established"
+        yield from ((key if outside else "tcp_inside", s.owner, s.peer) for s in outside or inside)
+    if fate != "close" and tcp != "keep":  # there callers are kept back until the job has accepted the others
+        yield from (("tcp_waiting", s.owner, f"port {s.port}") for s in findings.sockets if s.waiting)
+
+
+def fate_of_connections(sockets: Iterable[Sock], rootless: bool, tcp: str) -> str:
+    """What a dump does with TCP connections: "keep" them, "close" them, or "": refuse while there are any.
+
+    `tcp` is what was asked for.  CRIU knows one answer for all of a job's connections.  Those inside the job need no
+    address of a node, but to save them takes the right to administer their network.  Without it the pod opens them
+    again: "inner".
+    """
+    connected = [s for s in sockets if s.kind == "tcp" and s.state == "established"]
+    if tcp == "keep" or (connected and all(s.own_net or (s.inside and not rootless) for s in connected)):
+        return "keep"
+    if connected and all(s.inside and s.renewable for s in connected):
+        return "inner"
+    return "close" if tcp == "close" else ""

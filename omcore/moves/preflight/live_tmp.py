@@ -1,0 +1,49 @@
+"""Finds signs that a part needs its job's /tmp live, although it shares no pipes, sockets or semaphores.
+
+Without such a sign a part gets a copy where a live view is not possible, and also if it has children, because those
+could not leave it.  Blocking.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+
+from omcore.host.linux import procfs
+from omcore.moves.preflight import script_logs
+from omcore.moves.preflight.surroundings import Standing
+from omcore.pods.shim.forwarding.holdings import is_forwarded
+from omcore.types import Check
+
+SWITCH = "OMVIEW_TMP"
+_MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMPDIR|/tmp/|/dev/shm/")
+_ASKED = f"{SWITCH}=live is in its environment"
+
+
+def is_turned_off(standing: Standing) -> bool:
+    """Whether the user has asked for a copy."""
+    with contextlib.suppress(OSError):  # it has ended
+        return procfs.environment(standing.pid).get(SWITCH) == "copy"
+    return False
+
+
+def reason(standing: Standing) -> str:
+    """Why a copy of /tmp would not do; "" if there is no sign of that."""
+    with contextlib.suppress(OSError):  # it has ended
+        environment = procfs.environment(standing.pid)
+        if environment.get(SWITCH) == "live":
+            return _ASKED
+        if any(is_forwarded(one.path) for one in standing.scratch_shared):
+            return "it has a file there open together with its job"
+        if standing.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):
+            return "make's jobserver is there"
+        for text in script_logs.shell_scripts(standing.pids):
+            if (found := _MEETS.search(text)) and _IN_TMP.search(text):
+                return f"its script uses {found[1]}"
+    return ""
+
+
+def copied(why: str, obstacle: str) -> Check:
+    """The check for a process that has such a reason, and can only get a copy."""
+    text = f"it would get a copy of its job's /tmp, although {why}: {obstacle}"
+    return Check(False, why == _ASKED, "tmp_copied", text, "Move all of the job.", loss=why != _ASKED)

@@ -1,0 +1,433 @@
+"""What a job needs at its destination, small enough for one message, and the check of it there.
+
+`check_needs` stats paths a peer names: run it as the job's user, so that it tells nobody what he could not see.
+"""
+
+from __future__ import annotations
+
+import errno
+import grp
+import os
+import pwd
+import socket
+import stat as st
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+
+import msgspec
+
+from omcore.common.text import clean
+from omcore.host.criu import Criu
+from omcore.host.linux import io_uring
+from omcore.host.linux.memory import ARCSTATS, available_bytes
+from omcore.host.linux.proc import read_bytes
+from omcore.host.linux.process_numbers import limit
+from omcore.host.linux.user_name import user_name
+from omcore.host.processor.history import history_of
+from omcore.host.processor.kind import kind_of
+from omcore.host.processor.rules import TRACED_WORKER
+from omcore.moves.preflight import priorities
+from omcore.moves.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
+from omcore.moves.preflight.elf import build_id
+from omcore.moves.preflight.inventory import DEPUTY
+from omcore.moves.preflight.job_facts import Findings, OpenFile
+from omcore.moves.preflight.obstacles import ON_REQUEST
+from omcore.moves.preflight.priorities import Asked
+from omcore.moves.preflight.processors import ProcessorUse
+from omcore.moves.preflight.table import row_of
+from omcore.pods.shim.caches.network_mounts import refresh
+from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.forwarding.holdings import is_in_view
+from omcore.pods.shim.scratch.files import RUN, place_of
+from omcore.types import Check, Machine, replace
+
+ENCODED_LIMIT_BYTES = 200_000
+"""A `Needs` never encodes to more than this."""
+NO_FUSE = "As root there: modprobe fuse; chmod 666 /dev/fuse"
+
+_FILE_OVERHEAD_BYTES = 112  # build-id, size, mode, number and framing in any reasonable encoding
+_MOST_FILES = 4096
+_MEMORY_FACTOR = 2  # the image in tmpfs and the restored pages stand side by side
+_SPARE_BYTES = 64 * 2**20
+_SHOWN = 6
+_ADDRESS_HINT = "It can move when that is closed; started with omview run --net own it takes its address along."
+_PORT_HINT = "End what listens there, or choose another node; or start the job with --net none."
+_PRIVATE = ("/proc/", "/sys/", "/dev/")  # each pod has its own
+_MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
+_OF_MACHINES = ("cpu", "cpu_differs", "cpu_one_way", ON_REQUEST, "kernel_older", *FATAL_KERNEL)
+_SHIP = "Take it along: omview migrate --files ship. Or install the same version here."
+
+
+class NeededFile(msgspec.Struct, frozen=True):
+    """A path that must be there; -1 and "" are not compared."""
+
+    path: str
+    size: int = -1
+    mode: int = -1  # permission bits and type
+    build_id: str = ""
+    inode: int = 0  # only of a file open for writing: with the time it tells whether both nodes see the same one
+    mtime_ns: int = 0
+
+
+class Needs(msgspec.Struct, frozen=True):
+    """All that the destination must have, in plain fields."""
+
+    name: str
+    arch: str
+    uid: int
+    gid: int
+    user: str
+    rss_bytes: int
+    criu: tuple[int, ...]  # of the source
+    files: tuple[NeededFile, ...]
+    directories: tuple[str, ...]
+    ports: tuple[int, ...] = ()  # TCP listeners in the shared network namespace
+    datagrams: tuple[tuple[str, int], ...] = ()  # addresses and ports of UDP sockets there
+    left_out: int = 0  # files that found no room in the message
+    machine: Machine | None = None  # where it runs
+    highest_pid: int = 0
+    asked: tuple[Asked, ...] = ()
+    run_files: int = 0  # how many it has in its pod's own /run
+    rings: tuple[int, ...] = ()  # the layout of its io_uring, if it has one
+    databases: tuple[str, ...] = ()  # of SQLite: one for each place like /tmp, and one for all other places
+    processor: ProcessorUse = ProcessorUse()
+    worker: bool = False  # its calls on what it shares with its job are forwarded
+    has_workers: bool = False
+
+
+def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
+    """Condense what `examine` found. Deleted files, memory files and a pod's own /proc, /sys, /dev are left out."""
+    root = next((task for task in findings.tasks if task.pid == findings.root_pid), None)
+    uid = root.uids[0] if root and root.uids else 0
+    wanted: dict[str, NeededFile] = {}
+    for file in findings.files:
+        if not file.deleted and not file.foreign_mount and not file.path.startswith(_PRIVATE):
+            wanted[file.path] = _needed(file, wanted.get(file.path))
+    for mapped in findings.mapped:
+        if mapped.size >= 0 and not mapped.path.startswith(_PRIVATE):
+            if mapped.path in wanted and wanted[mapped.path].inode:
+                continue  # also open for writing: then it is that which counts
+            wanted[mapped.path] = NeededFile(
+                mapped.path, mapped.size, mapped.mode, mapped.build_id, mtime_ns=mapped.mtime_ns
+            )
+    local = [path for path in findings.directories if not (findings.worker and is_in_view(path))]
+    wanted = {path: file for path, file in wanted.items() if not (findings.worker and is_in_view(path))}
+    # Programs and libraries first: they are what differs between machines, and they fit.
+    order = sorted(wanted.values(), key=lambda file: (not file.build_id, file.path))
+    directories = tuple(sorted(set(local)))[:64]
+    room = ENCODED_LIMIT_BYTES - _MACHINE_BYTES - sum(len(os.fsencode(path)) + 8 for path in directories)
+    files: list[NeededFile] = []
+    for need in order[:_MOST_FILES]:
+        room -= len(os.fsencode(need.path)) + _FILE_OVERHEAD_BYTES
+        if room < 0:
+            break
+        files.append(need)
+    return Needs(
+        name=clean(findings.name, 64),
+        arch=findings.arch,
+        uid=uid,
+        gid=root.gid if root else 0,
+        user=user_name(uid),
+        rss_bytes=findings.rss_bytes,
+        criu=criu,
+        files=tuple(files),
+        directories=directories,
+        ports=tuple(sorted({s.port for s in findings.sockets if s.port and not s.own_net}))[:64],
+        datagrams=tuple(sorted(_datagrams(findings)))[:64],
+        left_out=len(order) - len(files),
+        machine=machine,
+        highest_pid=findings.highest_pid,
+        asked=tuple((clean(who, 64), name, value[:1024]) for who, name, value in findings.asked),
+        run_files=len(findings.private),
+        rings=io_uring.layout() if "fd io_uring" in findings.holds else (),
+        databases=tuple({place_of(path): clean(path, 200) for path in findings.databases}.values()),
+        worker=findings.worker,
+        has_workers=any(task.name == DEPUTY and task.threads > 1 for task in findings.tasks),
+    )
+
+
+def copied_databases(needs: Needs, apart: tuple[str, ...], over_home: bool) -> Iterator[Check]:
+    """Refuse each SQLite database that would get another inode number.
+
+    `apart`: the places whose files are copied.  `over_home`: the job would see its home's files through a mount.
+    """
+    row = row_of("sqlite_copy")
+    for path in needs.databases:
+        if over_home or place_of(path) in (*apart, RUN):
+            yield Check(False, True, row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint)
+
+
+def _datagrams(findings: Findings) -> set[tuple[str, int]]:
+    bound = (s.local.rpartition(":") for s in findings.sockets if s.kind == "udp" and s.local and not s.own_net)
+    return {(host.strip("[]"), int(port)) for host, _, port in bound if port != "0"}
+
+
+def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
+    """The requirement that an open file makes; of several descriptors on one file, a writing one counts."""
+    if not st.S_ISREG(file.mode):
+        return NeededFile(file.path, -1, file.mode)
+    if file.writable:
+        return NeededFile(file.path, -1, file.mode, "", file.inode, file.mtime_ns)
+    if before is not None and before.inode:
+        return before
+    return NeededFile(file.path, file.size, file.mode, mtime_ns=file.mtime_ns)
+
+
+def still(before: Needs | None, now: Needs) -> Needs:
+    """Reduce `now` to the files that were also needed `before`; unchanged if there was no earlier look.
+
+    Those come and go: by the time at which another node looks for them they have been renamed, or deleted.
+    """
+    if before is None:
+        return now
+    known = {file.path for file in before.files}
+    return replace(now, files=tuple(file for file in now.files if file.path in known))
+
+
+def check_needs(
+    needs: Needs,
+    criu: tuple[int, ...] = (4, 2),
+    mem_free_bytes: int | None = None,
+    image_dir: str = "",
+    root: str = "",
+    machine: Machine | None = None,
+    program: Criu | None = None,
+    files: bool = True,
+    lazy: bool = False,
+) -> tuple[Check, ...]:
+    """Compare with this machine; blocking, about 10 us a file. No checks at all means: nothing is missing.
+
+    `criu` is the version here, () for none, `program` the CRIU that is asked about the source's CPU; `mem_free_bytes`
+    what a guest may use (None: the machine's available memory); `image_dir` the tmpfs for images ("": not compared);
+    `root` is put before every path when the job will run in another tree, such as its home's file system; `machine`
+    what this node is (None: CPU and kernel are not compared); without `files` those are left to `omcore.moves.files`. Never
+    raises for what `needs` holds.
+    """
+    return (
+        *_machine(needs, criu, machine, program, lazy),
+        *_users(needs),
+        *_room(needs, mem_free_bytes, image_dir),
+        *_directories(needs, root),
+        *(check_files(needs, root) if files else ()),
+        *_numbers(needs),
+        *_rings(needs),
+        *(_as_worker(needs, machine, lazy) if needs.worker else ()),
+        *_ports(needs),
+        *_places_of_datagrams(needs),
+        *priorities.missing(needs.asked),
+    )
+
+
+def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Check]:
+    if not fuse.may_mount():
+        text = f"{needs.name} has its calls forwarded to its job, which takes /dev/fuse here"
+        yield Check(False, True, "fuse_missing", text, NO_FUSE)
+    history, kind = history_of(needs.processor.history), kind_of(machine.processor) if machine else None
+    if history and kind and (history.lacking(kind) or history.hidden(kind)):
+        yield Check(False, True, "traced_job", *TRACED_WORKER)
+    if lazy:
+        yield Check(False, True, "lazy", "A worker cannot move lazily", "Move it with --plain.")
+
+
+def _rings(needs: Needs) -> Iterator[Check]:
+    if needs.rings and needs.rings != (ours := io_uring.layout()):
+        how = "lays out in another way" if ours else "forbids"
+        text = f"{needs.name} uses io_uring, which the kernel here {how}"
+        yield Check(False, True, "io_uring_kernel", text, "Choose a node with the same kernel and settings.")
+
+
+def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:
+    """The files that are missing or differ here; blocking."""
+    found = [check for file in needs.files if (check := differs(file, root)) is not None]
+    return summed("file", (*found, *unchecked(needs)))
+
+
+def unchecked(needs: Needs) -> Iterator[Check]:
+    """Warn of files that did not fit into the message and so were not compared."""
+    if needs.left_out:
+        yield Check(False, False, "file_unchecked", f"{needs.left_out} more files could not be compared", "CRIU does.")
+
+
+def differs(file: NeededFile, root: str = "") -> Check | None:
+    """Compare a needed file with the one at its path here; None if the job can use that."""
+    if _differs(file, root) is None:
+        return None
+    refresh([root + file.path])
+    return _differs(file, root)
+
+
+def _differs(file: NeededFile, root: str) -> Check | None:
+    s = _stat(root, file.path)
+    name = clean(file.path, 200)
+    if s is None:
+        return Check(False, True, "file_missing", f"{name} is not here", _SHIP)
+    if file.mode >= 0 and s.st_mode != file.mode:
+        text = f"{name} has other permissions here: {st.filemode(s.st_mode)}, not {st.filemode(file.mode)}"
+        return Check(False, True, "file_mode", text, _SHIP)
+    if file.size >= 0 and s.st_size != file.size:
+        text = f"{name} has another size here: {s.st_size}, not {file.size} bytes"
+        return Check(False, True, "file_size", text, _SHIP)
+    if file.build_id and build_id(root + file.path, s) not in ("", file.build_id):
+        return Check(False, True, "file_build", f"{name} is another build here", _SHIP)
+    return None
+
+
+def same_time(file: NeededFile, root: str = "") -> bool:
+    """Whether the file here was last changed when the job's was."""
+    s = _stat(root, file.path)
+    return s is not None and s.st_mtime_ns == file.mtime_ns
+
+
+def same_file(file: NeededFile, root: str = "") -> bool:
+    """Whether the file open for writing is the very same one here: a shared file system, not a namesake."""
+    refresh([root + file.path])
+    s = _stat(root, file.path)
+    return s is not None and s.st_ino == file.inode and s.st_mtime_ns >= file.mtime_ns
+
+
+def _machine(
+    needs: Needs, criu: tuple[int, ...], machine: Machine | None, program: Criu | None, lazy: bool
+) -> Iterator[Check]:
+    yield from versions(needs.arch, needs.criu, os.uname().machine, criu)
+    if machine is None or needs.machine is None:
+        return
+    seen = [check for check in compare(needs.machine, machine, needs.processor, lazy) if check.code in _OF_MACHINES]
+    yield from seen
+    if any(check.code == "cpu" for check in seen) or (machine.processor and history_of(needs.processor.history)):
+        return
+    same = needs.machine.cpuinfo == machine.cpuinfo
+    yield from cpu_checks(needs.machine, machine, "" if same else criu_says(program, needs.machine.cpuinfo))
+
+
+def _users(needs: Needs) -> Iterator[Check]:
+    """Check that the job's user ID means the same person here."""
+    name = clean(needs.user, 32)
+    if (mine := os.geteuid()) and (needs.uid, needs.gid) != (mine, os.getegid()):
+        # A pod of an ordinary user knows one uid and one gid, his own.
+        text = (
+            f"This node's engine is that of uid {mine}, gid {os.getegid()}, the job is of {needs.uid} and {needs.gid}"
+        )
+        yield Check(False, True, "user_differs", text, "Give the user the same numbers here, or run a system engine.")
+    if mine:
+        return  # our own numbers mean us, whether a file names them or not
+    if needs.uid != 0:
+        try:
+            pwd.getpwuid(needs.uid)
+        except (KeyError, OverflowError):
+            text = f"User {name} (uid {needs.uid}) does not exist here"
+            yield Check(False, True, "user_missing", text, "Make the user with the same number.")
+    if needs.gid != 0:
+        try:
+            grp.getgrgid(needs.gid)
+        except (KeyError, OverflowError):
+            text = f"The group of user {name} (gid {needs.gid}) does not exist here"
+            yield Check(False, True, "group_missing", text, "Make the group with the same number.")
+
+
+def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str) -> Iterator[Check]:
+    free = _available_memory() if mem_free_bytes is None else mem_free_bytes
+    want = _MEMORY_FACTOR * needs.rss_bytes + _SPARE_BYTES
+    if free < want:
+        text = f"Too little memory: {_gib(free)} free, about {_gib(want)} needed while it arrives"
+        yield Check(False, True, "no_memory", text, "Choose another node, or end something there.")
+    if image_dir:
+        yield from image_room(needs.rss_bytes, image_dir)
+
+
+def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:
+    """Check that a job's image fits into `image_dir`; both source and destination need that room."""
+    try:
+        s = os.statvfs(image_dir)
+    except OSError as error:
+        yield Check(
+            False, True, "no_room", f"No place for images: {clean(error.strerror or '', 80)}", f"It is {image_dir}."
+        )
+        return
+    have = s.f_bavail * s.f_frsize
+    if have < rss_bytes + rss_bytes // 10:
+        text = f"Too little room for the image: {_gib(have)} free, {_gib(rss_bytes)} needed"
+        yield Check(False, True, "no_room", text, f"Free some: {image_dir} is where images wait.")
+
+
+def _directories(needs: Needs, root: str) -> Iterator[Check]:
+    refresh(root + path for path in needs.directories)
+    for path in needs.directories:
+        s = _stat(root, path)
+        if s is None or not st.S_ISDIR(s.st_mode):
+            text = f"Its directory {clean(path, 200)} is not here"
+            yield Check(
+                False,
+                True,
+                "cwd_missing",
+                text,
+                "Make it, or let the job work on home's files: omview migrate --files home",
+            )
+
+
+def _numbers(needs: Needs) -> Iterator[Check]:
+    """Check that the job's PIDs, which it keeps, are below this node's limit."""
+    if needs.highest_pid >= (below := limit()):
+        text = f"It has a process {needs.highest_pid}, and the numbers of processes end at {below - 1} here"
+        yield Check(False, True, "pid_limit", text, "Run here as root: sysctl kernel.pid_max=4194304")
+
+
+def _ports(needs: Needs) -> Iterator[Check]:
+    for port in needs.ports:
+        if not 0 < port < 65536:
+            continue
+        try:
+            # The wildcard of IPv6 covers IPv4 too; a listener there is refused even with REUSEADDR.
+            with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind(("", port))
+        except OSError as error:
+            # Privileged ports and machines without IPv6 are left for CRIU to find out.
+            if error.errno == errno.EADDRINUSE:
+                yield Check(False, True, "port_taken", f"Port {port} is taken here", _PORT_HINT)
+
+
+def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
+    """Check that the job's UDP sockets can be bound to the same addresses here."""
+    for host, port in needs.datagrams:
+        if not 0 < port < 65536:
+            continue
+        try:
+            address = ip_address(host)
+            with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind((str(address), port))
+        except ValueError:
+            continue  # no address of ours to judge
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                yield Check(False, True, "port_taken", f"UDP port {port} is taken here", _PORT_HINT)
+            elif error.errno == errno.EADDRNOTAVAIL:
+                text = f"It has a UDP socket with the address {address}, which is none of this node's"
+                yield Check(False, True, "address_missing", text, _ADDRESS_HINT)
+
+
+def summed(what: str, checks: Iterable[Check]) -> tuple[Check, ...]:
+    """Keep the first few checks, and replace the rest by one that counts them."""
+    seen = tuple(checks)
+    if len(seen) <= _SHOWN:
+        return seen
+    fatal = any(check.fatal for check in seen)
+    text = f"… and {len(seen) - _SHOWN} more {what}s are missing or differ"
+    return (*seen[:_SHOWN], Check(False, fatal, f"{what}_more", text))
+
+
+def _stat(root: str, path: str) -> os.stat_result | None:
+    if not path.startswith("/") or "\0" in path:
+        return None
+    try:
+        return os.stat(root + path)
+    except (OSError, ValueError):
+        return None
+
+
+def _available_memory() -> int:
+    return available_bytes(*((read_bytes(path, 32768) or b"").decode() for path in ("/proc/meminfo", ARCSTATS)))
+
+
+def _gib(size: int) -> str:
+    return f"{size / 2**30:.1f} GiB" if size >= 2**30 else f"{size / 2**20:.0f} MiB"

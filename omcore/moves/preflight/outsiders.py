@@ -1,0 +1,89 @@
+"""Who outside a job uses its deleted files, files in /tmp, named pipes and locks.  A move would separate the two.
+
+The processes of the job's own pod are left to the rules for parts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import lock_rows, tree, visible_pids
+from omcore.pods.shim import pipe_ends
+from omcore.pods.shim.processes import borrow
+
+File = tuple[int, int]
+"""Device and inode."""
+
+
+class _Holder(NamedTuple):
+    pid: int
+    fd: int
+    name: str
+    file: File
+    flags: int
+    in_pod: bool
+
+
+def of_deleted(written: Mapping[File, bool], root: int) -> Iterator[tuple[int, str]]:
+    """Yield such a process and the file's name, if one side can write.  `written`: whether the job can."""
+    for one in _holders(lambda link: link.endswith(procfs.DELETED), root) if written else ():
+        if not one.in_pod and one.file in written and (written[one.file] or one.flags & os.O_ACCMODE):
+            yield one.pid, one.name
+
+
+def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, str]]:
+    """Yield each such process that can write to one of these files in /tmp, and the file's name."""
+    links = {link for _, link in files}
+    for one in _holders(lambda link: link in links, root) if files else ():
+        if not one.in_pod and (one.file, one.name) in files and one.flags & os.O_ACCMODE:
+            yield one.pid, one.name
+
+
+def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:
+    """Yield each such process that waits for a lock on one of these files, and the path that `locked` has for it."""
+    rows = lock_rows() if locked else ()
+    waiting = [row for row in rows if row[1] == "->" and row[2] in ("POSIX", "FLOCK") and row[6] in locked]
+    own = set(tree(root)) if waiting else set()
+    for row in waiting:
+        if (pid := int(row[5])) > 0 and pid not in own:
+            yield pid, locked[row[6]]
+
+
+def of_pipes(pipes: set[tuple[File, str]], root: int) -> Iterator[tuple[str, int, str]]:
+    """Yield the key of a refusal, a process and the name for each of these named pipes that a move would break."""
+    links = {link for _, link in pipes}
+    ends: dict[File, list[_Holder]] = {file: [] for file, _ in pipes}
+    for one in _holders(lambda link: link in links, root) if pipes else ():
+        if one.file in ends and not one.flags & os.O_PATH:
+            ends[one.file].append(one)
+    for holders in ends.values():
+        if outsider := next((one for one in holders if not one.in_pod), None):
+            yield "pipe_shared", outsider.pid, outsider.name
+        elif _lacks_other_end(holders):
+            yield "pipe_end", holders[0].pid, holders[0].name
+
+
+def _lacks_other_end(holders: list[_Holder]) -> bool:
+    """Ask the pipe itself, because the descriptors of other users cannot be seen."""
+    if {one.flags & os.O_ACCMODE for one in holders} not in ({os.O_RDONLY}, {os.O_WRONLY}):
+        return False
+    seen = set()
+    for one in holders:
+        if (file := borrow(one.pid, one.fd)) >= 0:
+            with contextlib.suppress(OSError):  # the number has been reused
+                seen.add(pipe_ends.other_end(file))
+            os.close(file)
+    return pipe_ends.OPEN in seen or len(seen) > 1
+
+
+def _holders(wanted: Callable[[str], bool], root: int) -> Iterator[_Holder]:
+    for pid, fd, link in procfs.descriptors(visible_pids()):
+        if wanted(link):
+            with contextlib.suppress(OSError, KeyError):  # it was closed
+                in_pod = os.readlink(f"/proc/{pid}/ns/pid") == os.readlink(f"/proc/{root}/ns/pid")
+                info, flags = os.stat(f"/proc/{pid}/fd/{fd}"), int(procfs.fdinfo(pid, fd)["flags"], 8)
+                yield _Holder(pid, fd, link.removesuffix(procfs.DELETED), (info.st_dev, info.st_ino), flags, in_pod)

@@ -1,0 +1,84 @@
+"""Finds the settings of a job (`taskset`, `nice`, `ionice`, `chrt`) that a destination cannot give.
+
+It is taken along (`omcore/pods/shim/carried/settings.py`); what a destination has not is a loss that people are told before.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Iterable, Iterator
+
+from omcore.common.text import clean
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import stat
+from omcore.pods.shim.carried import settings
+from omcore.types import Check
+
+Asked = tuple[str, str, str]
+"""Who, "blender 31290"; a name of `settings`, or `_TIME`; its value there."""
+
+_TIME = "time"  # only older engines send it; now the source names that loss
+_MOST = 16
+_CAP_SYS_NICE, _CAP_SYS_RESOURCE = 23, 24
+_RLIMIT_NICE, _RLIMIT_RTPRIO = 13, 14  # Python has no names for them
+_REAL_TIME, _RESET_ON_FORK = (1, 2), 0x40000000
+_AT_ONCE = 1  # the real-time class of I/O priorities
+
+
+def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
+    """The settings in which these processes (PID and name) differ from their pod's first process.
+
+    `root` is the job's root process; with 0 they are in no pod, and are compared with this process.
+    """
+    pod = stat(root) if root else None
+    usual = settings.look(pod.ppid if pod else 0)
+    found: dict[tuple[str, str], str] = {}
+    for pid, who in named:
+        for name, value in settings.look(pid).items():
+            if value != usual.get(name, value):
+                found.setdefault((name, value), f"{who} {pid}")
+    return [(who, name, value) for (name, value), who in found.items()][:_MOST]
+
+
+def missing(asked: Iterable[Asked]) -> Iterator[Check]:
+    """A loss for each setting that this engine could not apply on this machine."""
+    for who, name, value in asked:
+        try:
+            text = _lacks(name, value)
+        except (ValueError, OverflowError):
+            continue  # of a newer node
+        if text:
+            yield Check(False, False, "asked", f"{clean(who, 40)} {text}", loss=True)
+
+
+def _lacks(name: str, value: str) -> str:
+    if name == _TIME:
+        return f"may use a processor for {int(value)} s (ulimit -t), and that counts from 0 again"
+    if name == settings.CPUS:
+        cpus, here = set(map(int, value.split(","))), os.sched_getaffinity(0)
+        if cpus <= here:
+            return ""
+        words = f"processor {value}" if len(cpus) == 1 else f"processors {value}"
+        left = ", ".join(map(str, sorted(cpus & here)))
+        return f"is to run on {clean(words, 100)}, not all of which are here: it runs on {left or 'any of these'}"
+    if name == settings.IO and int(value) >> 13 == _AT_ONCE and not _may(_CAP_SYS_NICE):
+        return "has real-time priority for disks, which this engine may not give"
+    if name == settings.OOM and int(value) < int(settings.look(0)[name]) and not _may(_CAP_SYS_RESOURCE):
+        return "is ended later than others when memory runs out, which this engine may not give"
+    if name == settings.SCHEDULER:
+        policy, priority, nice = map(int, value.split())
+        if policy & ~_RESET_ON_FORK in _REAL_TIME and not _may(_CAP_SYS_NICE) and priority > _limit(_RLIMIT_RTPRIO):
+            return "has real-time priority, which this engine may not give"
+        if nice < os.getpriority(os.PRIO_PROCESS, 0) and not _may(_CAP_SYS_NICE) and nice < 20 - _limit(_RLIMIT_NICE):
+            return f"has the priority {nice} (nice), which this engine may not give"
+    return ""
+
+
+def _may(capability: int) -> bool:
+    return procfs.is_capable(capability)
+
+
+def _limit(number: int) -> int:
+    soft = resource.getrlimit(number)[0]
+    return 1 << 30 if soft == resource.RLIM_INFINITY else soft

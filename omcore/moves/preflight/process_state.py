@@ -1,0 +1,100 @@
+"""Lists what a process holds besides descriptors and memory: signals, timers, scheduling and settings."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import resource
+from collections.abc import Iterator, Mapping
+
+from omcore.host.linux import kcmp, procfs
+
+_SIGTRAP = 1 << 4
+_EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
+_CLOCK_FD = 3  # the low bits of a negative clock that is a device; the other negative ones count CPU time
+_FIGURE = re.compile(r"[\d\s]*(kB)?")
+_SHOWS_TIMERS = os.path.exists("/proc/self/timers")
+_SWITCHES = frozenset({"NoNewPrivs", "THP_enabled"})
+_NO_SETTINGS = frozenset(
+    "Name State SigQ SigPnd ShdPnd SigBlk SigIgn SigCgt CapInh CapPrm CapEff CapBnd CapAmb"
+    " Cpus_allowed Cpus_allowed_list Mems_allowed Mems_allowed_list x86_Thread_features_locked".split()
+)
+"""Lines of /proc/PID/status that are neither figures nor settings; other rows of the table speak of them."""
+
+
+def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Keys of the table, each with a detail.
+
+    `parent` is 0 unless it belongs to the job.  `usual` is the status of the process that started the job.
+    """
+    yield "process", ""
+    yield "signals", ""
+    if status.get("State", "").startswith("T"):
+        yield "stopped", ""
+    program = os.readlink(f"/proc/{pid}/exe")
+    if program.startswith("/memfd:"):
+        yield "program_in_memory", program.removeprefix("/memfd:").removesuffix(procfs.DELETED)
+    if any(int(status.get(name, "0"), 16) & _SIGTRAP for name in ("SigPnd", "ShdPnd")):
+        yield "trap_pending", ""
+    if parent and kcmp.shared(parent, pid, kcmp.VM):
+        if not _waits(parent):  # else it has just been started (vfork), and becomes another program now
+            yield "shared_process", "memory"
+    elif parent and kcmp.shared(parent, pid, kcmp.FS):
+        yield "shared_process", "working directory"
+    with contextlib.suppress(OSError):
+        if resource.prlimit(pid, resource.RLIMIT_CPU)[0] != resource.RLIM_INFINITY:
+            yield "cpu_limit", ""
+    yield from _threads(pid, procfs.threads(pid) if status.get("Threads") != "1" else [pid])
+    yield from ((key, "") for key in (*_timers(pid), *settings(status, usual)))
+
+
+def settings(status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[str]:
+    """Keys for the lines of a status in which a process differs from the one that started the job.
+
+    A line that holds only figures is taken for a statistic, so that a kernel may add those.
+    """
+    for name, value in status.items():
+        if value == usual.get(name, value) or name in _NO_SETTINGS:
+            continue
+        if name in _SWITCHES or not _FIGURE.fullmatch(value):
+            yield f"status {name}"
+
+
+def _threads(pid: int, threads: list[int]) -> Iterator[tuple[str, str]]:
+    for thread in threads:
+        with contextlib.suppress(ProcessLookupError):
+            yield f"policy {os.sched_getscheduler(thread) & ~os.SCHED_RESET_ON_FORK}", ""
+        if thread == pid:
+            continue
+        yield "threads", ""
+        for what, name in ((kcmp.FILES, "descriptors"), (kcmp.FS, "working directory")):
+            if kcmp.shared(pid, thread, what) is False and not (ends(thread) or ends(pid)):
+                yield "thread_apart", name
+
+
+def _timers(pid: int) -> Iterator[str]:
+    for name, value in procfs.parse_rows(procfs.read(pid, "timers")) if _SHOWS_TIMERS else ():
+        if name == "ClockID":
+            clock = int(value)
+            yield f"clock {clock if clock >= 0 else 'of a device' if clock & 7 == _CLOCK_FD else 'cpu'}"
+
+
+def ends(thread: int) -> bool:
+    """Whether a task is ending or gone: it has left its control group then, and what /proc has of it is root's."""
+    try:
+        found = procfs.stat(f"{thread}/task/{thread}")
+    except OSError:
+        return True
+    return found.ended or bool(found.flags & _EXITING)
+
+
+def thread_filters(pid: int, most: int = 64) -> bool:
+    """Whether one of a process's first threads, other than the main one, has a seccomp filter."""
+    tasks = os.listdir(f"/proc/{pid}/task")[1:most]
+    return any(procfs.status_or_empty(f"{pid}/task/{task}").get("Seccomp", "0") != "0" for task in tasks)
+
+
+def _waits(pid: int) -> bool:
+    """Whether a thread of the process sleeps uninterruptibly, as during a vfork."""
+    return any(procfs.state(thread) == "D" for thread in procfs.threads(pid))

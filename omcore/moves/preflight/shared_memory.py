@@ -1,0 +1,59 @@
+"""Who outside a tree shares memory with it: CRIU would make two copies of that memory, which then differ, silently.
+
+Memory is known by device and inode of its mappings. System V segments have their number for an inode and are all on
+one device, so theirs counts only together with the IPC namespace.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Container, Iterator, Mapping
+from typing import NamedTuple
+
+from omcore.host.linux.proc import visible_pids
+
+_SYSV = b"/SYSV"
+Key = tuple[str, str]
+"""(IPC namespace, or "" where it does not matter; "device inode" as in /proc/PID/maps)."""
+
+
+class Shared(NamedTuple):
+    """Memory that a process outside may have too."""
+
+    name: str
+    read_only: bool  # a file that the tree can never write through its mappings: only a writer shares it
+
+
+def memory_key(pid: int, device_inode: str, path: str) -> Key:
+    """How a mapping of this process is recognised in another one; raises OSError when the process has ended."""
+    return (os.readlink(f"/proc/{pid}/ns/ipc") if path.startswith("/SYSV") else ""), device_inode
+
+
+def find_sharers(shared: Mapping[Key, Shared], own: Container[int]) -> Iterator[tuple[int, str]]:
+    """Processes not in `own` that map some of the memory, each once, with the name of that memory.
+
+    Reads the maps of every process (0.1 ms each). Another user's cannot be read; he has none of it unless he was
+    given it.
+    """
+    wanted = {f" {device_inode} ".encode(): None for _, device_inode in shared}
+    for pid in visible_pids():
+        if pid in own:
+            continue
+        try:
+            with open(f"/proc/{pid}/maps", "rb") as file:
+                data = file.read()
+            if any(key in data for key in wanted) and (name := _shares(pid, data, shared)):
+                yield pid, name
+        except OSError:
+            continue  # ended, or not ours to read
+
+
+def _shares(pid: int, data: bytes, shared: Mapping[Key, Shared]) -> str:
+    for line in data.splitlines():
+        fields = line.split(None, 5)
+        if len(fields) == 6 and fields[1][3:4] == b"s":
+            path = fields[5].decode("utf-8", "surrogateescape") if fields[5].startswith(_SYSV) else ""
+            found = shared.get(memory_key(pid, f"{fields[3].decode()} {fields[4].decode()}", path))
+            if found and not (found.read_only and fields[1][1:2] != b"w"):
+                return found.name
+    return ""

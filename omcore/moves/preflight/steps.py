@@ -1,0 +1,99 @@
+"""The preflight checks of source and destination as one call each, so that the helper can run them as a user.
+
+What a user may not see he is not told: on a node of all users they are asked as the job's owner.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from omcore.host.criu import Criu
+from omcore.moves.preflight import workers
+from omcore.moves.preflight.findings import examine
+from omcore.moves.preflight.job_facts import Findings
+from omcore.moves.preflight.needs import Needs, check_needs, image_room, needs_of
+from omcore.moves.preflight.preflight import judge
+from omcore.moves.preflight.processors import use_of
+from omcore.types import Check, Machine, Movable, replace
+
+
+class Look(msgspec.Struct, frozen=True):
+    """A question about the tree of a process: can it move, and what does it need elsewhere?"""
+
+    pid: int
+    tcp: str
+    system_v: tuple[int, int, int]
+    images: str  # where its image would be written
+    criu: tuple[int, ...]
+    machine: Machine | None
+    spaces: dict[str, str] = {}  # of process 1, which not everybody may read
+    part: bool = False  # it is to leave its job alone
+    glance: bool = False  # no move depends on the answer
+    history: str = ""  # of its processors
+    mixed: bool = False  # the cluster has several kinds of processors
+    workers: bool = False  # the job's home and its pod know them
+    unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
+    no_live_tmp: str = ""  # why no process can leave this job as a worker
+    live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
+    paging: bool = False  # its pod can share memory with workers
+
+
+class Seen(msgspec.Struct, frozen=True):
+    """The answer to `Look`: the verdict, its reasons, and what the job needs at a destination."""
+
+    movable: Movable
+    checks: tuple[Check, ...]
+    needs: Needs
+    rss_bytes: int
+    tasks: int
+
+
+class Compare(msgspec.Struct, frozen=True):
+    """Asks whether this machine has what a job needs; with `files`, its files are compared too."""
+
+    needs: Needs
+    criu: tuple[int, ...]
+    room_bytes: int
+    images: str
+    machine: Machine | None
+    program: Criu | None
+    files: bool
+    lazy: bool = False
+
+
+def look(question: Look) -> Seen:
+    """Examine and judge a process tree; blocks for some milliseconds."""
+    findings = examine(question.pid, question.glance)
+    findings.own_sysv = question.system_v
+    return judged(findings, question)
+
+
+def judged(findings: Findings, question: Look) -> Seen:
+    """Judge the findings about a tree, and check that this node has room for its image."""
+    movable, checks = judge(findings, question.tcp)
+    if not question.part and (held := tuple(workers.of_pod(findings))):
+        movable, checks = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable, (*held, *checks)
+    if findings.worker and question.part and (lost := tuple(workers.losses(findings))):
+        movable, checks = Movable.LOSS if movable is Movable.YES else movable, (*lost, *checks)
+    use = use_of(question.history, findings.tasks if question.mixed and not question.glance else [])
+    needs = replace(needs_of(findings, question.criu, question.machine), processor=use)
+    room = tuple(image_room(findings.rss_bytes, question.images))
+    if room:
+        movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
+    return Seen(movable, (*room, *checks), needs, findings.rss_bytes, len(findings.tasks))
+
+
+def compare(question: Compare) -> tuple[Check, ...]:
+    """Check a job's needs against this machine; empty if nothing is missing.  Blocking."""
+    return check_needs(
+        question.needs,
+        question.criu,
+        question.room_bytes,
+        question.images,
+        machine=question.machine,
+        program=question.program,
+        files=question.files,
+        lazy=question.lazy,
+    )

@@ -1,0 +1,172 @@
+"""What keeps a process from being a worker: a part whose calls on pipes, semaphores and /tmp are forwarded.
+
+A worker gets its tasks later, and those may need what no server can stand for.  So it also stays if the rest of its job
+has such things.  Blocking.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import time
+from collections.abc import Iterable, Iterator
+from itertools import islice, pairwise
+
+from omcore.common.text import clean
+from omcore.errors import IN_A_MOMENT
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import read_bytes
+from omcore.moves.preflight.job_facts import Findings
+from omcore.moves.preflight.shared_memory import Key, Shared, find_sharers
+from omcore.moves.preflight.surroundings import neighbours
+from omcore.pods.shim.forwarding import holdings
+from omcore.pods.shim.processes import borrow_sockets
+from omcore.types import Check
+
+OBSTACLES = ("worker_holds", "shared_memory", "job_listens")
+LOSSES = ("relayed_socket", "forwarded_file")
+_WHOLE = "Move all of the job."
+SHARE_OR_STAY = "Move all of the job, or start it with: omview run --share-memory"
+_OURS = (holdings.SERVER, "omview-part")
+_LOOKS, _BETWEEN_S = 50, 0.001
+
+
+def shares_semaphores(tree: tuple[int, ...]) -> bool:
+    """Whether a tree maps a POSIX semaphore that another process of its job maps too."""
+    own = _semaphores(tree).keys()
+    return bool(own) and any(own & _semaphores([pid]).keys() for pid in neighbours(tree[0], True) if pid not in tree)
+
+
+def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
+    found = (one for pid in pids for one in _maps(pid) if holdings.is_semaphore(one))
+    return {("", f"{one.device} {one.inode}"): Shared(one.path, read_only=False) for one in found}
+
+
+def unrest(pid: int) -> float:
+    """In what share of some looks a semaphore of the process had changed since the look before.
+
+    A call that does not wait leaves no other trace.  Those of a pool hardly ever change, because each is taken and
+    given back within microseconds.
+    """
+    places = [one.start for one in _maps(pid) if holdings.is_semaphore(one)]
+    seen = []
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        for _ in range(_LOOKS if places else 0):
+            seen.append([os.pread(memory.fileno(), 4, place) for place in places])
+            time.sleep(_BETWEEN_S)
+    return sum(before != after for before, after in pairwise(seen)) / _LOOKS
+
+
+def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
+    """What the tree itself holds.  `away`: it is a worker already, and may be done with that soon."""
+    with contextlib.suppress(OSError):  # the findings say what cannot be read
+        for pid, text in holdings.obstacles([task.pid for task in findings.tasks], away, dict(findings.regions)):
+            yield _no(
+                "worker_holds",
+                f"{_who(pid)} {text}; a worker on another node cannot have that",
+                IN_A_MOMENT if away else _WHOLE,
+            )
+            return
+
+
+def of_pod(findings: Findings) -> Iterator[Check]:
+    """What keeps a worker that has left, or the job that it has left, from moving."""
+    if findings.worker:
+        yield from obstacles(findings, away=True)
+    elif findings.paging:
+        yield _no("memory_paged", "it shares memory with workers that have left it", "Try again when those have ended.")
+    elif names := [held.thing for held in findings.sharers if _is_worker(held.owner)]:
+        text = f"it shares memory with a worker that has returned to it: {names[0]}"
+        yield _no("memory_joined", text, "Try again when that worker has ended.")
+
+
+def _is_worker(who: str) -> bool:
+    return holdings.is_worker(read_bytes(f"/proc/{who.rpartition(' ')[2]}/mountinfo", 1 << 20) or b"")
+
+
+def losses(findings: Findings) -> Iterator[Check]:
+    """What a tree gives up when it leaves as a worker.  Balancing never takes such a one."""
+    if any(sock.state == "relayed" and sock.kind == "unix" for sock in findings.sockets):
+        text = "its socket to its job will carry bytes, but no open files or connections"
+        yield Check(False, False, "relayed_socket", text, "If it passes those, move all of the job.", loss=True)
+    for file in findings.files:
+        if holdings.is_in_view(file.path) and not file.deleted and file.flags & os.O_ACCMODE == os.O_RDWR:
+            text = f"it has {clean(file.path, 200)} open, and will not be able to map that file as shared memory"
+            yield Check(False, False, "forwarded_file", text, "If it does that, move all of the job.", loss=True)
+            return
+
+
+def job_of(pid: int) -> list[int]:
+    """The processes of this one's job, without those of omview in its pod."""
+    found = procfs.stats(neighbours(pid, True))
+    return [one.pid for one in found if one.name not in _OURS and procfs.inner_pid(one.pid) != 1]
+
+
+def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
+    """What a tree that is about to leave has in common with its job, or may come to have."""
+    own, job = [task.pid for task in findings.tasks], job_of(findings.root_pid)
+    nameless = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
+    memory = _shared_memory([] if may_share_memory else job)
+    for found in (outsiders("a semaphore", nameless, own[0], job), memory, _listeners(job)):
+        yield from islice(found, 1)
+    yield Check(
+        True, False, "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"
+    )
+
+
+def outsiders(what: str, shared: dict[Key, Shared], member: int, job: list[int]) -> Iterator[Check]:
+    """Who else maps something that is to be replaced in all processes of the job, and so in no other."""
+    for pid, _ in find_sharers(shared, set(job)) if shared else ():
+        if procfs.state(pid) not in "ZX" and not _is_in_pod_of(member, pid):
+            yield _no("shared_memory", f"{_who(member)} shares {what} with {_who(pid)}, outside its job", _WHOLE)
+
+
+def _is_in_pod_of(member: int, pid: int) -> bool:
+    """The job may have got another child since it was listed."""
+    try:
+        return os.path.samefile(f"/proc/{member}/ns/pid", f"/proc/{pid}/ns/pid")
+    except OSError:
+        return True  # it has ended
+
+
+def _shared_memory(job: list[int]) -> Iterator[Check]:
+    for pid in job:
+        for one in _maps(pid):
+            if holdings.is_in_view(one.path) and not holdings.is_semaphore(one):
+                path = one.path.removesuffix(procfs.DELETED)
+                text = f"{_who(pid)} shares memory with its workers, or may: {path}"
+                yield _no("shared_memory", text, SHARE_OR_STAY)
+
+
+def _listeners(job: list[int]) -> Iterator[Check]:
+    for pid, _, sock in borrow_sockets(procfs.sockets(job)):
+        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and not _is_fork_server(pid):
+            name = sock.getsockname()
+            place = f"port {name[1]}" if isinstance(name, tuple) else os.fsdecode(name).replace("\0", "@")
+            text = f"{_who(pid)} listens at {place}, where a worker on another node could not reach it"
+            yield _no("job_listens", text, _WHOLE)
+
+
+def _is_fork_server(pid: int) -> bool:
+    """Only the job's first process asks multiprocessing's fork server for anything."""
+    parents = (one.ppid for one in procfs.stats([pid]))
+    own, *above = (
+        b"multiprocessing.forkserver" in (read_bytes(f"/proc/{one}/cmdline", 4096) or b"") for one in (pid, *parents)
+    )
+    return own and not any(above)  # its children have its command line
+
+
+def _maps(pid: int) -> list[procfs.Mapping]:
+    try:
+        return procfs.shared_for_writing(pid)
+    except OSError:
+        return []
+
+
+def _who(pid: int) -> str:
+    return f"{next((one.name for one in procfs.stats([pid])), 'process')} {pid}"
+
+
+def _no(code: str, text: str, hint: str) -> Check:
+    return Check(False, True, code, clean(text, 300), hint)

@@ -1,0 +1,133 @@
+"""What the home of a job knows, and how it writes that down; `home.py` says which act follows which input."""
+
+from __future__ import annotations
+
+from omcore.errors import LocalProtocolError
+from omcore.moves.state_machine.home_state import HomeState, Sync
+from omcore.moves.state_machine.inputs import MoveRequested
+from omcore.moves.state_machine.machine import Machine, Timer, Timing
+from omcore.moves.state_machine.messages import Ended, Message, Prepared
+from omcore.moves.state_machine.outputs import WriteJournal
+from omcore.moves.state_machine.records import Journal, Move
+from omcore.types import JobId, NodeId, replace
+
+
+class HomeCore(Machine):
+    """The state of `Home`, for the acts of `home_move.py`, `home_doubt.py`, `home_end.py` and `takeover.py`."""
+
+    __slots__ = (
+        "asking_owner",
+        "attested",
+        "cancelled",
+        "dest_gone",
+        "disk_error",
+        "dropping",
+        "ending",
+        "hint",
+        "code",
+        "invitation",
+        "journal",
+        "new",
+        "nonce",
+        "pending",
+        "ran",
+        "reason",
+        "request",
+        "salvaging",
+        "sequence",
+        "source_gone",
+        "state",
+        "syncing",
+        "unreachable",
+        "waiting",
+    )
+
+    def __init__(self, job: JobId, me: NodeId, timing: Timing | None = None, sequence: int = 0) -> None:
+        """`sequence`: the newest one found in the journal's file; writes count up from it."""
+        super().__init__(job, me, timing or Timing())
+        self.sequence = sequence
+        self.journal: Journal | None = None
+        self.pending: Journal | None = None  # being synced
+        self.syncing: Sync | None = None  # what for
+        self.state = HomeState.OPENING
+        self.new = False
+        self.request: MoveRequested | None = None  # of the open move; lost with the engine
+        self.waiting: MoveRequested | None = None  # the one slot
+        self.cancelled = False
+        self.invitation: Prepared | None = None
+        self.source_gone = False  # NOCOPY from the source of the open move
+        self.dest_gone = False
+        self.ran = "unknown"
+        self.unreachable = False  # GRANT expired: let the source try
+        self.salvaging = False
+        self.dropping = False
+        self.ending: tuple[NodeId, Ended] | None = None  # waits for the last output
+        self.asking_owner = False
+        self.attested = False  # a person's word stands for a node of the open move
+        self.nonce = 0
+        self.disk_error = ""
+        self.reason = ""
+        self.hint = ""
+        self.code = ""
+
+    @property
+    def book(self) -> Journal:
+        """The journal, once it was opened."""
+        if self.journal is None:
+            raise LocalProtocolError("Opened must come first")
+        return self.journal
+
+    @property
+    def move(self) -> Move:
+        """The open move, where the state says that there is one."""
+        if self.book.move is None:
+            raise LocalProtocolError(f"no open move in {self.state}")
+        return self.book.move
+
+    def of_move(self, sender: NodeId, message: Message) -> None:
+        """A message of the open move, if the table has it and its sender has that role."""
+        raise NotImplementedError
+
+    # ---- journal
+
+    def note(self, journal: Journal) -> None:
+        """Write; the sync may lag, a restart finds out again by asking."""
+        self.journal = journal
+        self.sequence += 1
+        self.emit(WriteJournal(self.sequence, journal, sync=False))
+
+    def sync(self, what: Sync, journal: Journal) -> None:
+        """Write and wait; `table.SYNCED[what]` goes on."""
+        self.pending = journal
+        self.syncing = what
+        self.sequence += 1
+        self.emit(WriteJournal(self.sequence, journal, sync=True))
+
+    # ---- state
+
+    def become(self, state: HomeState) -> None:
+        """Change the state; timers belong to one state."""
+        self.state = state
+        self._stop(Timer.PREPARE, Timer.READY, Timer.GRANT)
+        self.unreachable = False
+
+    def forget_move(self) -> None:
+        """Back to IDLE: what was only in memory about the move."""
+        self.request = self.invitation = None
+        self.source_gone = self.dest_gone = self.salvaging = self.dropping = self.attested = False
+        self.ran = "unknown"
+        self.reason = self.hint = self.code = ""
+
+    def fail(self, reason: str, hint: str = "", code: str = "") -> None:
+        """Remember why the open move will have failed; the first reason stays."""
+        if not self.reason:
+            self.reason, self.hint, self.code = reason, hint, code
+
+    def mark(self, *, source_gone: bool = False, dest_gone: bool = False) -> None:
+        """Note a proof of absence."""
+        self.source_gone = self.source_gone or source_gone
+        self.dest_gone = self.dest_gone or dest_gone
+
+    def with_move(self, move: Move | None) -> Journal:
+        """The journal with another state of its move."""
+        return replace(self.book, move=move)

@@ -1,0 +1,307 @@
+"""What a driver tells the machines.  Facts name the pod, epoch or session they speak of: late ones are ignored."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from omcore.moves.state_machine.messages import Message
+from omcore.moves.state_machine.records import End, Epoch, Journal, Record
+from omcore.types import NodeId
+
+
+class Received(msgspec.Struct, frozen=True):
+    """A message from an authenticated sender.  `fresh`: 16 new random bytes (used only when a PREPARE is accepted)."""
+
+    sender: NodeId
+    message: Message
+    fresh: bytes = b""
+
+
+# ---- home
+
+
+class Opened(msgspec.Struct, frozen=True):
+    """First input of a home machine: the journal as read from disk, or that of a new job (`new`)."""
+
+    journal: Journal
+    new: bool = False
+
+
+class JournalSynced(msgspec.Struct, frozen=True):
+    """The write with `sync` and this sequence reached the disk (`ok`), or nobody knows whether it did."""
+
+    sequence: int
+    ok: bool
+    error: str = ""
+
+
+class MoveRequested(msgspec.Struct, frozen=True):
+    """Move the job to `to`.  `forecast_s` is the expected freeze, `ticket` comes back in MoveEnded."""
+
+    to: NodeId
+    by: str = "you"
+    ticket: str = ""
+    rss_bytes: int = 0
+    mode: str = "plain"
+    stdio: str = "pipes"
+    uid: int = 0
+    digest: bytes = b""
+    spec: bytes = b""
+    forecast_s: float = 1.0
+    max_freeze_s: float | None = None  # more than max(10 s, 3 x forecast)
+    ahead_s: float = 0.0  # that the source may spend on copying ahead, before it stops the job
+
+
+class CancelRequested(msgspec.Struct, frozen=True):
+    """Take the open move back, if it is not too late."""
+
+
+class AllOutputDelivered(msgspec.Struct, frozen=True):
+    """The terminal's side has everything up to the totals that AwaitOutput named."""
+
+
+class CheckOwner(msgspec.Struct, frozen=True):
+    """The owner's node came back with another incarnation, or was unreachable: ask it whether it has the job."""
+
+    nonce: int = 0
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """A person's choice in doubt: "rerun", "salvage" or "drop"."""
+
+    choice: str
+
+
+class Attested(msgspec.Struct, frozen=True):
+    """A person swears that `node` is off or was rebooted since the cut: counts as NOCOPY from it.
+
+    Where that is not so, the job may run twice.
+    """
+
+    node: NodeId
+
+
+# ---- participant
+
+
+class TakeOver(msgspec.Struct, frozen=True):
+    """The job's home is gone for good, somebody says: this node becomes it.  Ignored where the copy may not."""
+
+
+class HomeClaimed(msgspec.Struct, frozen=True):
+    """The journal of ClaimHome reached the disk (`ok`), certainly did not (`nothing`), or nobody knows."""
+
+    ok: bool
+    error: str = ""
+    nothing: bool = False
+
+
+class Carry(StrEnum):
+    """What a person may say to a holder whose home is not there to say it."""
+
+    VOID = "void"  # at the dest: give the vote back
+    VOIDED = "voided"  # at the source: the dest gave its vote back
+    DROP = "drop"  # at either: delete the stopped copy
+
+
+class Carried(msgspec.Struct, frozen=True):
+    """A person carries a word between the two ends of a move.
+
+    `session` is what the dest named when it gave its vote back; None with VOIDED: the person swears that it did (or is
+    off, or was rebooted since).  Where that is not so, the job may run twice.
+    """
+
+    word: Carry
+    session: bytes | None = None
+
+
+class Facts(msgspec.Struct, frozen=True):
+    """What a starting engine finds of one job on its own node."""
+
+    pod: Epoch | None = None  # a living pod
+    images: Epoch | None = None  # whole images of this move
+    end: End | None = None  # exit status that the shim left behind
+    heir: Journal | None = None  # a J5 of this node, of which the record may not know yet
+
+
+class EngineRestarted(msgspec.Struct, frozen=True):
+    """First input of a participant machine: the record read from tmpfs (None: never heard of it) and the facts."""
+
+    record: Record | None
+    facts: Facts = Facts()
+
+
+class PodPrepared(msgspec.Struct, frozen=True):
+    """The empty pod and the receiver of the image stream stand.
+
+    `promised`: this node's disk says that it will say so before the job is let run here (the setting `grant_sync`).
+    """
+
+    session: bytes
+    address: str
+    key: bytes
+    criu: tuple[int, ...] = ()
+    promised: bool = False
+
+
+class GrantNoted(msgspec.Struct, frozen=True):
+    """The note of SyncGrant reached the disk (`ok`), or nobody knows whether it did."""
+
+    epoch: Epoch
+    ok: bool
+
+
+class PodFailed(msgspec.Struct, frozen=True):
+    """No room, no CRIU, no pod: the invitation cannot be accepted."""
+
+    session: bytes
+    reason: str
+    hint: str = ""
+
+
+class StreamStarted(msgspec.Struct, frozen=True):
+    """The first frame of the image stream came: the invitation no longer expires."""
+
+    session: bytes
+
+
+class StreamSealed(msgspec.Struct, frozen=True):
+    """The stream ended with a seal whose manifest, digest and sender are right; all files are on tmpfs.
+
+    `locks`: the images hold what only one pod can have (file locks): the source's copy must be dead before a restore.
+    `part`: most of the memory stays at the source (a lazy move): without its copy these images are of no use.
+    """
+
+    session: bytes
+    locks: bool = False
+    part: bool = False
+
+
+class StreamBroken(msgspec.Struct, frozen=True):
+    """The stream ended without a good seal, or tmpfs is full.  Never after StreamSealed."""
+
+    session: bytes
+    reason: str
+    hint: str = ""
+
+
+class RestoreDone(msgspec.Struct, frozen=True):
+    """The pod is restored and stopped."""
+
+    pod: Epoch
+
+
+class RestoreFailed(msgspec.Struct, frozen=True):
+    """The restore failed; whatever it made is killed."""
+
+    pod: Epoch
+    reason: str
+    hint: str = ""
+    code: str = ""  # as in `MigrationError`
+
+
+class RoundsDone(msgspec.Struct, frozen=True):
+    """Memory was copied ahead; from now on the job may stand still for `freeze_s`."""
+
+    epoch: Epoch
+    freeze_s: float
+
+
+class DumpDone(msgspec.Struct, frozen=True):
+    """The tree is dumped and stopped, stdio drained and pulled back into the relay state.
+
+    `part`: most of the memory stays in the stopped copy (a lazy move), so without it the images are of no use.
+    """
+
+    epoch: Epoch
+    part: bool = False
+
+
+class DumpFailed(msgspec.Struct, frozen=True):
+    """The dump failed; CRIU let go of the tree."""
+
+    epoch: Epoch
+    reason: str
+    hint: str = ""
+
+
+class ShipDone(msgspec.Struct, frozen=True):
+    """All frames of the images were taken by the connection; the seal was not sent."""
+
+    epoch: Epoch
+
+
+class ShipFailed(msgspec.Struct, frozen=True):
+    """The stream broke before the seal was sent.  After the seal: do not report it."""
+
+    epoch: Epoch
+    reason: str
+    hint: str = ""
+
+
+class NotParked(msgspec.Struct, frozen=True):
+    """Kill-then-restore: home's disk could not take the images, so the stopped copy must not be killed for the move."""
+
+    epoch: Epoch
+    reason: str
+
+
+class ResumeDone(msgspec.Struct, frozen=True):
+    """Resume or UndoFreeze took effect: the tree runs.  `relay`: its stream counters."""
+
+    pod: Epoch
+    relay: bytes = b""
+
+
+class JobExited(msgspec.Struct, frozen=True):
+    """The job's root ended by itself or by a signal while it was running, as its shim says."""
+
+    pod: Epoch
+    end: End
+
+
+class CopyDied(msgspec.Struct, frozen=True):
+    """The pod is gone and nobody knows its status (shim killed), or the resume of it failed.
+
+    `untouched`: the stopped copy certainly died before anything of it was let go.
+    """
+
+    pod: Epoch
+    reason: str = "its pod was killed"
+    untouched: bool = False
+
+
+Input = (
+    Received
+    | Opened
+    | JournalSynced
+    | MoveRequested
+    | CancelRequested
+    | AllOutputDelivered
+    | CheckOwner
+    | Decision
+    | Attested
+    | EngineRestarted
+    | PodPrepared
+    | GrantNoted
+    | PodFailed
+    | StreamStarted
+    | StreamSealed
+    | StreamBroken
+    | RestoreDone
+    | RestoreFailed
+    | RoundsDone
+    | DumpDone
+    | DumpFailed
+    | ShipDone
+    | ShipFailed
+    | NotParked
+    | ResumeDone
+    | JobExited
+    | CopyDied
+    | Carried
+    | TakeOver
+    | HomeClaimed
+)

@@ -1,0 +1,261 @@
+"""Every message of the handoff protocol.  All are idempotent, at most 4 KiB, and name job, epoch and session.
+
+Fields are plain (ints, strings, bytes, bools, None, tuples), so that the wire can encode them as they are.  `KINDS`
+gives each its stable number on the wire.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.moves.state_machine.records import End, Epoch
+from omcore.types import JobId, NodeId
+
+
+class Envelope(msgspec.Struct, frozen=True, kw_only=True):
+    """What every message carries; `session` is what the dest drew for this move, None where it is not known."""
+
+    job: JobId
+    epoch: Epoch
+    session: bytes | None = None
+
+
+class Prepare(Envelope, frozen=True, kw_only=True):
+    """home -> dest: make an empty pod and reserve room."""
+
+    source: NodeId
+    token: bytes
+    rss_bytes: int = 0
+    mode: str = "plain"
+    stdio: str = "pipes"
+    uid: int = 0
+    digest: bytes = b""  # of the preflight both sides agreed on
+    spec: bytes = b""  # what the pod maker needs; opaque here
+    before: tuple[NodeId, ...] = ()  # former authorities of the job: they are told so when they ask
+
+
+class Prepared(Envelope, frozen=True, kw_only=True):
+    """dest -> home: invitation accepted, session drawn."""
+
+    address: str
+    key: bytes  # one-time key of the image stream
+    criu: tuple[int, ...] = ()
+    incarnation: bytes = b""
+
+
+class Freeze(Envelope, frozen=True, kw_only=True):
+    """home -> source: stop, dump, ship."""
+
+    dest: NodeId
+    address: str
+    key: bytes
+    mode: str = "plain"
+    max_freeze_s: float = 10.0
+    spec: bytes = b""  # what the dump needs; opaque here
+
+
+class Ready(Envelope, frozen=True, kw_only=True):
+    """dest -> home: restored and stopped; the dest's vote."""
+
+    timings: tuple[float, ...] = ()
+
+
+class Go(Envelope, frozen=True, kw_only=True):
+    """home -> dest: the grant; resume."""
+
+
+class Resumed(Envelope, frozen=True, kw_only=True):
+    """dest -> home and source (home relays): the dest runs; the source must delete."""
+
+    relay: bytes = b""  # counters of the streams; opaque here
+
+
+class Voided(Envelope, frozen=True, kw_only=True):
+    """dest -> home and source: will never run this epoch in this session."""
+
+    images: bool
+    reason: str = ""
+    hint: str = ""
+    code: str = ""  # as in `MigrationError`
+
+
+class Abort(Envelope, frozen=True, kw_only=True):
+    """home -> source: the move is undone, go on.  `dest` is for the source's tombstone."""
+
+    dest: NodeId
+
+
+class Undone(Envelope, frozen=True, kw_only=True):
+    """source -> home and dest (home relays): the source runs as epoch + 1; the dest must delete."""
+
+    reason: str = ""
+    hint: str = ""
+    relay: bytes = b""
+    code: str = ""  # as in `MigrationError`
+
+
+class Reclaim(Envelope, frozen=True, kw_only=True):
+    """source or home -> dest: give it back; READY becomes VOID."""
+
+    why: str = ""
+
+
+class Status(Envelope, frozen=True, kw_only=True):
+    """source -> home while SEALED, and any holder's answer to PROBE: what is held.
+
+    `dead`: a sealed source has nothing left that could go on: its copy was killed, and a lazy move leaves no images.
+    """
+
+    state: str
+    nonce: int = 0
+    dead: bool = False
+
+
+class StatusAck(Envelope, frozen=True, kw_only=True):
+    """home -> source: heard; wait, or (`reclaim`) take it back from the dest, which home cannot reach."""
+
+    reclaim: bool = False
+
+
+class Ask(Envelope, frozen=True, kw_only=True):
+    """dest -> source while READY: answer UNDONE if *you* undid it."""
+
+
+class Retired(Envelope, frozen=True, kw_only=True):
+    """source -> home: stopped copy and images deleted."""
+
+
+class Discarded(Envelope, frozen=True, kw_only=True):
+    """dest -> home: images deleted."""
+
+
+class Clean(Envelope, frozen=True, kw_only=True):
+    """loser -> home: held nothing of this epoch."""
+
+
+class Probe(Envelope, frozen=True, kw_only=True):
+    """home -> any: what do you hold of this epoch (and session)?"""
+
+    nonce: int = 0
+
+
+class NoCopy(Envelope, frozen=True, kw_only=True):
+    """any -> asker: proof that no copy of this epoch (and session) is here, nor will be."""
+
+    answers: str  # kind of the question, lower case: "probe", "go", ...
+    nonce: int = 0
+    incarnation: bytes = b""
+    ran: str = "unknown"  # "yes": a note on disk says that it was granted here; "no": one says that it never was
+
+
+class Ended(Envelope, frozen=True, kw_only=True):
+    """owner -> home: the job ended under this epoch."""
+
+    end: End
+
+
+class EndedAck(Envelope, frozen=True, kw_only=True):
+    """home -> owner: the end is durable and all output was received."""
+
+
+class Superseded(Envelope, frozen=True, kw_only=True):
+    """Who knows a higher generation -> the old authority: your journal is history."""
+
+    authority: NodeId
+    token: bytes
+
+
+class Adopt(Envelope, frozen=True, kw_only=True):
+    """home -> dest: a person salvages; restore your images under this new epoch."""
+
+
+class Drop(Envelope, frozen=True, kw_only=True):
+    """home -> holder: the job is given up (or closed); delete your stopped copy."""
+
+
+class Dropped(Envelope, frozen=True, kw_only=True):
+    """holder -> home: done."""
+
+
+class Held(Envelope, frozen=True, kw_only=True):
+    """dest -> source, kill-then-restore: my images are whole, yours may die."""
+
+
+class Killed(Envelope, frozen=True, kw_only=True):
+    """source -> dest, kill-then-restore: my copy is dead, its images are kept; what it held on to is free."""
+
+
+Message = (
+    Prepare
+    | Prepared
+    | Freeze
+    | Ready
+    | Go
+    | Resumed
+    | Voided
+    | Abort
+    | Undone
+    | Reclaim
+    | Status
+    | StatusAck
+    | Ask
+    | Retired
+    | Discarded
+    | Clean
+    | Probe
+    | NoCopy
+    | Ended
+    | EndedAck
+    | Superseded
+    | Adopt
+    | Drop
+    | Dropped
+    | Held
+    | Killed
+)
+
+KINDS: dict[int, type[Message]] = {
+    1: Prepare,
+    2: Prepared,
+    3: Freeze,
+    4: Ready,
+    5: Go,
+    6: Resumed,
+    7: Voided,
+    8: Abort,
+    9: Undone,
+    10: Reclaim,
+    11: Status,
+    12: StatusAck,
+    13: Ask,
+    14: Retired,
+    15: Discarded,
+    16: Clean,
+    17: Probe,
+    18: NoCopy,
+    19: Ended,
+    20: EndedAck,
+    21: Superseded,
+    22: Adopt,
+    23: Drop,
+    24: Dropped,
+    25: Held,
+    26: Killed,
+}
+"""Number on the wire -> class; numbers are never used again for something else."""
+
+TO_HOME = (
+    Prepared, Ready, Resumed, Voided, Undone, Status, Retired, Discarded, Clean, NoCopy, Ended, Superseded, Dropped,
+    Prepare,
+)  # fmt: skip
+"""Messages that a home machine takes; RESUMED, VOIDED and UNDONE also go to the other end, PREPARE to whom it
+invites (`TO_PARTICIPANT`).
+"""
+
+TO_PARTICIPANT = (
+    Prepare, Freeze, Go, Resumed, Voided, Abort, Undone, Reclaim, StatusAck, Ask, Probe, EndedAck, Adopt, Drop, NoCopy,
+    Held, Killed,
+)  # fmt: skip
+
+FROM_AUTHORITY = (Prepare, Freeze, Go, Abort, Probe, StatusAck, EndedAck, Adopt, Drop)
+"""What only a job's authority says; of one that was taken over it counts for nothing."""

@@ -1,0 +1,263 @@
+"""What the machines ask of the driver.  A list of outputs is executed in order, each *finished* before the next
+begins where its docstring says "finish", else merely started.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.moves.state_machine.messages import Message, Prepare
+from omcore.moves.state_machine.records import End, Epoch, Journal, Record
+from omcore.types import JobId, NodeId, Step
+
+
+class Send(msgspec.Struct, frozen=True):
+    """Give the message to the transport (or, for `to` = this node, back to the own machines); loss is allowed."""
+
+    to: NodeId
+    message: Message
+
+
+class WriteRecord(msgspec.Struct, frozen=True):
+    """Finish: write tmp, rename.  No fsync.  Nothing after it in the list may happen before."""
+
+    record: Record
+
+
+class ForgetRecord(msgspec.Struct, frozen=True):
+    """The tombstones are an hour old: delete the record and this machine."""
+
+    job: JobId
+
+
+class WriteJournal(msgspec.Struct, frozen=True):
+    """Finish the pwrite.  With `sync`: then fdatasync, and feed JournalSynced(sequence, ok) back; without: nothing."""
+
+    sequence: int
+    journal: Journal
+    sync: bool
+
+
+class PreparePod(msgspec.Struct, frozen=True):
+    """Make the empty pod and open the receiver of the stream; feed PodPrepared or PodFailed, later Stream*."""
+
+    pod: Epoch
+    session: bytes
+    prepare: Prepare
+    source: NodeId
+
+
+class KillPod(msgspec.Struct, frozen=True):
+    """Finish: kill that pod, whatever it is doing (a restore under way, too); report no exit of it.  Gone is fine."""
+
+    job: JobId
+    pod: Epoch
+
+
+class DeleteImages(msgspec.Struct, frozen=True):
+    """Delete images and stream receiver of this move; nothing there is fine."""
+
+    job: JobId
+    epoch: Epoch
+
+
+class StartDump(msgspec.Struct, frozen=True):
+    """Stop taking stdin and signals, dump, drain and pull back stdio; feed DumpDone or DumpFailed."""
+
+    job: JobId
+    pod: Epoch
+    epoch: Epoch
+    spec: bytes = b""
+
+
+class StartShip(msgspec.Struct, frozen=True):
+    """Stream the images (all but the seal); feed ShipDone or ShipFailed."""
+
+    job: JobId
+    epoch: Epoch
+    session: bytes
+    dest: NodeId
+    address: str
+    key: bytes
+
+
+class SendSeal(msgspec.Struct, frozen=True):
+    """Send the seal on the open stream.  From here on a broken stream is not reported."""
+
+    job: JobId
+    epoch: Epoch
+    session: bytes
+
+
+class StartRestore(msgspec.Struct, frozen=True):
+    """Restore the images of `images` into `pod` and leave it stopped; feed RestoreDone or RestoreFailed."""
+
+    job: JobId
+    pod: Epoch
+    images: Epoch
+
+
+class Resume(msgspec.Struct, frozen=True):
+    """Let a restored pod go (doing it twice is harmless); feed ResumeDone, JobExited or CopyDied."""
+
+    job: JobId
+    pod: Epoch
+
+
+class UndoFreeze(msgspec.Struct, frozen=True):
+    """First let CRIU end or kill it and stop the stream; put pulled-back stdin back; resume leaves first, root last.
+
+    Doing it twice is harmless.  Feed ResumeDone, JobExited or CopyDied.
+    """
+
+    job: JobId
+    pod: Epoch
+    epoch: Epoch
+
+
+class NoteGrant(msgspec.Struct, frozen=True):
+    """Note on the disk, synced when convenient: this move was granted here."""
+
+    job: JobId
+    epoch: Epoch
+
+
+class SyncGrant(msgspec.Struct, frozen=True):
+    """Note on the disk, with fdatasync, that this move is granted here; feed GrantNoted.  It runs only then."""
+
+    job: JobId
+    epoch: Epoch
+
+
+class ClaimHome(msgspec.Struct, frozen=True):
+    """J5: write this journal as the job's home, with fdatasync; feed HomeClaimed."""
+
+    journal: Journal
+
+
+class ClaimFailed(msgspec.Struct, frozen=True):
+    """This node could not become the job's home; `again`: it may be on the disk all the same, so it goes on trying."""
+
+    job: JobId
+    error: str
+    again: bool
+
+
+class BecomeHome(msgspec.Struct, frozen=True):
+    """J5 is durable and the record names this node: begin a home machine with this journal, in place of any other."""
+
+    journal: Journal
+
+
+class AwaitOutput(msgspec.Struct, frozen=True):
+    """Feed AllOutputDelivered once the terminal's side has all output up to `totals` (each time this is asked)."""
+
+    job: JobId
+    end: End
+
+
+class ReportEnd(msgspec.Struct, frozen=True):
+    """The job is closed and that is durable: the deputy exits with the status, once."""
+
+    job: JobId
+    end: End
+
+
+class Reopened(msgspec.Struct, frozen=True):
+    """The job was lost by a person's word only, and its owner has turned up: it runs."""
+
+    job: JobId
+
+
+class OwnerIs(msgspec.Struct, frozen=True):
+    """Who runs the job now.  Output and acks under epochs below `out_floor` are refused."""
+
+    job: JobId
+    owner: NodeId
+    epoch: Epoch
+    out_floor: Epoch
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """For the front ends."""
+
+    job: JobId
+    epoch: Epoch
+    step: Step
+    text: str = ""
+
+
+class MoveEnded(msgspec.Struct, frozen=True):
+    """A requested move is over; `reason` and `hint` are words for people where it failed."""
+
+    job: JobId
+    epoch: Epoch | None  # None: refused before it had a number
+    ok: bool
+    dest: NodeId
+    ticket: str
+    reason: str = ""
+    hint: str = ""
+    code: str = ""  # as in `MigrationError`
+
+
+class Doubt(msgspec.Struct, frozen=True):
+    """Only a person can settle this move.  `choices` are those that Decision takes now; kind 0: the doubt is over.
+
+    kind 1: committed, the dest (`gone`) was rebooted, the source (`holder`) is sealed.  kind 2: being undone, the
+    source (`gone`) was rebooted, the dest (`holder`) has the images.  `ran`: "yes" where the job is known to have run
+    at `gone`.
+    """
+
+    job: JobId
+    kind: int
+    epoch: Epoch
+    holder: NodeId
+    gone: NodeId
+    choices: tuple[str, ...] = ()
+    ran: str = "unknown"
+
+
+class DiskBad(msgspec.Struct, frozen=True):
+    """Home's disk refused a journal write; further moves of this job are refused."""
+
+    job: JobId
+    error: str
+
+
+class Dropped(msgspec.Struct, frozen=True):
+    """A message was not for its sender's role or not of this move: counted, nothing changed."""
+
+    sender: NodeId
+    kind: str
+    reason: str
+
+
+Output = (
+    Send
+    | WriteRecord
+    | ForgetRecord
+    | WriteJournal
+    | PreparePod
+    | KillPod
+    | DeleteImages
+    | StartDump
+    | StartShip
+    | SendSeal
+    | StartRestore
+    | Resume
+    | UndoFreeze
+    | NoteGrant
+    | SyncGrant
+    | ClaimHome
+    | ClaimFailed
+    | BecomeHome
+    | AwaitOutput
+    | ReportEnd
+    | Reopened
+    | OwnerIs
+    | Progress
+    | MoveEnded
+    | Doubt
+    | DiskBad
+    | Dropped
+)

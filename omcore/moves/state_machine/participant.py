@@ -1,0 +1,94 @@
+"""One job on one node, as source, as dest or as where it simply runs.  Its transitions: `table.py`."""
+
+from __future__ import annotations
+
+from omcore.errors import LocalProtocolError
+from omcore.moves.state_machine import dest, source, table, takeover
+from omcore.moves.state_machine.answers import STOPPED_AS_DEST, answer, answer_later
+from omcore.moves.state_machine.inputs import EngineRestarted, Facts, Input, Received
+from omcore.moves.state_machine.machine import Timer
+from omcore.moves.state_machine.messages import Message
+from omcore.moves.state_machine.outputs import ForgetRecord, Output
+from omcore.moves.state_machine.participant_core import ParticipantCore
+from omcore.moves.state_machine.records import NEVER, Epoch, Record, plausible
+from omcore.types import NodeId
+
+
+class Participant(ParticipantCore):
+    """What this node holds of a job: its record, and what is lost with the engine.
+
+    First input: EngineRestarted, also for a job that starts here (with `records.first_record`, a living pod) and
+    for one never heard of (record None).  `notes`: epochs that a note on disk says were granted here;
+    `promises`: those of which it would say so.
+    """
+
+    __slots__ = ()
+
+    def handle(self, event: Input, now: float, jitter: float = 0.0) -> list[Output]:
+        """Take one input; what is not in the table is ignored, a question is answered from the record.
+
+        Raises LocalProtocolError for an input of the other machine.
+        """
+        self._begin(now, jitter)
+        if isinstance(event, Received):
+            self._receive(event)
+        elif isinstance(event, EngineRestarted):
+            self._restart(event.record, event.facts)
+        else:
+            if type(event) not in table.PARTICIPANT_INPUTS:
+                raise LocalProtocolError(f"not for a participant: {event}")
+            act = table.PARTICIPANT_ANY.get(type(event)) or table.PARTICIPANT.get((self.state, type(event)))
+            if act is not None:
+                act(self, event)
+        return self._finish()
+
+    def _receive(self, event: Received) -> None:
+        sender, message = event.sender, event.message
+        self.fresh = event.fresh
+        if message.job != self.job:
+            self.drop(sender, message, "another job")
+            return
+        if not plausible(message.epoch, self._highest()):
+            self.drop(sender, message, "an epoch that cannot be")
+            return
+        roles = table.SENDERS.get(type(message))
+        if roles is None:
+            self.drop(sender, message, "not for a participant")
+            return
+        if self.heir is not None or takeover.outdated(self, sender, message) or answer_later(self, sender, message):
+            return
+        if self.record and not (roles & self.roles_of(sender, message.epoch)):
+            self.drop(sender, message, "sender has not that role")
+            return
+        act = table.PARTICIPANT_MESSAGES.get((self.state, type(message)), answer)
+        act(self, sender, message)
+
+    def _highest(self) -> Epoch:
+        r = self.record
+        return NEVER if r is None else max(r.epoch, r.high, r.move or NEVER)
+
+    def _restart(self, record: Record | None, facts: Facts) -> None:
+        self.record = record
+        if record is not None:
+            table.RESTART[record.state](self, facts)
+            takeover.restarted(self, facts)
+
+    def expired(self, timer: Timer) -> None:
+        """INVITE, MAX_FREEZE, SILENT, REBUILD, CLAIM and FORGET."""
+        if timer is Timer.FORGET:
+            self.emit(ForgetRecord(self.job))
+            return
+        if timer is Timer.CLAIM:
+            takeover.claim_again(self)
+            return
+        act = table.PARTICIPANT_TIMERS.get((self.state, timer))
+        if act is not None:
+            act(self)
+
+    def voice(self) -> list[tuple[NodeId, Message]]:
+        """A sealed source nudges home; a dest repeats its vote; an ended job its end."""
+        if self.record is None:
+            return []
+        if self.state in STOPPED_AS_DEST:
+            return dest.voice(self, self.record)
+        return source.voice(self, self.record)

@@ -1,0 +1,113 @@
+"""What a node knows of a copy of a job; `participant.py` says which act follows which input."""
+
+from __future__ import annotations
+
+from omcore.errors import LocalProtocolError
+from omcore.moves.state_machine.machine import Machine, Timer, Timing
+from omcore.moves.state_machine.messages import Message
+from omcore.moves.state_machine.outputs import WriteRecord
+from omcore.moves.state_machine.records import CopyState, Epoch, Journal, Record
+from omcore.types import JobId, NodeId, replace
+
+
+class ParticipantCore(Machine):
+    """The state of `Participant`, for the acts of `source.py`, `dest.py`, `answers.py` and `takeover.py`."""
+
+    __slots__ = (
+        "aborted",
+        "copy_dead",
+        "door",
+        "dumped",
+        "fresh",
+        "granting",
+        "heir",
+        "incarnation",
+        "invitation",
+        "max_freeze_s",
+        "notes",
+        "parked",
+        "promises",
+        "reclaiming",
+        "record",
+        "tries",
+        "why_back",
+    )
+
+    def __init__(
+        self,
+        job: JobId,
+        me: NodeId,
+        incarnation: bytes = b"",
+        notes: frozenset[Epoch] = frozenset(),
+        promises: frozenset[Epoch] = frozenset(),
+        timing: Timing | None = None,
+    ) -> None:
+        super().__init__(job, me, timing or Timing())
+        self.incarnation = incarnation
+        self.notes = notes
+        self.promises = promises
+        self.granting: Epoch | None = None  # dest, READY: the note of its grant is on its way to the disk
+        self.record: Record | None = None
+        self.invitation: tuple[str, bytes, tuple[int, ...]] | None = None  # dest: address, key, criu
+        self.door: tuple[str, bytes] | None = None  # source: where to ship
+        self.max_freeze_s = 10.0
+        self.reclaiming = False  # source, SEALED: ask the dest to give it back
+        self.why_back = ""  # source, SEALED: why, where that is not home's silence
+        self.copy_dead = False  # source, SEALED: the stopped pod died
+        self.aborted = False  # source, SEALED and killed: home took the move back, the dest must give way first
+        self.dumped = False  # source, FROZEN or undone since: its images are whole
+        self.parked = ""  # source, RUNNING: why its own images could not be restored, again and again
+        self.tries = 0  # source, RUNNING: restores of its own images that failed
+        self.heir: Journal | None = None  # J5 on its way to the disk: nobody is heard meanwhile
+        self.fresh = b""  # random bytes that came with the message in hand
+
+    @property
+    def state(self) -> CopyState:
+        """What is held here."""
+        return self.record.state if self.record else CopyState.GONE
+
+    @property
+    def held(self) -> Record:
+        """The record, where the table says there must be one."""
+        if self.record is None:
+            raise LocalProtocolError(f"no record of {self.job}")
+        return self.record
+
+    @property
+    def hopeless(self) -> bool:
+        """Source, SEALED: the stopped pod died, and images of a lazy move are no job without it."""
+        return self.copy_dead and self.record is not None and self.record.part
+
+    def roles_of(self, sender: NodeId, epoch: Epoch) -> frozenset[str]:
+        """What `sender` is for `epoch`, by this record: authority, peer, or just anyone."""
+        roles = {"anyone"}
+        r = self.record
+        if r is not None:
+            if sender == r.authority:
+                roles.add("authority")
+            stone = r.fate(epoch)
+            if (r.move is not None and sender == r.peer) or (stone is not None and stone.peer == sender):
+                roles.add("peer")
+        return frozenset(roles)
+
+    def write(self, record: Record) -> None:
+        """Record first: everything emitted later in this input happens after it is written."""
+        if self.state is not record.state:
+            self._stop(Timer.INVITE, Timer.MAX_FREEZE, Timer.SILENT, Timer.FORGET)
+            self.reclaiming = self.aborted = False
+            self.why_back = ""
+            self.invitation = None
+            if record.state is CopyState.GONE:
+                self._arm(Timer.FORGET, self.timing.forget_s)
+        self.record = record
+        self.emit(WriteRecord(record))
+
+    def confirm(self, sender: NodeId, message: Message, said: Message) -> None:
+        """Tell the authority, and a new one that our record does not know yet: homes speak without a session."""
+        self.send(self.held.authority, said)
+        if message.session is None:
+            self.send(sender, said)
+
+    def reason(self, reason: str) -> None:
+        """Remember, in memory only, why this move will have failed."""
+        self.record = replace(self.held, reason=reason)

@@ -1,0 +1,468 @@
+"""Transitions of the node that runs the job, and of the source of a move."""
+
+from __future__ import annotations
+
+from omcore.moves.state_machine import dest
+from omcore.moves.state_machine.answers import answer, status
+from omcore.moves.state_machine.inputs import (
+    Carried,
+    Carry,
+    CopyDied,
+    DumpDone,
+    DumpFailed,
+    JobExited,
+    NotParked,
+    RestoreDone,
+    RestoreFailed,
+    ResumeDone,
+    RoundsDone,
+    ShipDone,
+    ShipFailed,
+)  # fmt: skip
+from omcore.moves.state_machine.machine import Timer
+from omcore.moves.state_machine.messages import (
+    Abort,
+    Drop,
+    Dropped,
+    Ended,
+    EndedAck,
+    Freeze,
+    Held,
+    Killed,
+    Message,
+    NoCopy,
+    Prepare,
+    Reclaim,
+    Resumed,
+    Retired,
+    StatusAck,
+    Undone,
+    Voided,
+)  # fmt: skip
+from omcore.moves.state_machine.outputs import (
+    DeleteImages,
+    KillPod,
+    NoteGrant,
+    Progress,
+    Resume,
+    SendSeal,
+    StartDump,
+    StartRestore,
+    StartShip,
+    UndoFreeze,
+)  # fmt: skip
+from omcore.moves.state_machine.participant_core import ParticipantCore
+from omcore.moves.state_machine.records import CopyState, End, Epoch, Fate, How, Record, Tombstone, bounded
+from omcore.types import NodeId, Step, replace
+
+LATE = "the freeze took longer than allowed"
+REBUILD_TRIES = 3
+"""After so many restores of its own images that failed a copy is parked; before, memory may just have been short."""
+
+
+def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
+    """A sealed source nudges home and, told or tired of waiting, asks the dest; an ended one says so."""
+    said: list[tuple[NodeId, Message]] = []
+    if r.state is CopyState.SEALED and r.move and r.peer:
+        said.append((r.authority, status(p, r.move, r.session)))
+        if p.reclaiming or p.aborted:
+            why = p.why_back or "home is silent"
+            said.append((r.peer, Reclaim(job=p.job, epoch=r.move, session=r.session, why=why)))
+    elif r.state is CopyState.ENDED and r.end:
+        said.append((r.authority, Ended(job=p.job, epoch=r.epoch, end=r.end)))
+    return said
+
+
+# ---- freeze, seal
+
+
+def freeze(p: ParticipantCore, sender: NodeId, message: Freeze) -> None:
+    """RUNNING: stop and dump, for an epoch above ours; one that we undid is answered from its tombstone."""
+    r = p.held
+    if not r.resumed or message.epoch <= r.epoch or r.fate(message.epoch):
+        answer(p, sender, message)
+        return
+    if message.session is None or message.dest == p.me:
+        p.drop(sender, message, "no session or no other node")
+        return
+    p.write(
+        replace(
+            r,
+            state=CopyState.FROZEN,
+            move=message.epoch,
+            peer=message.dest,
+            session=message.session,
+            part=False,
+            reason="",
+            hint="",
+        )
+    )
+    p.door = (message.address, message.key)
+    p.copy_dead = p.dumped = False
+    p._arm(Timer.MAX_FREEZE, max(0.0, message.max_freeze_s))
+    p.max_freeze_s = message.max_freeze_s
+    p.emit(StartDump(p.job, r.pod, message.epoch, message.spec))
+
+
+def rounds_done(p: ParticipantCore, event: RoundsDone) -> None:
+    """FROZEN: time that the rounds did not use is none for the freeze."""
+    if event.epoch == p.held.move:
+        p._arm(Timer.MAX_FREEZE, max(0.0, event.freeze_s))
+
+
+def dumped(p: ParticipantCore, event: DumpDone) -> None:
+    """FROZEN: send the images off."""
+    r = p.held
+    if event.epoch == r.move and r.session and r.peer and p.door:
+        p.dumped = not event.part
+        if event.part:
+            p.write(replace(r, part=True))
+        p.emit(Progress(p.job, r.move, Step.SHIP), StartShip(p.job, r.move, r.session, r.peer, p.door[0], p.door[1]))
+
+
+def failed(p: ParticipantCore, event: DumpFailed | ShipFailed) -> None:
+    """FROZEN: nothing is decided yet, so go on by ourselves."""
+    if event.epoch == p.held.move:
+        undo(p, event.reason, event.hint)
+
+
+def shipped(p: ParticipantCore, event: ShipDone) -> None:
+    """FROZEN: record, then seal.  After this only a word lets the copy go."""
+    r = p.held
+    if event.epoch != r.move or r.session is None:
+        return
+    left = [due for timer, due in p.timers if timer is Timer.MAX_FREEZE]
+    p.write(replace(r, state=CopyState.SEALED))
+    p.emit(SendSeal(p.job, event.epoch, r.session))
+    p._await(Timer.SILENT, p.timing.silent_s)
+    if left:
+        p._arm(Timer.MAX_FREEZE, max(0.0, left[0] - p._now))
+
+
+# ---- undo
+
+
+def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
+    """FROZEN, or SEALED on somebody's word: run on under m + 1.  UNDONE is said when it really runs."""
+    r = p.held
+    if r.move is None:
+        return
+    rebuild = p.copy_dead or r.killed
+    if rebuild and r.part:
+        _ended_frozen(p, r, End(How.KILLED, -9, text="it was killed in a lazy move, and its memory with it"))
+        return
+    p.dumped = p.dumped or (r.state is CopyState.SEALED and not r.part)
+    p.write(
+        replace(
+            r.bury(Fate.UNDONE, r.move),
+            state=CopyState.RUNNING,
+            epoch=r.move.undone,
+            resumed=False,
+            rebuild=rebuild,
+            killed=False,
+            reason=bounded(reason),
+            hint=bounded(hint),
+            code=code[:32],
+        )
+    )
+    p.copy_dead = False
+    p.tries, p.parked = 0, ""
+    let_go(p)
+
+
+def let_go(p: ParticipantCore) -> None:
+    """Perform the resume that the record announces; after a restart it is performed again."""
+    r = p.held
+    if r.move is None:
+        return
+    if r.rebuild:
+        pod = rebuilt_as(r)
+        p.emit(StartRestore(p.job, pod, pod if r.epoch == r.move else r.move))
+    elif r.epoch == r.move:
+        p.emit(Resume(p.job, r.pod))
+    else:
+        p.emit(UndoFreeze(p.job, r.pod, r.move))
+
+
+def rebuilt_as(r: Record) -> Epoch:
+    """The pod into which this node's own images are restored: at a dest in place of the one that died."""
+    return r.pod if r.epoch == r.move else r.epoch
+
+
+def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> None:
+    """FROZEN or SEALED: home's ABORT, or the dest's VOIDED of this very session."""
+    r = p.held
+    if message.epoch != r.move:
+        answer(p, sender, message)
+    elif isinstance(message, Abort) and r.killed:
+        p.aborted = True  # the dest may hold a pod by now: it must be dead before this one is restored
+    elif isinstance(message, Abort):
+        undo(p, "rolled back by home")
+    elif message.session == r.session and sender == r.peer:
+        undo(p, message.reason or "the destination gave it back", message.hint, message.code)
+    else:
+        p.drop(sender, message, "another session")
+
+
+def held_there(p: ParticipantCore, sender: NodeId, message: Held) -> None:
+    """SEALED: whole images are on both nodes now, so whoever goes on can do so from them: kill what is in the way."""
+    r = p.held
+    if message.epoch != r.move or message.session != r.session:
+        answer(p, sender, message)
+    elif not r.killed:
+        p.write(replace(r, killed=True))
+        p.emit(KillPod(p.job, r.pod))
+    if p.held.killed and p.copy_dead:
+        p.send(sender, Killed(job=p.job, epoch=message.epoch, session=message.session))
+
+
+def not_parked(p: ParticipantCore, event: NotParked) -> None:
+    """SEALED: the copy here may not be killed, so ask the dest to give the move back."""
+    if event.epoch == p.held.move and not p.held.killed:
+        p.reclaiming, p.why_back = True, bounded(event.reason)
+
+
+def dest_gone(p: ParticipantCore, sender: NodeId, message: NoCopy) -> None:
+    """SEALED, killed and aborted by home: the dest holds nothing, so this copy is restored."""
+    r = p.held
+    if p.aborted and r.killed and message.epoch == r.move and message.session == r.session:
+        undo(p, "rolled back by home")
+
+
+def undo_late(p: ParticipantCore) -> None:
+    """FROZEN for longer than allowed."""
+    undo(p, LATE)
+
+
+def rebuilt(p: ParticipantCore, event: RestoreDone) -> None:
+    """RUNNING, not yet resumed: our own images are a stopped pod again."""
+    r = p.held
+    if r.rebuild and event.pod == rebuilt_as(r):
+        p.parked = ""
+        p.write(replace(r, rebuild=False, pod=event.pod))
+        p.emit(Resume(p.job, event.pod))
+
+
+def rebuild_failed(p: ParticipantCore, event: RestoreFailed) -> None:
+    """RUNNING, not yet resumed: restore it again after a pause, and, parked, now and then for as long as it takes.
+
+    The images are all that is left of the job, so only a person gives them up.  At a dest they are not: the source has
+    its copy still, and a person can let that go on.
+    """
+    r = p.held
+    if not r.rebuild or event.pod != rebuilt_as(r):
+        return
+    p.tries += 1
+    if p.tries < REBUILD_TRIES:
+        p._arm(Timer.REBUILD, p.timing.resend_most_s)
+    elif r.epoch == r.move:
+        _died_going(p, r)
+    else:
+        p.parked = bounded(event.reason)
+        p._arm(Timer.REBUILD, p.timing.park_s)
+
+
+def rebuild_again(p: ParticipantCore) -> None:
+    """RUNNING, not yet resumed: what was in the way of the restore may be gone."""
+    if p.held.rebuild and not p.held.resumed:
+        let_go(p)
+
+
+def resumed(p: ParticipantCore, event: ResumeDone) -> None:
+    """RUNNING: the copy really runs; tell the loser and home, then delete what is no longer needed."""
+    r = p.held
+    if r.resumed or r.move is None or event.pod != r.pod or r.rebuild:
+        return
+    m, peer, session, won = r.move, r.peer, r.session, r.epoch == r.move
+    p.write(replace(r, resumed=True, move=None, peer=None, session=None))
+    said: Message
+    if won:
+        p.emit(NoteGrant(p.job, m))
+        said = Resumed(job=p.job, epoch=m, session=session, relay=event.relay)
+    else:
+        said = Undone(job=p.job, epoch=m, session=session, reason=r.reason, hint=r.hint, code=r.code, relay=event.relay)
+    p.send(r.authority, said)
+    p.send(peer, said)
+    p.emit(DeleteImages(p.job, r.pod if won else m))
+
+
+def abort_running(p: ParticipantCore, sender: NodeId, message: Abort) -> None:
+    """RUNNING: leave a trace, or the FREEZE that this ABORT overtook would stop the job for nobody."""
+    r = p.held
+    if message.epoch > r.epoch and r.resumed:
+        stone = Tombstone(message.epoch, Fate.UNDONE, message.dest, message.session)
+        marked = replace(r, peer=stone.peer, session=stone.session).bury(Fate.UNDONE, message.epoch)
+        p.write(replace(marked, epoch=message.epoch.undone, peer=None, session=None))
+        said = Undone(job=p.job, epoch=message.epoch, session=message.session, reason="rolled back by home")
+        p.send(r.authority, said)
+        p.send(message.dest, said)
+    else:
+        answer(p, sender, message)
+
+
+# ---- sealed
+
+
+def retire(p: ParticipantCore, sender: NodeId, message: Resumed) -> None:
+    """SEALED: the dest runs; kill, delete, then write so and say so."""
+    r = p.held
+    if r.move is None or message.epoch < r.move:
+        return
+    bury_source(p, r)
+    p.confirm(sender, message, Retired(job=p.job, epoch=r.move))
+
+
+def bury_source(p: ParticipantCore, r: Record) -> None:
+    """Delete the sealed copy and keep only its tombstone."""
+    if r.move is None:
+        return
+    p.emit(KillPod(p.job, r.pod), DeleteImages(p.job, r.move))
+    gone = replace(r.bury(Fate.RETIRED, r.move), state=CopyState.GONE, move=None, peer=None, session=None, reason="")
+    p.write(gone)
+
+
+def invited_again(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
+    """SEALED: home begins a later move to here, so ours ended well somewhere."""
+    r = p.held
+    if r.move is not None and message.epoch > r.move and dest.may_invite(r, sender, message):
+        bury_source(p, r)
+        dest.prepare(p, sender, message)
+
+
+def wait_on(p: ParticipantCore, sender: NodeId, message: StatusAck) -> None:
+    """SEALED: home lives; if it cannot reach the dest, ask the dest ourselves."""
+    if message.epoch == p.held.move:
+        p._await(Timer.SILENT, p.timing.silent_s)
+        p.reclaiming = p.reclaiming or message.reclaim
+
+
+def reclaim(p: ParticipantCore) -> None:
+    """SEALED, and home silent: ask the dest to give it back, again and again."""
+    p.reclaiming = True
+
+
+def reclaim_late(p: ParticipantCore) -> None:
+    """SEALED for longer than home allows, which says nothing about home: the same."""
+    p.reclaiming, p.why_back = True, p.why_back or LATE
+
+
+def copy_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
+    """SEALED: the stopped pod is dead; the images hold the job, nothing is decided."""
+    r = p.held
+    if event.pod == r.pod:
+        p.copy_dead = True
+        if r.killed and r.move is not None:
+            p.send(r.peer, Killed(job=p.job, epoch=r.move, session=r.session))
+
+
+def drop_sealed(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
+    """SEALED: a person, or the end of the job, gives this copy up."""
+    r = p.held
+    if message.epoch != r.move:
+        return
+    _discard(p, r)
+    p.send(sender, Dropped(job=p.job, epoch=message.epoch))
+
+
+def drop_running(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
+    """RUNNING: home has closed the job for good; a person gave it up while this node was not heard of."""
+    r = p.held
+    if message.epoch != r.epoch or message.session is not None or not r.resumed:
+        answer(p, sender, message)
+        return
+    ended(p, r, End(How.DROPPED, text="a person gave it up"))
+    p.emit(KillPod(p.job, r.pod))
+
+
+def _discard(p: ParticipantCore, r: Record) -> None:
+    if r.move is not None:
+        p.emit(KillPod(p.job, r.pod), DeleteImages(p.job, r.move))
+        gone = replace(r.bury(Fate.DISCARDED, r.move), state=CopyState.GONE, move=None, peer=None, session=None)
+        p.write(gone)
+
+
+def carried(p: ParticipantCore, event: Carried) -> None:
+    """SEALED: home cannot say it, so a person does: the dest gave its vote back, or this copy is given up."""
+    r = p.held
+    if event.word is Carry.VOIDED and event.session in (None, r.session):
+        undo(p, "a person said that the destination gave it back")
+    elif event.word is Carry.DROP:
+        _discard(p, r)
+
+
+def drop_parked(p: ParticipantCore, event: Carried) -> None:
+    """RUNNING, not yet resumed: a person gives up the images of which no copy comes to be."""
+    r = p.held
+    if event.word is Carry.DROP and r.rebuild and not r.resumed and r.epoch != r.move:
+        p.emit(KillPod(p.job, rebuilt_as(r)))
+        ended(p, r, End(How.DROPPED, text="a person gave it up"))
+
+
+def dropped_already(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
+    """GONE: nothing is left to drop."""
+    p.send(sender, Dropped(job=p.job, epoch=message.epoch))
+
+
+# ---- the end
+
+
+def exited(p: ParticipantCore, event: JobExited | CopyDied) -> None:
+    """RUNNING: the end.  A death without status in the instant of a granted resume is none: it may not have run.
+
+    One that came before the copy was let go is none either: its images are whole, and nothing ran since.
+    """
+    r = p.held
+    if event.pod != r.pod or r.rebuild:  # the stopped copy is known to be dead
+        return
+    whole = not r.part if r.epoch == r.move else p.dumped
+    if whole and not r.resumed and r.move is not None and isinstance(event, CopyDied) and event.untouched:
+        p.write(replace(r, rebuild=True))
+        let_go(p)
+    elif isinstance(event, JobExited):
+        ended(p, r, event.end)
+    elif not r.resumed and r.epoch == r.move:
+        _died_going(p, r)
+    else:
+        ended(p, r, End(How.KILLED, -9, text=bounded(event.reason)))
+
+
+def _died_going(p: ParticipantCore, r: Record) -> None:
+    """A dest that was granted lost its copy in the instant of its resume: whether it ran nobody knows."""
+    p.emit(DeleteImages(p.job, r.pod))
+    gone = replace(r.bury(Fate.DIED, r.epoch), state=CopyState.GONE, move=None, peer=None, session=None, rebuild=False)
+    p.write(gone)
+
+
+def exited_frozen(p: ParticipantCore, event: JobExited | CopyDied) -> None:
+    """FROZEN: it ended before the dump had it, and that undoes the move; killed after it, it is rebuilt from it."""
+    r = p.held
+    if event.pod != r.pod:
+        return
+    if isinstance(event, JobExited):
+        _ended_frozen(p, r, event.end)
+    elif p.dumped:
+        p.copy_dead = True
+        undo(p, "its stopped copy was killed")
+    else:
+        _ended_frozen(p, r, End(How.KILLED, -9, text=bounded(event.reason)))
+
+
+def _ended_frozen(p: ParticipantCore, r: Record, end: End) -> None:
+    """Its end takes the move back."""
+    if r.move is not None:
+        ended(p, replace(r.bury(Fate.UNDONE, r.move), epoch=r.move.undone), end)
+
+
+def ended(p: ParticipantCore, r: Record, end: End) -> None:
+    """Record the job's end and tell its home."""
+    if r.move is not None:
+        p.emit(DeleteImages(p.job, r.move))
+    p.write(replace(r, state=CopyState.ENDED, end=end, move=None, peer=None, session=None, resumed=True, rebuild=False))
+
+
+def acknowledged(p: ParticipantCore, sender: NodeId, message: EndedAck) -> None:
+    """ENDED: home has it all."""
+    r = p.held
+    if message.epoch == r.epoch:
+        p.emit(KillPod(p.job, r.pod))
+        p.write(replace(r.bury(Fate.ENDED, r.epoch), state=CopyState.GONE, end=None))

@@ -1,0 +1,72 @@
+"""What a starting engine does with a job that ran on its node, or was leaving it."""
+
+from __future__ import annotations
+
+from omcore.moves.state_machine import source
+from omcore.moves.state_machine.inputs import (
+    CopyDied,
+    Facts,
+    JobExited,
+)
+from omcore.moves.state_machine.machine import Timer
+from omcore.moves.state_machine.outputs import (
+    DeleteImages,
+    KillPod,
+)
+from omcore.moves.state_machine.participant_core import ParticipantCore
+from omcore.moves.state_machine.records import CopyState, Record
+from omcore.types import replace
+
+
+def restart_running(p: ParticipantCore, facts: Facts) -> None:
+    """RUNNING: find it, or its status, or its death; perform an announced resume again."""
+    r = p.held
+    if facts.end is not None and facts.pod is None:
+        source.ended(p, r, facts.end)
+    elif not r.resumed and (r.rebuild or facts.pod == r.pod):
+        if r.rebuild:
+            p.emit(KillPod(p.job, source.rebuilt_as(r)))  # what a restore left half done
+        source.let_go(p)
+    elif facts.pod != r.pod:
+        source.exited(p, CopyDied(r.pod))
+    if p.held.resumed and facts.images is not None:
+        p.emit(DeleteImages(p.job, facts.images))  # the move was over, the crash came before the sweeping
+
+
+def restart_frozen(p: ParticipantCore, facts: Facts) -> None:
+    """FROZEN: the seal was not sent; go on."""
+    r = p.held
+    if facts.pod == r.pod:
+        source.undo(p, "the engine restarted")
+    elif facts.images is not None and facts.images == r.move:
+        p.copy_dead = True
+        source.undo(p, "the engine restarted")
+    elif facts.end is not None:
+        source.exited_frozen(p, JobExited(r.pod, facts.end))
+    else:
+        source.exited_frozen(p, CopyDied(r.pod))
+
+
+def restart_sealed(p: ParticipantCore, facts: Facts) -> None:
+    """SEALED: whether or not the seal went out, wait for a word."""
+    r = p.held
+    p.copy_dead = facts.pod != r.pod
+    if r.killed and not p.copy_dead:
+        p.emit(KillPod(p.job, r.pod))
+    p._await(Timer.SILENT, p.timing.silent_s)
+
+
+def restart_quiet(p: ParticipantCore, facts: Facts) -> None:
+    """ENDED or GONE: sweep what should not be there."""
+    r = p.held
+    if facts.pod is not None:
+        p.emit(KillPod(p.job, facts.pod))
+    if facts.images is not None:
+        p.emit(DeleteImages(p.job, facts.images))
+    if r.state is CopyState.GONE:
+        p._arm(Timer.FORGET, p.timing.forget_s)
+
+
+def part_record(record: Record) -> Record:
+    """Return the record of a part whose process has become its deputy: an undo that was open must use its images."""
+    return replace(record, rebuild=True) if record.state is CopyState.RUNNING and not record.resumed else record

@@ -1,0 +1,197 @@
+"""A job whose home is gone for good: the node that runs it becomes its authority (J5), and the old one is told.
+
+Only a copy that runs (or has ended) may do it: every grant needs a seal of this very copy, and it seals for nobody but
+the authority in its record.  From the claim until the record names us this copy hears no message at all: if it obeyed a
+FREEZE of the old authority in between there would be two authorities, one of them without a copy.
+"""
+
+from __future__ import annotations
+
+from omcore.moves.state_machine import home_end
+from omcore.moves.state_machine.home_core import HomeCore
+from omcore.moves.state_machine.inputs import Facts, HomeClaimed, TakeOver
+from omcore.moves.state_machine.machine import Timer
+from omcore.moves.state_machine.messages import (
+    FROM_AUTHORITY,
+    TO_HOME,
+    TO_PARTICIPANT,
+    Clean,
+    Held,
+    Message,
+    Prepare,
+    Reclaim,
+    Resumed,
+    Superseded,
+    Undone,
+)  # fmt: skip
+from omcore.moves.state_machine.outputs import BecomeHome, ClaimFailed, ClaimHome
+from omcore.moves.state_machine.participant_core import ParticipantCore
+from omcore.moves.state_machine.records import (
+    FORMER,
+    LEFTOVERS_MOST,
+    CopyState,
+    Duty,
+    End,
+    Epoch,
+    Fate,
+    How,
+    Journal,
+    Leftover,
+    Record,
+)
+from omcore.types import NodeId, replace
+
+MAY = (CopyState.RUNNING, CopyState.ENDED)
+
+
+def receivers(message: Message, generation: int | None) -> tuple[bool, bool]:
+    """Which machines of one job on one node get a message: (home, participant).
+
+    `generation`: that of the home machine there, None where there is none.  What is asked under a lower one is answered
+    by that home and never reaches the participant, which may have been rebooted and would say "no copy".
+    """
+    asks = isinstance(message, (*FROM_AUTHORITY, Reclaim, Held))
+    stale = generation is not None and asks and message.epoch.generation < generation
+    to_home = generation is not None and (stale or isinstance(message, TO_HOME))
+    return to_home, isinstance(message, TO_PARTICIPANT) and not stale
+
+
+def may_take(r: Record | None, me: NodeId) -> bool:
+    """Whether this copy may make its node the job's home now."""
+    return r is not None and r.state in MAY and r.resumed and r.authority != me
+
+
+# ---- the node that runs it
+
+
+def asked(p: ParticipantCore, event: TakeOver) -> None:
+    """RUNNING or ENDED, a person's word: J5 first."""
+    if may_take(p.record, p.me) and p.heir is None:
+        claim(p, heir_journal(p.held, p.me))
+
+
+def claim(p: ParticipantCore, journal: Journal) -> None:
+    """Write J5; again after a restart that found it written, but not yet in the record."""
+    p.heir = journal
+    p.emit(ClaimHome(journal))
+
+
+def heir_journal(r: Record, me: NodeId) -> Journal:
+    """The first journal of the new authority: what the old one knew of losers is known here by tombstones."""
+    generation = r.generation + 1
+    before = former(r.before, r.authority, me)
+    top = Epoch(generation, 0)
+    depose = tuple(Leftover(top, node, Duty.DEPOSE) for node in before)
+    newest: dict[NodeId, Leftover] = {}  # a peer has one record, so one stopped copy at most
+    for stone in r.tombstones:
+        duty = {Fate.UNDONE: Duty.DISCARD, Fate.WON: Duty.RETIRE}.get(stone.fate)
+        if stone.peer is not None:
+            newest.pop(stone.peer, None)
+            if duty is not None:
+                newest[stone.peer] = Leftover(stone.epoch, stone.peer, duty)
+    losers = tuple(newest.values())[-(LEFTOVERS_MOST - 1 - len(depose)) :]
+    return Journal(r.job, generation, me, Epoch(generation, 1), 0, r.token, leftovers=(*losers, *depose), before=before)
+
+
+def former(before: tuple[NodeId, ...], last: NodeId, me: NodeId) -> tuple[NodeId, ...]:
+    """The authorities that a job had, the last one at the end, without this node; older ones are forgotten."""
+    return tuple(node for node in (*(b for b in before if b != last), last) if node != me)[-FORMER:]
+
+
+def claimed(p: ParticipantCore, event: HomeClaimed) -> None:
+    """J5 is durable: the record names us.  Where nobody knows whether it is, only a later try can settle it."""
+    r, heir = p.held, p.heir
+    if heir is None:
+        return
+    if event.ok:
+        p.heir = None
+        p.write(replace(r, authority=p.me, generation=heir.generation, epoch=heir.epoch, before=heir.before))
+        p.emit(BecomeHome(heir))
+        return
+    p.emit(ClaimFailed(p.job, event.error, again=not event.nothing))
+    if event.nothing:
+        p.heir = None
+    else:
+        p._arm(Timer.CLAIM, p.timing.resend_most_s)
+
+
+def claim_again(p: ParticipantCore) -> None:
+    """The disk may take it now."""
+    if p.heir is not None:
+        p.emit(ClaimHome(p.heir))
+
+
+def restarted(p: ParticipantCore, facts: Facts) -> None:
+    """A starting engine found a J5 that its record does not know: finish it."""
+    heir, r = facts.heir, p.record
+    if heir is not None and r is not None and may_take(r, p.me) and heir.generation > r.generation:
+        claim(p, heir)
+
+
+def outdated(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
+    """Whether this is the word of an authority that was taken over; it is told so."""
+    r = p.record
+    if r is None or message.epoch.generation >= r.generation:
+        return False
+    if isinstance(message, FROM_AUTHORITY):
+        # The token opens the old journal to whoever has it: only those who had it anyway are told.
+        if sender in r.before:
+            top = Epoch(r.generation, 0)
+            p.send(sender, Superseded(job=p.job, epoch=top, authority=r.authority, token=r.token))
+        else:
+            p.drop(sender, message, "an authority of a lower generation")
+        return True
+    if isinstance(message, (Resumed, Undone)) and sender in r.before:
+        p.send(sender, Clean(job=p.job, epoch=message.epoch))  # a stopped copy of a lower generation is not here
+        return True
+    return False
+
+
+# ---- the old authority
+
+
+def superseded(h: HomeCore, sender: NodeId, message: Superseded) -> None:
+    """Another authority with a higher generation, and the job's own token: this journal is history."""
+    if not _rules(h, message.epoch.generation, message.token):
+        h.drop(sender, message, "wrong token or generation")
+    elif h.book.end is not None and not h.book.end.attested:
+        h.send(sender, Clean(job=h.job, epoch=message.epoch))
+    else:
+        _close(h, message.authority, message.epoch)
+
+
+def invited(h: HomeCore, sender: NodeId, message: Prepare) -> None:
+    """This node is invited by a later authority: so it is that one's job now."""
+    end = h.book.end
+    if _rules(h, message.epoch.generation, message.token) and (end is None or end.attested):
+        _close(h, sender, Epoch(message.epoch.generation, 0))
+
+
+def _rules(h: HomeCore, generation: int, token: bytes) -> bool:
+    return token == h.book.token and generation > h.book.generation
+
+
+def _close(h: HomeCore, authority: NodeId, epoch: Epoch) -> None:
+    """J4.  An invitation that the source never heard of ends only by our word."""
+    book, move = h.book, h.book.move
+    if move is not None:
+        book = book.with_leftover(move.epoch, move.dest, Duty.DISCARD)
+    home_end.close(h, End(How.SUPERSEDED), replace(book, owner=authority, epoch=epoch))
+
+
+# ---- the new authority
+
+
+def outdated_asks(h: HomeCore, sender: NodeId, message: Message) -> bool:
+    """Whether this is the word of an authority that this one took over; it is told so.
+
+    The other end of a move of that time hears how it ended anyway: it is among the leftovers.
+    """
+    book = h.book
+    if message.epoch.generation >= book.generation or not isinstance(message, (*FROM_AUTHORITY, Reclaim, Held)):
+        return False
+    if sender in book.before:
+        h.send(sender, home_end.word(h, Epoch(book.generation, 0)))
+    elif isinstance(message, FROM_AUTHORITY):
+        h.drop(sender, message, "an authority of a lower generation")
+    return True

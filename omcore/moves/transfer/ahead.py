@@ -1,0 +1,145 @@
+"""Copies a running job's memory in rounds, inside the source's transfer worker; `omcore/pods/shim/ahead/` says which pages.
+
+Each page goes into the store of both nodes.  So both have whole images after the dump, as in a plain move.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import time
+from collections.abc import Callable
+from typing import Any
+
+from omcore.common import faults
+from omcore.moves.transfer import rounds
+from omcore.moves.transfer.frames import CHUNK, PATCH, PLACE, STORED, Link
+from omcore.moves.transfer.memory import Ballast
+from omcore.moves.transfer.reports import PROGRESS_S, Say
+from omcore.pods.shim.ahead import line
+
+_LOOK_S = 0.25
+_LOOK_SHARE = 20  # a look at a large job takes long, and may take only this part of the time
+_TOO_FAST = "it writes to its memory faster than that can be sent"
+
+
+class _Plain(Exception):
+    """The move goes on as a plain one; the text says why."""
+
+
+class Ahead:
+    """The rounds of one move.  The job's pages stay protected until `pod` is closed."""
+
+    def __init__(
+        self, pod: socket.socket, link: Link, send: Callable[[memoryview], None], ballast: Ballast, say: Say
+    ) -> None:
+        self._pod = pod
+        self._link = link
+        self._send = send
+        self._ballast = ballast
+        self._say = say
+        self._buffer = memoryview(bytearray(CHUNK))
+        self._round = self._sent = self._planned = 0
+        self._began = self._report_at = time.monotonic()
+        self.left = self.spared = 0
+
+    def run(self, directory: int, within_s: float, left_s: float, most_bytes: int) -> int:
+        """Copy until what is left takes `left_s` to send; returns the store's size or 0.  Raises TransferError."""
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+        store, why = os.open(line.STORE, flags, 0o600, dir_fd=directory), ""
+        try:
+            self._rounds(store, self._began + within_s, max(left_s, rounds.LEAST_LEFT_S), most_bytes)
+            size = os.fstat(store).st_size
+        except _Plain as plain:
+            size, self.spared, why = 0, 0, str(plain)
+            self._pod.close()
+            os.unlink(line.STORE, dir_fd=directory)
+        finally:
+            os.close(store)
+        if self._sent:
+            self._link.send(STORED, size.to_bytes(8, "big"))
+        faults.point("source.ahead.done")
+        self._report(why, last=True)
+        return size
+
+    def _rounds(self, store: int, until: float, left_s: float, most_bytes: int) -> None:
+        speed = 0.0
+        while True:
+            began = time.monotonic()
+            answer, files = self._ask(op="round")
+            try:
+                runs = line.unpack_runs(answer["runs"])
+                if any(offset + length > most_bytes for _, _, length, offset in runs):
+                    raise _Plain("its memory grows or moves too fast")
+                size = sum(run[2] for run in runs)
+                self._round, self._planned = self._round + 1, self._sent + size
+                unread = self._copy(runs, dict(zip(answer["pids"], files, strict=True)), store, until)
+            finally:
+                for fd in files:
+                    os.close(fd)
+            now = time.monotonic()
+            speed = speed or size / (now - began)
+            self._look(
+                "the network is too slow" if now > until else _TOO_FAST, op="done", unread=line.pack_runs(unread)
+            )
+            if now > until or rounds.enough(self._round, size, self.left, speed * left_s):
+                return
+
+    def _ask(self, **question: Any) -> tuple[dict[str, Any], list[int]]:
+        try:
+            line.tell(self._pod.fileno(), question)
+            answer, files = line.hear(self._pod.fileno())
+        except OSError as error:
+            raise _Plain("its pod does not answer") from error
+        if "no" in answer:
+            raise _Plain(answer["no"])
+        return answer, files
+
+    def _look(self, why: str, **question: Any) -> None:
+        """Ask how much is left, and give up if that is too much."""
+        answer, _ = self._ask(**question)
+        self.left, self.spared = answer["left"], answer["all"] - answer["left"]
+        if rounds.hopeless(self.left, answer["all"]):
+            raise _Plain(why if answer["all"] else "it has no large private memory")
+
+    def _copy(self, runs: list[line.Run], memories: dict[int, int], store: int, until: float) -> list[line.Run]:
+        """Copy the runs of a round; returns those that were unmapped meanwhile, or for which no time was left."""
+        unread: list[line.Run] = []
+        look_at = time.monotonic() + _LOOK_S
+        for number, batch in enumerate(line.batches(runs, CHUNK)):
+            now = time.monotonic()
+            unread += batch if now > until else self._copy_batch(batch, memories, store)
+            if number == 0:
+                faults.point("source.ahead.round")
+            if now >= self._report_at:
+                self._report()
+            if now >= look_at:
+                asked = time.monotonic()
+                self._look(_TOO_FAST, op="left")
+                look_at = asked + max(_LOOK_S, _LOOK_SHARE * (time.monotonic() - asked))
+        return unread
+
+    def _copy_batch(self, batch: list[line.Run], memories: dict[int, int], store: int) -> list[line.Run]:
+        unread, places, filled = [], [], 0
+        self._ballast.give(CHUNK)
+        for pid, address, length, offset in batch:
+            piece, whole = self._buffer[filled : filled + length], False
+            with contextlib.suppress(OSError):  # unmapped, or no room in the store: CRIU has to save it
+                whole = os.preadv(memories[pid], [piece], address) == length == os.pwrite(store, piece, offset)
+            if whole:
+                places.append(PLACE.pack(offset, length))
+                filled += length
+            else:
+                unread.append((pid, address, length, offset))
+        if filled:
+            self._link.send(PATCH, b"".join(places))
+            self._send(self._buffer[:filled])
+            self._sent += filled
+        return unread
+
+    def _report(self, why_not: str = "", last: bool = False) -> None:
+        now = time.monotonic()
+        self._report_at = now + PROGRESS_S
+        rate = int(self._sent / max(now - self._began, PROGRESS_S))
+        self._say("round", figures=[self._round, self._sent, self._planned, rate, why_not], last=last)

@@ -1,0 +1,177 @@
+"""The fork server: one process that has loaded all that a transfer needs and makes a worker of itself for each one.
+
+The engine starts it with the first move (`stream.py`) and ends it when there was none for a while. A start costs 60 ms
+and the memory of a Python with `cryptography`, a worker made here 5 ms and what it writes to: so many moves at once
+are cheap, and an engine that moves nothing has none of it. It knows no secret: a transfer's key goes to its worker.
+A worker that did its task well does the next one, if it may, and costs nothing then.
+
+On descriptor 0 each message is one byte with a descriptor: a socket to the engine, for one worker. There JSON lines
+follow, first the task (with "account": null or [uid, gid, groups], and "again": whether to say "idle" after a success
+and take another of the same account), answered by {"event": "began", "pid"}:
+
+    recv: {"role", "directory", "transfer", "key", "max_bytes", "room_bytes", "ballast_bytes", "listen", "wait_s",
+           "idle_s", "stall_s", "pages", "ahead"}
+          -> port;  <- {"call": address} or nothing;  -> connected, progress..., sealed | failed
+    send: {"role", "directory" (null: "root"), "address", "transfer", "key", "expect_bytes", "ballast_bytes", "rate",
+           "compress", "stall_s", "pages"}; to be called back also "listen", "ports" and "wait_s" -> port
+          -> connected;  <- {"ahead", "within_s", "left_s", "most_bytes"} -> round...; or nothing;
+          <- {"watch": true} or nothing;  <- {"files", "extra"} -> progress..., sent;
+          <- {"seal": extra or null} -> sealed, delivered | failed
+
+The end of that socket ends the worker, whatever it is doing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import encodings.idna  # noqa: F401  # getaddrinfo would import it later, when we may not be able to read it
+import gc
+import json
+import os
+import queue
+import resource
+import signal
+import socket
+import sys
+import threading
+import time
+import traceback
+from typing import Any, NoReturn
+
+from omcore.moves.transfer.compression import known
+from omcore.moves.transfer.connect import Lines
+from omcore.moves.transfer.frames import HEADER, READY, TO_DEST, Frames, TransferError, Unanswered
+from omcore.moves.transfer.receive import receive
+from omcore.moves.transfer.reports import Say, speaker
+from omcore.moves.transfer.send import send
+
+_AGAIN_S = 0.05
+_TASKS = 100
+"""So many one worker does at most: what it may have lost in memory goes with it."""
+
+
+def main() -> NoReturn:
+    """Make workers until the engine closes descriptor 0."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # workers hold a job's memory
+    with open("/proc/self/oom_score_adj", "w") as file:
+        file.write("1000")  # where memory ends, a move ends, and not a job
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for them: their sockets say how they ended
+    warm_up()
+    gc.disable()
+    gc.freeze()  # what is loaded stays shared with the workers
+    with socket.socket(fileno=0) as door:
+        while True:
+            _, descriptors, _, _ = socket.recv_fds(door, 1, 1)
+            if not descriptors:
+                os._exit(0)
+            engine = socket.socket(fileno=descriptors[0])
+            if os.fork() == 0:
+                door.close()
+                work(engine)
+            engine.close()
+
+
+def warm_up() -> None:
+    """What every transfer does for the first time: once, here, and each worker has it done."""
+    one, other = (Frames(bytes(32), bytes(16), TO_DEST) for _ in range(2))
+    frame = one.seal(READY, b"warm")
+    other.open(READY, frame[HEADER.size :], memoryview(bytearray(4)))
+    known()
+    json.loads(json.dumps({"event": ""}))
+
+
+def work(engine: socket.socket) -> NoReturn:
+    """Do a task, and others after it."""
+    signal.signal(signal.SIGTERM, _cancelled)
+    status = 1
+    try:
+        status = _work(engine)
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    except TransferError:
+        pass  # cancelled in its last moment
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        os._exit(status)
+
+
+def _work(engine: socket.socket) -> int:
+    say = speaker(engine)
+    heard = engine.makefile("rb")
+    first = heard.readline()
+    if not first:
+        return 1
+    task = json.loads(first)
+    if task["account"]:
+        become(*task["account"])
+    lines: Lines = queue.SimpleQueue()
+    threading.Thread(target=_listen, args=(heard, lines), daemon=True).start()
+    for _ in range(_TASKS):
+        status = _do(task, lines, say)
+        if status or not task["again"]:
+            return status
+        signal.signal(signal.SIGTERM, _cancelled)
+        _be_called("omview-idle")
+        try:
+            say("idle")
+        except OSError:
+            return 0  # the engine is gone
+        while "call" in (task := lines.get()):
+            pass  # the source had got through after all
+    return 0
+
+
+def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
+    try:
+        _be_called("omview-worker")
+        say("began", pid=os.getpid())
+        if task["role"] == "recv":
+            receive(task, lines, say)
+        else:
+            send(task, lines, say)
+    except (TransferError, OSError) as error:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        text = str(error) if isinstance(error, TransferError) else f"{error.strerror or error}"
+        try:
+            say("failed", text=text, unanswered=isinstance(error, Unanswered))
+        except OSError:
+            return 1  # the engine is gone
+        return 1
+    return 0
+
+
+def _be_called(name: str) -> None:
+    """For people who look what runs here."""
+    with contextlib.suppress(OSError), open("/proc/self/comm", "w", encoding="utf-8") as file:
+        file.write(name)
+
+
+def _listen(heard: Any, lines: Lines) -> None:
+    with contextlib.suppress(ConnectionError):  # an engine that was killed before it heard all we said
+        for line in heard:
+            lines.put(json.loads(line))
+    # The engine is gone, or wants no more of us. To the main thread, or what it waits for would not be interrupted; and
+    # again, for one that came just before it began to wait has not interrupted it either.
+    while True:
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+        time.sleep(_AGAIN_S)
+
+
+def _cancelled(*_: object) -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # once: a second one would cut the cleaning up short
+    raise TransferError("the transfer was cancelled")
+
+
+def become(uid: int, gid: int, groups: list[int]) -> None:
+    """Be the job's owner from here on: everything is imported by now, nothing is opened yet.
+
+    Not done before exec, because the owner need not be able to read the interpreter; and a process that changed its
+    uid cannot be traced by others of that uid.
+    """
+    os.setgroups(groups)
+    os.setresgid(gid, gid, gid)
+    os.setresuid(uid, uid, uid)
+
+
+if __name__ == "__main__":
+    sys.exit("this is started by standalone.py")

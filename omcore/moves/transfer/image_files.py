@@ -1,0 +1,176 @@
+"""Writes the image files of a stream at the destination: checks names and sizes, and deletes everything on request."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+
+from omcore.moves.transfer.frames import TransferError
+from omcore.moves.transfer.memory import Room
+
+MAX_FILES = 4096
+_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")
+_LARGE = 1 << 20
+_RELAY = "relay.img"  # as `omcore.pods.shim.images` calls it
+
+
+def check_name(name: object) -> str:
+    """Return a valid image name.  Raises TransferError for any other."""
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
+        raise TransferError("a file name came that is no image's")
+    return name
+
+
+def check_manifest(data: bytes, max_bytes: int) -> list[tuple[str, int]]:
+    """Return names and sizes of the files to come.  Raises TransferError for forbidden ones."""
+    try:
+        entries = json.loads(data)
+        files = [(name, size) for name, size in entries]
+    except (ValueError, TypeError, RecursionError):
+        raise TransferError("a manifest that cannot be read") from None
+    if not isinstance(entries, list) or not 0 < len(files) <= MAX_FILES:
+        raise TransferError(f"a manifest of more than {MAX_FILES} files, or of none")
+    for name, size in files:
+        check_name(name)
+        if type(size) is not int or size < 0:
+            raise TransferError("a manifest with an impossible size")
+    if len({name for name, _ in files}) != len(files):
+        raise TransferError("a manifest that names a file twice")
+    if (total := sum(size for _, size in files)) > max_bytes:
+        raise TransferError(f"{total} bytes are announced, {max_bytes} were agreed")
+    return files
+
+
+def open_directory(path: str) -> int:
+    """Open the image directory, which must belong to us alone.  Raises TransferError."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    info = os.fstat(fd)
+    # Root's group is that of a system engine, which made the directory for us.
+    others = 0o077 if info.st_gid else 0o007
+    if info.st_uid != os.geteuid() or info.st_mode & others:
+        raise TransferError("the image directory can be used by others")
+    return fd
+
+
+class Writer:
+    """Writes the files of a stream in order."""
+
+    def __init__(self, directory: int, max_bytes: int, room: Room) -> None:
+        self._directory = directory
+        self._max_bytes = max_bytes
+        self._room = room
+        self._coming: list[tuple[str, int]] = []  # the last one first
+        self._fd = -1
+        self._name = ""
+        self._left = 0
+        self._size = 0
+        self._roomy = False  # the open file was the room
+        self.growing = False
+        self.sizes: dict[str, int] = {}
+        self.total = 0
+
+    def grow(self, name: object) -> None:
+        """Write the next bytes to this file, until `grown`.  Raises TransferError."""
+        self._open(check_name(name), large=True)
+        self._left, self.growing = self._max_bytes - self.total, True
+
+    def grown(self, size: int) -> None:
+        """Check the size of the growing file, which is complete.  Raises TransferError."""
+        if self._size != size:
+            raise TransferError("a file has not the size that its sender tells")
+        self._finish()
+
+    def open_scattered(self, name: str) -> int:
+        """Create a file that the caller writes in any order, and bounds itself.  Raises TransferError."""
+        self._open(name, large=True)
+        return self._fd
+
+    def close_scattered(self, size: int) -> None:
+        """Give that file its size; 0 deletes it."""
+        self._size = size
+        os.ftruncate(self._fd, size)
+        self._finish()
+        if not size:
+            os.unlink(self._name, dir_fd=self._directory)
+            del self.sizes[self._name]
+
+    def expect(self, files: list[tuple[str, int]]) -> None:
+        """Announce the next files, which follow end to end.  Raises TransferError before writing anything."""
+        if (more := sum(size for _, size in files)) > self._max_bytes - self.total:
+            raise TransferError(f"{self.total + more} bytes are announced, {self._max_bytes} were agreed")
+        if any(name in self.sizes for name, _ in files):
+            raise TransferError("a manifest that names a file twice")
+        self._coming = files[::-1]
+        self._advance()
+
+    def write(self, data: memoryview) -> None:
+        """Append to the files.  Raises TransferError if more comes than was announced or agreed."""
+        while data:
+            if not self._left:
+                raise TransferError("more bytes came than were announced")
+            count = os.write(self._fd, data[: self._left])
+            self._left -= count
+            self._size += count
+            self.total += count
+            data = data[count:]
+            if not self.growing:
+                self._advance()
+
+    def _advance(self) -> None:
+        """Close a complete file, and create the next one, with empty ones before it."""
+        while not self._left and (self._fd >= 0 or self._coming):
+            if self._fd >= 0:
+                self._finish()
+            else:
+                name, size = self._coming.pop()
+                self._open(name, large=size >= _LARGE)
+                self._left = size
+
+    def _open(self, name: str, large: bool) -> None:
+        if len(self.sizes) >= MAX_FILES or name in self.sizes:
+            raise TransferError("a file came twice, or too many")
+        self._roomy = large and not self._room.used
+        self.sizes[name] = 0  # before it is there: a signal may come between any two of these lines
+        self._name, self._size = name, 0
+        try:
+            if self._roomy:
+                self._fd = self._room.become(self._directory, name)
+            else:
+                flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+                self._fd = os.open(name, flags, 0o600, dir_fd=self._directory)
+                if name == _RELAY:
+                    os.fchmod(self._fd, 0o640)  # as at its source: the engine reads it
+        except FileExistsError:
+            del self.sizes[name]  # not ours
+            raise TransferError(f"{name} is in the image directory already") from None
+
+    def _finish(self) -> None:
+        if self._roomy:
+            self._room.cut(self._size)
+        self.sizes[self._name] = self._size
+        self._left, self.growing = 0, False
+        self._close_file()
+
+    def _close_file(self) -> None:
+        fd, self._fd = self._fd, -1  # first, or after a signal `remove` would close it again, and fail
+        if fd >= 0:
+            os.close(fd)
+
+    def whole(self) -> bool:
+        """True if all announced bytes are written."""
+        return self._fd < 0 and not self._coming
+
+    def close(self) -> None:
+        """Close the files."""
+        self._close_file()
+        self._room.close()
+
+    def remove(self) -> None:
+        """Delete all files that were written."""
+        self.close()
+        for name in self.sizes:
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(name, dir_fd=self._directory)
+        self.sizes = {}

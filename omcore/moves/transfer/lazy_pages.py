@@ -1,0 +1,99 @@
+"""Carries memory pages between the two pods of a lazy move, after the images and over the same stream.
+
+A child process that outlives engine and worker does so until both directions are closed: CRIU asks in one and answers
+in the other.  If no more pages will come, a second connection tells the pod so *before* the first one closes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import threading
+import time
+
+from omcore.moves.transfer.frames import CHUNK, CLOSE, PAGES, Link, TransferError
+from omcore.moves.transfer.rate import Rate
+
+SOCKET = "pages.sock"
+CLOSED_S = 3.0
+"""Where the other end has closed, ours has all it needs and closes in this time; else it waits for what cannot come."""
+SILENT_S = 60.0
+"""A page stream that stands still for so long has lost its other end; the fetching in the background never rests."""
+
+
+def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
+    """Connect to the pod that sends or awaits pages; None if there is none."""
+    if not directory:
+        return None
+    door = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+    place = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        door.connect(f"/proc/self/fd/{place}/{name}")  # its path may be longer than an address
+    except OSError as error:
+        raise TransferError(f"the pod takes no pages: {error.strerror}") from None
+    finally:
+        os.close(place)
+    return door
+
+
+def carry_pages(link: Link, pod: socket.socket | None, directory: str, bytes_per_s: float = 0) -> None:
+    """Start the child process that carries pages, if a pod wants them; it sends `bytes_per_s` at most, 0: no limit."""
+    if pod is None or os.fork():
+        return
+    status = 1
+    try:
+        _detach({link.fileno(), pod.fileno()})
+        link.patience(SILENT_S)
+        out = threading.Thread(target=_from_pod, args=(link, pod, Rate(bytes_per_s, time.monotonic())), daemon=True)
+        out.start()
+        _to_pod(link, pod)
+        out.join(CLOSED_S)
+        if out.is_alive():
+            raise TransferError("the other pod has closed, and ours waits for more")
+        status = 0
+    except (TransferError, OSError):
+        with contextlib.suppress(TransferError, OSError):
+            if told := call_pod(directory):
+                told.settimeout(SILENT_S)
+                told.recv(1)  # its end: nothing waits for pages any more
+    finally:
+        os._exit(status)
+
+
+def _detach(keep: set[int]) -> None:
+    """Leave the worker: become an independent process that keeps only these descriptors."""
+    os.setsid()
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    null = os.open("/dev/null", os.O_RDWR)
+    for fd in {0, 1, 2} - keep:  # a worker of the fork server may have its connections there
+        os.dup2(null, fd)
+    for name in os.listdir("/proc/self/fd"):
+        if int(name) > 2 and int(name) not in keep:
+            with contextlib.suppress(OSError):  # the one that was listed with
+                os.close(int(name))
+    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w", encoding="utf-8") as file:
+        file.write("0")
+
+
+def _from_pod(link: Link, pod: socket.socket, rate: Rate) -> None:
+    try:
+        while data := pod.recv(CHUNK):
+            if wait := rate.take(len(data), time.monotonic()):
+                time.sleep(wait)
+            link.send(PAGES, data)
+        link.send(CLOSE)
+    except (TransferError, OSError):
+        link.cut()  # then the other direction sees it too, and says so, here and at the other node
+
+
+def _to_pod(link: Link, pod: socket.socket) -> None:
+    while True:
+        kind, plain = link.receive(PAGES, CLOSE)
+        if kind == CLOSE:
+            break
+        pod.sendall(plain)
+    with contextlib.suppress(OSError):
+        pod.shutdown(socket.SHUT_WR)

@@ -1,0 +1,135 @@
+"""Memory that is allocated before a job is frozen, so that the freeze need not wait for it.
+
+A fresh page costs more than writing to it: 0.3 s a GiB, and several times that in a virtual machine whose host provides
+memory only when it is touched.  The time for this is limited, because the job waits to be moved.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import threading
+import time
+
+from omcore.host.linux import free_pages
+from omcore.host.linux.file_maps import HUGE, FileMap
+
+TAKE_S = 4.0
+"""How long a move waits for memory, its job running."""
+SMALL = 32 << 20
+"""A job's images of this size take their memory as they come: that is sooner done than asked for twice."""
+_STEP = 2 << 20  # the file is locked for one step: short, or the writer would wait
+_BLOCK = 8 << 20  # no other thread runs meanwhile
+_POPULATE_WRITE = 23  # MADV_POPULATE_WRITE, Linux 5.14
+
+
+def at_hand(buddies: str = free_pages.BUDDIES) -> int:
+    """Return the free bytes in small pieces; a virtual machine may have given larger ones back to its host."""
+    return free_pages.small_and_huge(buddies)[0]
+
+
+class Ballast:
+    """Memory that is held for another process, and released when that begins to need it."""
+
+    def __init__(self) -> None:
+        self._blocks: list[mmap.mmap] = []
+        self._owed = 0
+
+    def take(self, size: int, seconds: float, anyway: bool = False) -> None:
+        """Allocate up to `size` bytes in at most this many seconds; nothing if plenty is at hand."""
+        if not anyway and at_hand() >= 2 * size:
+            return
+        end = time.monotonic() + seconds
+        try:
+            for _ in range(size // _BLOCK):
+                if time.monotonic() >= end:
+                    return
+                block = mmap.mmap(-1, _BLOCK, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+                self._blocks.append(block)
+                block.madvise(mmap.MADV_HUGEPAGE)  # taken and dropped in large pieces: twenty times as fast
+                block.madvise(_POPULATE_WRITE)
+        except OSError:
+            return  # no memory, or an old kernel: then without
+
+    def give(self, size: int) -> None:
+        """Release about so many bytes.  What lies free for seconds, the host of a virtual machine takes back."""
+        self._owed += size
+        while self._owed > 0 and self._blocks:
+            self._blocks.pop().close()
+            self._owed -= _BLOCK
+
+    def drop(self) -> None:
+        """Release the memory."""
+        for block in self._blocks:
+            block.close()
+        self._blocks = []
+
+
+class Room:
+    """Memory for images: a file without a name, which later becomes the largest image."""
+
+    def __init__(self, directory: int, size: int) -> None:
+        self._size = size
+        self._enough = threading.Event()
+        self._unused = threading.Lock()  # pages are exchanged only while nobody writes to them
+        self._taking = threading.Thread(target=self._take, daemon=True)
+        self.used, self._fd = True, -1
+        if size < SMALL:
+            return
+        try:
+            self._fd = os.open(".", os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600, dir_fd=directory)
+        except OSError:
+            return  # no such files here: images take their memory as they come
+        self.used = False
+        self._taking.start()
+
+    def _take(self) -> None:
+        try:
+            for start in range(self._take_huge_pages(), self._size, _STEP):
+                if self._enough.is_set():
+                    return
+                os.posix_fallocate(self._fd, start, min(_STEP, self._size - start))
+        except OSError:
+            return  # too little memory: whether the images themselves fit will show
+
+    def _take_huge_pages(self) -> int:
+        """They are quicker to take, write, map and free.  Returns how many bytes that gave; raises OSError."""
+        if free_pages.for_huge_pages() < 3 * self._size:
+            return 0  # the kernel would compact memory first
+        start = 0
+        with contextlib.closing(FileMap(self._fd, self._size)) as mapped:
+            while start + HUGE <= self._size and not self._enough.is_set():
+                os.posix_fallocate(self._fd, start + HUGE - 1, 1)
+                with self._unused:
+                    if self.used or not mapped.collapse(start):
+                        break
+                start += HUGE
+        return start
+
+    def wait(self, seconds: float) -> None:
+        """Wait until the memory is allocated."""
+        if self._fd >= 0:
+            self._taking.join(seconds)
+
+    def become(self, directory: int, name: str) -> int:
+        """Turn the file into this image; return its descriptor.  Raises FileExistsError."""
+        # Never through a link that lies there: the kernel does not follow the new name.
+        os.link(f"/proc/self/fd/{self._fd}", name, dst_dir_fd=directory, follow_symlinks=True)
+        with self._unused:
+            self.used = True
+        return os.dup(self._fd)
+
+    def cut(self, size: int) -> None:
+        """Set the final size, and release the rest."""
+        self._enough.set()
+        self._taking.join()
+        os.ftruncate(self._fd, size)
+
+    def close(self) -> None:
+        """Release the memory if it became no image."""
+        self._enough.set()
+        if self._fd >= 0:
+            self._taking.join()
+            fd, self._fd = self._fd, -1  # first: a signal may end this call, which is then made again
+            os.close(fd)

@@ -1,0 +1,247 @@
+"""The source's side of an image stream, inside a transfer worker."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import os
+import queue
+import stat
+import struct
+import time
+from typing import Any
+
+from omcore.moves.transfer.ahead import Ahead
+from omcore.moves.transfer.compression import Packer
+from omcore.moves.transfer.connect import Lines, to_destination
+from omcore.moves.transfer.frames import (
+    CHUNK,
+    DATA,
+    DONE,
+    END,
+    GROWING,
+    GROWN,
+    HELLO,
+    MANIFEST,
+    MAX_EXTRA,
+    PACKED,
+    READY,
+    STREAM,
+    TO_DEST,
+    TO_SOURCE,
+    Frames,
+    Link,
+    TransferError,
+)
+from omcore.moves.transfer.image_files import open_directory
+from omcore.moves.transfer.lazy_pages import call_pod, carry_pages
+from omcore.moves.transfer.memory import TAKE_S, Ballast
+from omcore.moves.transfer.rate import Rate
+from omcore.moves.transfer.reports import Progress, Say
+from omcore.pods.shim.ahead.line import DOOR, STORE
+
+_LOOK_S, _LOOK_MOST_S = 0.001, 0.004
+"""How soon new bytes of a growing file are seen: CRIU needs the CPU, not who waits for it."""
+_ALIVE_S = 1.0
+_OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
+
+
+def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
+    """Send one transfer; `fork_server.py` lists the fields of the task."""
+    transfer, secret = bytes.fromhex(task["transfer"]), bytes.fromhex(task["key"])
+    with to_destination(task, transfer, secret, say) as connection, contextlib.ExitStack() as kept:
+        out = Frames(secret, transfer, TO_DEST)
+        link = Link(connection, out, Frames(secret, transfer, TO_SOURCE), task["stall_s"])
+        connection.sendall(transfer + bytes([STREAM]))
+        link.send(HELLO)
+        ballast = Ballast()
+        ballast.take(task["ballast_bytes"], TAKE_S)
+        _, other_end = link.receive(READY)
+        pages = call_pod(task["pages"])
+        packer = Packer(task["compress"], bytes(other_end))
+        say("connected")
+        outgoing = Outgoing(
+            link, packer, Rate(task["rate"], time.monotonic()), Progress("source.ship", task["expect_bytes"], say)
+        )
+        line = lines.get()
+        if task["root"] is None:
+            directory = open_directory(task["directory"])
+            early: dict[str, int] = {}
+            if line.get("ahead") and (pod := call_pod(task["directory"], DOOR)):
+                os.unlink(DOOR, dir_fd=directory)
+                ahead = Ahead(kept.enter_context(pod), link, outgoing.send, ballast, say)
+                if size := ahead.run(directory, line["within_s"], line["left_s"], line["most_bytes"]):
+                    early[STORE] = size
+                outgoing.progress = Progress("source.ship", max(0, task["expect_bytes"] - ahead.spared), say)
+                line = _next_line(link, lines)
+            ballast.drop()  # now the dump takes it
+            if line.get("watch"):
+                grown, line = send_growing(outgoing, directory, lines)
+                early |= grown
+            send_files(outgoing, [(name, open_below(directory, name)) for name in line["files"]], early)
+        else:
+            directory = os.open(task["root"], os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            send_files(outgoing, [(name, open_below(directory, path)) for name, path in line["files"]], {})
+        os.close(directory)  # a worker that fails ends, and what it has open with it
+        digest = out.digest.digest()
+        say("sent", bytes=outgoing.total, digest=digest.hex())
+        seal = lines.get()["seal"]
+        extra = base64.b64decode(line["extra"] if seal is None else seal)
+        if len(extra) > MAX_EXTRA:
+            raise TransferError(f"{len(extra)} bytes beside the images; at most {MAX_EXTRA}")
+        link.send(END, struct.pack(">Q", outgoing.total) + digest + extra)
+        say("sealed")
+        link.receive(DONE)
+        say("delivered")
+        carry_pages(link, pages, task["pages"], task["rate"])
+
+
+def _next_line(link: Link, lines: Lines) -> dict[str, Any]:
+    """Wait for the engine, and send signs of life meanwhile."""
+    while True:
+        try:
+            return lines.get(timeout=_ALIVE_S)
+        except queue.Empty:
+            link.send(DATA)
+
+
+class Outgoing:
+    """Reads files in chunks and sends them, within the speed limit, compressed if that helps."""
+
+    def __init__(self, link: Link, packer: Packer, rate: Rate, progress: Progress) -> None:
+        self.link = link
+        self.progress = progress
+        self.total = 0
+        self._packer = packer
+        self._rate = rate
+        self._buffer = memoryview(bytearray(CHUNK))
+        self._filled = 0
+
+    def take(self, fd: int, most: int) -> int:
+        """Read up to `most` bytes, and send a full chunk.  Returns the number of bytes; 0 at the end."""
+        count = os.readv(fd, [self._buffer[self._filled : self._filled + most]])
+        self._filled += count
+        if self._filled == CHUNK:
+            self.flush()
+        return count
+
+    def flush(self) -> None:
+        """Send the unfinished chunk."""
+        if not self._filled:
+            return
+        self.send(self._buffer[: self._filled])
+        self.total, self._filled = self.total + self._filled, 0
+        self.progress.tell(self.total)
+
+    def send(self, chunk: memoryview) -> None:
+        """Send one chunk without counting it."""
+        packed = self._packer.pack(chunk, time.monotonic)
+        kind, body = (DATA, chunk) if packed is None else (PACKED, packed)
+        if (wait := self._rate.take(len(body), time.monotonic())) > 0:
+            self.pause(wait)
+        began = time.monotonic()
+        self.link.send(kind, body)
+        self._packer.sent(len(body), time.monotonic() - began)
+
+    def pause(self, seconds: float) -> None:
+        """Wait, and send signs of life meanwhile."""
+        while seconds > _ALIVE_S:
+            time.sleep(_ALIVE_S)
+            seconds -= _ALIVE_S
+            self.link.send(DATA)
+        time.sleep(seconds)
+
+
+def send_growing(outgoing: Outgoing, directory: int, lines: Lines) -> tuple[dict[str, int], dict[str, Any]]:
+    """Send pages of memory while CRIU still writes them, until the engine says that the dump is done.
+
+    CRIU appends to one pages-N.img after the other and never goes back.  Returns the sizes sent, and what the engine
+    said.
+    """
+    sent: dict[str, int] = {}
+    fd, name = -1, ""
+    alive = time.monotonic()
+    pause = _LOOK_S
+    go: dict[str, Any] | None = None
+    while True:
+        following = _try_open(f"pages-{len(sent) + 1}.img", directory)
+        # Looked for the next one before reading on: where there is one, this one is whole.
+        whole = following >= 0 or go is not None
+        moved = 0
+        if fd >= 0:
+            while count := outgoing.take(fd, CHUNK):
+                moved += count
+            sent[name] += moved
+            if whole:
+                outgoing.flush()
+                outgoing.link.send(GROWN, struct.pack(">Q", sent[name]))
+                os.close(fd)
+                fd = -1
+        if following >= 0:
+            fd, name = following, f"pages-{len(sent) + 1}.img"
+            sent[name] = 0
+            outgoing.link.send(GROWING, name.encode())
+        elif go is not None:
+            return sent, go
+        if moved:
+            alive = time.monotonic()
+            pause = _LOOK_S
+            continue
+        if time.monotonic() - alive > _ALIVE_S:
+            outgoing.link.send(DATA)
+            alive = time.monotonic()
+        try:
+            go = lines.get(timeout=pause)
+        except queue.Empty:
+            pause = min(2 * pause, _LOOK_MOST_S)
+
+
+def _try_open(name: str, directory: int) -> int:
+    try:
+        return os.open(name, _OPEN, dir_fd=directory)
+    except FileNotFoundError:
+        return -1
+
+
+def open_below(directory: int, path: str) -> int:
+    """Open a regular file for reading without following links."""
+    *parents, name = path.strip("/").split("/")
+    if ".." in parents or name in ("", "..", "."):
+        raise TransferError(f"{name} is no file")
+    steps = [directory]
+    for parent in parents:
+        steps.append(os.open(parent, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=steps[-1]))
+    if not stat.S_ISREG(os.stat(name, dir_fd=steps[-1], follow_symlinks=False).st_mode):
+        raise TransferError(f"{name} is no regular file")
+    fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=steps[-1])
+    for step in steps[1:]:
+        os.close(step)
+    return fd
+
+
+def send_files(outgoing: Outgoing, opened: list[tuple[str, int]], early: dict[str, int]) -> None:
+    """Send all of these open files that were not sent early."""
+    left = []
+    for name, fd in opened:
+        info = os.fstat(fd)
+        if not stat.S_ISREG(info.st_mode):
+            raise TransferError(f"{name} is no regular file")
+        if name not in early:
+            left.append((name, fd, info.st_size))
+            continue
+        os.close(fd)
+        if info.st_size != early[name]:
+            raise TransferError(f"{name} was written to after it had been sent")
+    if missing := early.keys() - {name for name, _ in opened}:
+        raise TransferError(f"{min(missing)} was sent, and is no image of this job")
+    outgoing.progress.known(outgoing.total + sum(size for _, _, size in left))
+    outgoing.link.send(MANIFEST, json.dumps([(name, size) for name, _, size in left]).encode())
+    for name, fd, size in left:
+        while size:
+            count = outgoing.take(fd, size)
+            if count == 0:
+                raise TransferError(f"{name} became shorter while it was sent")
+            size -= count
+        os.close(fd)
+    outgoing.flush()

@@ -1,0 +1,268 @@
+"""The engine's side of an image stream: has a worker made for each end and waits for its word.
+
+Source: `start()` (connects and proves the key, before the freeze), `watch()` as CRIU begins, `go(files)` when it has
+ended, write the record, `seal(extra)`.
+Destination: `start()` gives the port for Accept, `connected()`, `sealed()`. Everything raises TransportError with a
+sentence when it fails; `cancel()` always ends the transfer, and the destination then deletes what it had written.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import secrets
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import msgspec
+
+from omcore.cluster.keys.tokens import split_address
+from omcore.errors import OmError, PeerUnreachable
+from omcore.moves.transfer.ways import Way
+from omcore.moves.transfer.workers import ForkServer, OnProgress, Worker
+from omcore.types import Account, CopiedAhead
+
+_START_S = 60.0  # of a process that says so itself when it fails
+_CALL_BACK_S = 4.0
+MANIFEST_ROOM_BYTES = 64 * 1024 * 1024
+
+
+class Ticket(msgspec.Struct, frozen=True):
+    """What both ends of one transfer share; goes through the control channel, serves once."""
+
+    transfer: bytes
+    key: bytes
+
+    def __repr__(self) -> str:
+        return f"Ticket({self.transfer!r}, ...)"
+
+
+class Arrived(msgspec.Struct, frozen=True):
+    """All images are here and whole. `digest` equals the sender's; `extra` is what its seal carried."""
+
+    size_bytes: int
+    files: tuple[tuple[str, int], ...]
+    digest: str
+    extra: bytes
+
+
+class Sent(msgspec.Struct, frozen=True):
+    """All images have left; the seal has not. `digest` names exactly these images."""
+
+    size_bytes: int
+    digest: str
+
+
+def new_ticket() -> Ticket:
+    """A fresh transfer id and key."""
+    return Ticket(secrets.token_bytes(16), secrets.token_bytes(32))
+
+
+def reserve_bytes(rss_bytes: int) -> int:
+    """How many bytes of images a destination accepts for a job of this size."""
+    return rss_bytes * 5 // 4 + MANIFEST_ROOM_BYTES
+
+
+class BulkReceiver:
+    """The destination of one transfer; `directory` is fresh, 0700, and belongs to `account`."""
+
+    def __init__(
+        self,
+        directory: Path,
+        ticket: Ticket,
+        max_bytes: int,
+        host: str = "127.0.0.1",
+        ports: Sequence[int] = (),
+        *,
+        room_bytes: int = 0,
+        ballast_bytes: int = 0,
+        fork_server: ForkServer | None = None,
+        account: Account | None = None,
+        on_progress: OnProgress | None = None,
+        pages: Path | None = None,
+        ahead: bool = False,
+        patience: float = 1.0,
+        wait_s: float = 10.0,
+        idle_s: float = 120.0,
+        stall_s: float = 15.0,
+    ) -> None:
+        """`ports`: where to listen at `host`, the first free one; else at any.
+
+        `room_bytes`: what will probably come; `ballast_bytes`: memory that the restore will want.
+
+        Both are taken before the source may begin: see `memory.py`.  `pages`: directory of the pod that awaits
+        pages after the images.  `ahead`: up to `max_bytes` of memory may come before them.
+
+        `wait_s`: for the caller; `idle_s`: from its call to the first image; `stall_s`: for each next byte; all of
+        them `patience` times as long.
+        """
+        self._worker = Worker(fork_server, account, on_progress)
+        self._transfer = ticket.transfer
+        self._waiting = fork_server.waiting if fork_server else {}
+        self._task = {
+            "role": "recv",
+            "directory": str(directory),
+            "transfer": ticket.transfer.hex(),
+            "key": ticket.key.hex(),
+            "max_bytes": max_bytes,
+            "ahead": ahead,
+            "room_bytes": room_bytes,
+            "ballast_bytes": ballast_bytes,
+            "listen": (host, 0),
+            "ports": list(ports),
+            "wait_s": wait_s * patience,
+            "idle_s": idle_s * patience,
+            "stall_s": stall_s * patience,
+            "pages": str(pages) if pages else "",
+        }
+
+    async def start(self) -> int:
+        """Listen; returns the port for the Accept message."""
+        async with asyncio.timeout(_START_S):
+            await self._worker.start(self._task)
+            self._waiting[self._transfer] = self._worker
+            return int((await self._worker.expect("port"))["port"])
+
+    async def connected(self) -> None:
+        """Wait until the source has called and shown the key (at most `wait_s`)."""
+        await self._worker.expect("connected")
+
+    async def sealed(self) -> Arrived:
+        """Wait until all images and the seal are here and verified."""
+        said = await self._worker.expect("sealed")
+        files = tuple((str(name), int(size)) for name, size in said["files"])
+        return Arrived(said["bytes"], files, said["digest"], base64.b64decode(said["extra"]))
+
+    async def close(self) -> None:
+        """End the worker. Before `sealed` this deletes what was written; after it, it deletes nothing."""
+        self._waiting.pop(self._transfer, None)
+        await self._worker.stop()
+
+    cancel = close
+
+
+class BulkSender:
+    """The source of one transfer: of files of `directory`, or, where that is a word, of any files below that root."""
+
+    def __init__(
+        self,
+        directory: Path | str,
+        address: str,
+        ticket: Ticket,
+        *,
+        expect_bytes: int = 0,
+        ballast_bytes: int = 0,
+        rate: int = 0,
+        compress: str = "off",
+        fork_server: ForkServer | None = None,
+        account: Account | None = None,
+        on_progress: OnProgress | None = None,
+        pages: Path | None = None,
+        way: Way | None = None,
+        patience: float = 1.0,
+        stall_s: float = 15.0,
+    ) -> None:
+        """`way`: to the node at that address, which calls back if it cannot be dialled.
+
+        `stall_s`: for each next byte, `patience` times as long.
+
+        `expect_bytes`: for the progress, while nobody knows better; `ballast_bytes`: memory the dump will want.
+
+        `pages`: directory of the pod that sends pages after the images; it must listen already.
+        `rate`: bytes a second at most, 0: any.
+        `compress`: "off", "zstd", or "auto": while it makes the stream faster; only where both ends have zstd.
+        """
+        self._worker = Worker(fork_server, account, on_progress)
+        self._cancelled = False
+        self._way, self._transfer, self._patience = way, ticket.transfer, patience
+        self._task = {
+            "role": "send",
+            "directory": str(directory) if isinstance(directory, Path) else None,
+            "root": directory if isinstance(directory, str) else None,
+            "transfer": ticket.transfer.hex(),
+            "key": ticket.key.hex(),
+            "address": split_address(address),
+            "expect_bytes": expect_bytes,
+            "ballast_bytes": ballast_bytes,
+            "rate": rate,
+            "compress": compress,
+            "stall_s": stall_s * patience,
+            "pages": str(pages) if pages else "",
+        }
+
+    async def start(self) -> None:
+        """Connect, and see the other end show the key: all that takes time, before the job is frozen."""
+        way = self._way
+        closed = way is not None and way.closed
+        async with asyncio.timeout(_START_S + 10.0):
+            if way and closed and await self._called_back(way):
+                return
+            await self._worker.start(self._task)
+            try:
+                await self._worker.expect("connected")
+            except PeerUnreachable as error:
+                await self._worker.stop()
+                if closed or not (way and await self._called_back(way)):
+                    raise PeerUnreachable(error.text, way.opening() if way else "") from None
+
+    async def _called_back(self, way: Way) -> bool:
+        """Have the destination dial; False if it does not get through."""
+        if self._cancelled:
+            return False
+        host, ports = way.door()
+        wait_s = _CALL_BACK_S * self._patience
+        await self._worker.start({**self._task, "listen": (host, 0), "ports": ports, "wait_s": wait_s})
+        try:
+            await way.ask_to_call(self._transfer, host, (await self._worker.expect("port"))["port"])
+            await self._worker.expect("connected")
+        except OmError:
+            if self._cancelled:
+                raise
+            way.closed = False
+            await self._worker.stop()
+            return False
+        way.closed = True
+        return True
+
+    async def ahead(
+        self, within_s: float, left_s: float, most_bytes: int, report: Callable[[CopiedAhead], None]
+    ) -> str:
+        """Before `watch`: copy the memory of the running job, whose pod must listen already; returns why not, or ""."""
+        await self._worker.tell({"ahead": True, "within_s": within_s, "left_s": left_s, "most_bytes": most_bytes})
+        while True:
+            said = await self._worker.expect("round")
+            report(copied := CopiedAhead(*said["figures"]))
+            if said["last"]:
+                return copied.given_up
+
+    async def watch(self) -> None:
+        """Begin now: send the pages that CRIU is writing into the directory, while it writes them; then `go`."""
+        await self._worker.tell({"watch": True})
+
+    async def go(self, files: Sequence[str | tuple[str, str]], extra: bytes = b"") -> Sent:
+        """Send these files of the directory, or each (name, path below the root); all but the seal.
+
+        `extra` goes into the seal unless that names its own.
+        """
+        await self._worker.tell({"files": list(files), "extra": base64.b64encode(extra).decode()})
+        said = await self._worker.expect("sent")
+        return Sent(said["bytes"], said["digest"])
+
+    async def seal(self, extra: bytes | None = None) -> None:
+        """Send the last bytes: the source's vote. Write the record *before* this.
+
+        A TransportError from here on does not say that the seal did not arrive.
+        """
+        await self._worker.tell({"seal": None if extra is None else base64.b64encode(extra).decode()})
+        await self._worker.expect("sealed")
+
+    async def delivered(self) -> None:
+        """Wait until the destination says that everything is there and whole."""
+        await self._worker.expect("delivered")
+
+    async def close(self) -> None:
+        """End the worker; without a seal the destination then deletes what it got."""
+        self._cancelled = True
+        await self._worker.stop()
+
+    cancel = close

@@ -1,0 +1,291 @@
+"""The engine's end of transfer workers (`fork_server.py`): where they come from, what they are told, what they say.
+
+A worker that has done its transfer well waits for the next one of the same account: making one costs 8 ms of a core,
+which counts where ten jobs move at once.  One that failed or was stopped in the middle is never used again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import math
+import os
+import signal
+import socket
+import sys
+from asyncio.subprocess import DEVNULL, Process
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from omcore.common import faults, file_server
+from omcore.errors import PeerUnreachable, TransportError
+from omcore.types import Account
+
+WORKER = Path(__file__).parents[2] / "standalone.py"
+_LINE_BYTES = 4 * 1024 * 1024  # one line carries the relay state, 1 MiB, in base64
+_END_S = 2.0
+_IDLE_S = 0.5  # so long a worker may take to say that it is done, after the last byte
+_MOST_IDLE = 8
+
+OnProgress = Callable[[int, int], None]
+
+
+class Line:
+    """The connection to one worker process."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader = reader
+        self.writer = writer
+        self.pid = 0
+        self.pidfd = -1
+        self.account: object = None  # what the worker dropped to, as the task said it
+
+    async def tell(self, line: dict[str, Any]) -> None:
+        """Say one line; if it is dead, its last words, read next, say why."""
+        with contextlib.suppress(ConnectionError):
+            self.writer.write(json.dumps(line).encode() + b"\n")
+            await self.writer.drain()
+
+    async def hear(self) -> dict[str, Any]:
+        """The next line. Raises TransportError when it is dead."""
+        try:
+            line = await self.reader.readline()
+        except ConnectionError:
+            line = b""
+        if not line.endswith(b"\n"):
+            raise TransportError("the transfer worker died")
+        said: dict[str, Any] = json.loads(line)
+        return said
+
+    def drop(self) -> None:
+        """Hang up: that ends the worker."""
+        if self.pidfd >= 0:
+            os.close(self.pidfd)
+            self.pidfd = -1
+        self.writer.close()
+
+    async def end(self) -> None:
+        """End the worker, politely for two seconds."""
+        # Closing our half tells it, also where an engine without CAP_KILL may not signal the owner's process.
+        with contextlib.suppress(OSError):
+            self.writer.write_eof()
+        try:
+            if self.pidfd >= 0:
+                async with asyncio.timeout(_END_S):
+                    await _readable(self.pidfd)
+        except TimeoutError:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
+                await _readable(self.pidfd)
+        finally:
+            self.drop()
+
+
+class ForkServer:
+    """Where workers come from: one process, started with the first transfer and ended when none came for a while."""
+
+    def __init__(self, keep_s: float = 60.0) -> None:
+        self.waiting: dict[bytes, Worker] = {}  # those that wait for their source, by transfer
+        self._keep_s = keep_s
+        self._process: Process | None = None
+        self._door: socket.socket | None = None
+        self._busy = 0
+        self._idle: list[Line] = []
+        self._ending: asyncio.TimerHandle | None = None
+        self._starting = asyncio.Lock()
+
+    async def warm_up(self) -> None:
+        """Start it now, because a transfer is likely to follow."""
+        if self._door is not None:
+            return
+        self._use()
+        try:
+            with contextlib.suppress(OSError):  # that transfer will report it
+                (await self._make()).close()
+        finally:
+            self.done()
+
+    def _use(self) -> None:
+        self._busy += 1
+        if self._ending:
+            self._ending.cancel()
+            self._ending = None
+
+    async def line(self, task: dict[str, Any]) -> Line:
+        """A worker that has begun this task; `done()` must follow. Raises TransportError."""
+        self._use()
+        try:
+            while task["again"] and (idle := self._take(task["account"])):
+                with contextlib.suppress(TransportError):  # it died meanwhile: the next one
+                    return await _begun(idle, task)
+            sock = await self._make()
+            return await _begun(Line(*await asyncio.open_unix_connection(sock=sock, limit=_LINE_BYTES)), task)
+        except OSError as error:
+            self.done()
+            raise TransportError(f"the transfer worker cannot be started: {error.strerror}") from error
+        except BaseException:
+            self.done()
+            raise
+
+    def _take(self, account: object) -> Line | None:
+        found = next((line for line in reversed(self._idle) if line.account == account), None)
+        if found is not None:
+            self._idle.remove(found)
+        return found
+
+    async def _make(self) -> socket.socket:
+        async with self._starting:
+            if self._door is None or self._process is None or self._process.returncode is not None:
+                await self._start()
+            assert self._door is not None
+            ours, theirs = socket.socketpair()
+            with theirs:
+                try:
+                    socket.send_fds(self._door, [b"w"], [theirs.fileno()])
+                except OSError:
+                    ours.close()
+                    raise
+            return ours
+
+    async def _start(self) -> None:
+        await file_server.answers(math.inf)  # a new process closes our files, and the loop would wait for that
+        self._close()
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._process = await asyncio.create_subprocess_exec(
+                sys.executable,
+                "-I",
+                str(WORKER),
+                "transfer.fork_server",
+                stdin=theirs.fileno(),
+                stdout=DEVNULL,
+                env=faults.environment(),
+                cwd="/",
+            )
+        self._door = ours
+
+    def done(self, idle: Line | None = None) -> None:
+        """A worker has ended, or waits for its next task."""
+        if idle is not None and len(self._idle) < _MOST_IDLE:
+            self._idle.append(idle)
+        elif idle is not None:
+            idle.drop()
+        self._busy -= 1
+        if not self._busy:
+            self._ending = asyncio.get_running_loop().call_later(self._keep_s, self._close)
+
+    def _close(self) -> None:
+        while self._idle:
+            self._idle.pop().drop()
+        if self._door is not None:
+            self._door.close()
+            self._door = None
+
+    async def close(self) -> None:
+        """End it; workers that are still at work end with their own sockets."""
+        if self._ending:
+            self._ending.cancel()
+        self._close()
+        if self._process is not None:
+            await self._process.wait()
+
+
+async def _begun(line: Line, task: dict[str, Any]) -> Line:
+    """The same, at work. Raises TransportError."""
+    try:
+        await line.tell(task)
+        said = await line.hear()
+        if said["event"] != "began":
+            raise TransportError(said.get("text", "the transfer worker is out of step"))
+        line.pid, line.account = int(said["pid"]), task["account"]
+        if line.pidfd < 0:
+            with contextlib.suppress(OSError):
+                line.pidfd = os.pidfd_open(line.pid)
+    except BaseException:
+        line.drop()
+        raise
+    return line
+
+
+class Worker:
+    """A worker for one transfer, and what it says."""
+
+    def __init__(self, fork_server: ForkServer | None, account: Account | None, on_progress: OnProgress | None) -> None:
+        self._own = ForkServer() if fork_server is None else None
+        self._fork_server = fork_server or self._own
+        self._account = account
+        self._on_progress = on_progress
+        self._line: Line | None = None
+        self._again = False
+        self.pid = 0
+
+    async def start(self, task: dict[str, Any]) -> None:
+        """Have it begin. Raises TransportError."""
+        account = self._account
+        identity = [account.uid, account.gid, list(account.groups)] if account else None
+        again = self._own is None and not task["pages"]
+        assert self._fork_server is not None
+        self._line = await self._fork_server.line({**task, "account": identity, "again": again})
+        self.pid = self._line.pid
+
+    async def tell(self, line: dict[str, Any]) -> None:
+        """Say one line to it."""
+        await self._known().tell(line)
+
+    async def expect(self, event: str) -> dict[str, Any]:
+        """Wait until the worker says `event`. Raises TransportError when it says that it failed, or dies."""
+        while True:
+            said = await self._known().hear()
+            if said["event"] == "sealed":
+                self._again = True  # nothing of it can be taken back any more: it may end by itself
+            if said["event"] == event:
+                return said
+            if said["event"] == "failed":
+                self._again = False
+                raise (PeerUnreachable if said.get("unanswered") else TransportError)(said["text"])
+            if said["event"] == "progress" and self._on_progress:
+                self._on_progress(said["done"], said["total"])
+
+    def _known(self) -> Line:
+        if self._line is None:
+            raise TransportError("this transfer was not started")
+        return self._line
+
+    async def stop(self) -> None:
+        """End it, or let it wait for its next task; it then has nothing left on disk that is not sealed."""
+        line, self._line = self._line, None
+        if line is None:
+            return
+        assert self._fork_server is not None
+        if self._own is None and self._again and await _is_idle(line):
+            self._fork_server.done(line)
+            return
+        try:
+            await line.end()
+        finally:
+            self._fork_server.done()
+            if self._own:
+                await self._own.close()
+
+
+async def _is_idle(line: Line) -> bool:
+    """Whether it has done its transfer well and waits for the next; waits for that a moment."""
+    with contextlib.suppress(TransportError, TimeoutError):
+        async with asyncio.timeout(_IDLE_S):
+            while True:
+                said = await line.hear()
+                if said["event"] in ("idle", "failed"):
+                    return bool(said["event"] == "idle")
+    return False
+
+
+async def _readable(descriptor: int) -> None:
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
+    loop.add_reader(descriptor, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(descriptor)

@@ -1,0 +1,73 @@
+"""What a pod tells the engine, in order; streams are counted from the start of the job."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Output(msgspec.Struct, frozen=True):
+    """The job wrote `data`, from `offset` of that stream on.  Acknowledge it, or after 256 KiB the job waits."""
+
+    stream: str  # "out" | "err" | "tty"
+    offset: int
+    data: bytes
+
+
+class OutputEof(msgspec.Struct, frozen=True):
+    """The stream ended at `offset`; or it is "in", and the job has closed its input."""
+
+    stream: str
+    offset: int
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """A piece of `omcore.cluster.protocol.pieces`, for `omview run`."""
+
+    data: bytes
+
+
+class Taken(msgspec.Struct, frozen=True):
+    """All input before `offset` is the pod's; have at most 256 KiB beyond it under way."""
+
+    offset: int
+
+
+class SignalTaken(msgspec.Struct, frozen=True):
+    """Signals up to this number were applied."""
+
+    seq: int
+
+
+class Stopped(msgspec.Struct, frozen=True):
+    """The job's root was stopped by this signal (^Z)."""
+
+    signum: int
+
+
+class Continued(msgspec.Struct, frozen=True):
+    """The job's root goes on."""
+
+
+class Ended(msgspec.Struct, frozen=True):
+    """The root ended; all output was handed over.  `status`: exit code, or minus the signal."""
+
+    status: int
+    totals: dict[str, int]
+    lost: bool = False  # it was killed because a part of its memory never came
+
+
+class Whole(msgspec.Struct, frozen=True):
+    """The memory of a job that was restored lazily is all here."""
+
+
+class MissesInstruction(msgspec.Struct, frozen=True):
+    """A thread waits in front of an instruction that this processor lacks."""
+
+
+class Gone(msgspec.Struct, frozen=True):
+    """The shim died or another engine took the connection; not sent after `retire`, `end` or `close`."""
+
+
+PodEvent = (
+    Output | OutputEof | Piece | Taken | SignalTaken | Stopped | Continued | Ended | Whole | MissesInstruction | Gone
+)

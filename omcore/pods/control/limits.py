@@ -1,0 +1,167 @@
+"""What a guest may take at most: cgroups of its pod with a limit of tasks and one of memory.
+
+They are made below the cgroups that this engine is in.  Where a limit is set and the system does not let us, no guest
+comes: a limit that is not kept is none.
+
+An engine for all users also gives the guests of each user one group for the CPU.  The kernel then divides the cores
+by users rather than by processes, so that many busy guests starve neither the engine nor another user's job.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from pathlib import Path
+
+from omcore.errors import PodError
+from omcore.moves.state_machine.records import Epoch
+from omcore.types import JobId
+
+SUBGROUP = "omview-engine"
+"""Where the service's unit starts the engine.  The groups of guests are made beside it."""
+_PREFIX = "omview-pod-"
+_USER = "omview-user-"
+_FILES = {"pids": ("pids.max", "pids.max"), "memory": ("memory.limit_in_bytes", "memory.max")}
+"""Where the limit of a controller is written, in cgroups of version 1 and 2."""
+_ATTEMPTS = 3
+
+
+def confine(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | None, shim: int) -> None:
+    """Make the cgroups of an empty pod and put its shim into them; raises PodError.
+
+    Another engine that starts in our cgroup sweeps them away while they are empty, so they may have to be made again.
+    """
+    for left in reversed(range(_ATTEMPTS)):
+        try:
+            _join(limit(job, epoch, tasks, memory_bytes, user), shim)
+            return
+        except PodError as error:
+            if not left or getattr(error.__cause__, "errno", 0) not in (errno.ENOENT, errno.ENODEV):
+                raise
+
+
+def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | None = None) -> tuple[Path, ...]:
+    """Make the cgroups for a pod; 0: no such limit.  Raises PodError."""
+    made = []
+    for controller, most in (("pids", tasks), ("memory", memory_bytes)):
+        if not most:
+            continue
+        try:
+            group, version = _own(controller)
+            if version == 2:
+                _hand_on(group, controller)
+                if user is not None:
+                    group = _make(group / f"{_USER}{user}")
+                    (group / "cgroup.subtree_control").write_text(f"+{controller}")
+            made.append(place := _make(group / _name(job, epoch)))
+            (place / _FILES[controller][version - 1]).write_text(str(most))
+        except (OSError, LookupError) as error:
+            lift(job, epoch)
+            what = "guest_tasks" if controller == "pids" else "guest_memory"
+            why = error.strerror if isinstance(error, OSError) else "no cgroup has that controller"
+            hint = "Run the engine as a service of systemd 254 or newer: omview service install"
+            raise PodError(f"the limit {what} cannot be kept here: {why}", hint) from error
+    return tuple(made)
+
+
+def _join(groups: tuple[Path, ...], shim: int) -> None:
+    """Put the shim of an empty pod into its cgroups; in version 2 its user could not.  Blocks for milliseconds."""
+    try:
+        for place in groups:
+            (place / "cgroup.procs").write_text(str(shim))
+    except OSError as error:
+        raise PodError(f"the limits of guests cannot be kept here: {error.strerror}") from error
+
+
+def share_cores(job: JobId, epoch: Epoch, user: int, shim: int) -> None:
+    """Put the shim of an empty pod into its user's group, where the system lets us.  Blocks for milliseconds."""
+    for _ in range(_ATTEMPTS):  # as in `confine`
+        with contextlib.suppress(OSError, LookupError):
+            group, version = _own("cpu")
+            if version == 2:
+                _hand_on(group, "cpu")
+            place = _make(group / f"{_USER}{user}")
+            if version == 2:  # a group with processes could hand no limits on to later guests
+                place = _make(place / _name(job, epoch))
+            (place / "cgroup.procs").write_text(str(shim))
+            return
+
+
+def _make(place: Path) -> Path:
+    place.mkdir(exist_ok=True)
+    place.chmod(0o755)  # runtimes such as Java's read their limits there
+    return place
+
+
+def _hand_on(group: Path, controller: str) -> None:
+    """Have a cgroup of version 2 give a controller to its children; raises OSError or LookupError."""
+    if controller in (group / "cgroup.subtree_control").read_text().split():
+        return
+    if not (group / SUBGROUP).is_dir() or controller not in (group / "cgroup.controllers").read_text().split():
+        raise LookupError(controller)
+    for pid in (group / "cgroup.procs").read_text().split():  # jobs that began under an older unit
+        with contextlib.suppress(ProcessLookupError):
+            (group / SUBGROUP / "cgroup.procs").write_text(pid)
+    (group / "cgroup.subtree_control").write_text(f"+{controller}")
+
+
+def lift(job: JobId, epoch: Epoch) -> None:
+    """Take the cgroups of a dead pod away, if it had some."""
+    _remove(_name(job, epoch))
+
+
+def sweep() -> None:
+    """At the start of an engine: those of pods that died meanwhile; what lives in one keeps it."""
+    _remove(f"{_PREFIX}*")
+    _remove(f"{_USER}*")
+
+
+def places(pattern: str = f"{_PREFIX}*") -> list[Path]:
+    """The cgroups of pods there are."""
+    groups = set()
+    for controller in (*_FILES, "cpu"):
+        with contextlib.suppress(OSError, LookupError):
+            groups.add(_own(controller)[0])
+    found: list[Path] = []
+    for group in groups:
+        with contextlib.suppress(OSError):
+            found += group.glob(pattern)
+            found += group.glob(f"{_USER}*/{pattern}")
+    return found
+
+
+def _remove(pattern: str) -> None:
+    for place in places(pattern):
+        with contextlib.suppress(OSError):
+            place.rmdir()
+
+
+def _name(job: JobId, epoch: Epoch) -> str:
+    return f"{_PREFIX}{job[:16]}-{epoch.generation}.{epoch.number}"
+
+
+def _own(controller: str) -> tuple[Path, int]:
+    """The cgroup in which those of pods are made, and its version; raises LookupError."""
+    group, version = group_of(controller)
+    return group.parent if version == 2 and group.name == SUBGROUP else group, version
+
+
+def group_of(controller: str) -> tuple[Path, int]:
+    """The cgroup of this process that has a controller, and its version; raises LookupError."""
+    with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
+        mounts = [line.split() for line in file]
+    with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
+        groups = [line.rstrip("\n").split(":", 2) for line in file]
+    for _, names, path in groups:
+        if controller in names.split(","):
+            found = [m[1] for m in mounts if m[2] == "cgroup" and controller in m[3].split(",")]
+            return _below(found[0], path), 1
+    path = next((path for number, _, path in groups if number == "0"), "/")
+    place = next((m[1] for m in mounts if m[2] == "cgroup2"), "")
+    if not place:
+        raise LookupError(controller)
+    return _below(place, path), 2
+
+
+def _below(mount: str, path: str) -> Path:
+    return Path(mount) / path.lstrip("/")

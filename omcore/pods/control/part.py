@@ -1,0 +1,121 @@
+"""A part of a job on its way out of its pod, as the engine sees it: the other end of `shim/part.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from omcore.cluster.protocol import frames
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, PodError
+from omcore.host.criu import Criu, dump_argv, explain, last_errors
+from omcore.host.linux import procfs
+from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.control.spawn import PAGES, short_name
+
+_REPLACE_S = 30.0
+_WRAPPERS = Path(__file__).parents[2] / "moves" / "parts" / "wrappers-x86_64"
+
+
+class Streams(msgspec.Struct, frozen=True):
+    """What becomes of the part's standard streams."""
+
+    tty: tuple[int, ...]  # which of them are the terminal
+    key: str  # what CRIU calls the terminal
+    names: tuple[int | str, ...]  # what CRIU calls those that go through pipes; 0: that one does not
+    shared: bool  # others read its input, too
+    relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
+
+
+class Departure:
+    """The line to the process in the pod that does it.  When it is closed before `replace` the part goes on there."""
+
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, userns: bool, patience: int
+    ) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._splitter = frames.Splitter()
+        self.inner = inner
+        self._userns = userns
+        self._patience = patience  # so many times as long may each step take on this machine
+
+    @classmethod
+    async def begin(
+        cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False, memory: bool = False
+    ) -> Departure:
+        """Have the pod's shim make that process, for the part whose root has this PID here.  Raises PodError."""
+        if pod.fetching:
+            raise PodError("its job's memory is still arriving here", "Try again in a moment.")
+        inner = inner_pid(pid)
+        with short_name(pod.directory) as place:
+            sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            try:
+                sock.connect(f"{place}/{PAGES}")
+                sock.setblocking(False)
+                await pod.part(inner, worker, memory)
+            except (OSError, PodError) as error:
+                sock.close()
+                raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error
+        reader, writer = await asyncio.open_unix_connection(sock=sock)
+        return cls(reader, writer, inner, pod.userns, round(patience))
+
+    async def save(
+        self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
+    ) -> dict[str, int]:
+        """Stop the part and write its images; raises CheckpointFailed or PodError, and then it runs on.
+
+        `first`: where the processes that it starts from now on begin to count.
+        """
+        argv = dump_argv(criu, self.inner, streams.key, self._userns)
+        call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
+        files = msgspec.structs.asdict(scratch or Scratch())
+        call["wrappers"] = _WRAPPERS.read_bytes()
+        call |= {"patience": self._patience, **msgspec.structs.asdict(streams)}
+        return await self._ask(timeout + _REPLACE_S * self._patience, op="save", scratch=files, **call)
+
+    async def replace(self, program: bytes, words: list[str]) -> None:
+        """Put this program in its place as its deputy; raises CheckpointFailed, or PodError if nobody answers."""
+        await self._ask(_REPLACE_S * self._patience, op="replace", program=program, words=words)
+
+    async def _ask(self, within_s: float, **call: Any) -> dict[str, int]:
+        answer: dict[str, Any] = {}
+        try:
+            async with asyncio.timeout(within_s):
+                self._writer.write(frames.frame(frames.K_CALL, frames.pack(call)))
+                while not answer:
+                    data = await self._reader.read(frames.MAX_DATA)
+                    if not data:
+                        raise ConnectionResetError
+                    for _, payload in self._splitter.feed(data):
+                        answer = frames.unpack(payload)
+        except (TimeoutError, OSError, ValueError):
+            raise PodError("what was to send it off has ended or is silent") from None
+        if answer["ok"]:
+            return answer
+        log = answer["log"]
+        sentence, hint = explain(log) if log else (answer["text"], IN_A_MOMENT if answer.get("momentary") else "")
+        raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]))
+
+    async def close(self) -> None:
+        """Hang up, and wait until that was heard: what is not replaced runs on then."""
+        if self._writer.is_closing():
+            return
+        try:
+            self._writer.write_eof()
+            async with asyncio.timeout(_REPLACE_S):
+                while await self._reader.read(frames.MAX_DATA):
+                    continue
+        except (TimeoutError, OSError):
+            pass
+        self._writer.close()
+
+
+def inner_pid(pid: int) -> int:
+    """The number of a process in its own PID namespace; raises PodError when it has ended."""
+    if not (inner := procfs.inner_pid(pid)):
+        raise PodError(f"process {pid} has ended")
+    return inner

@@ -1,0 +1,423 @@
+"""A pod as the engine sees it: the namespaces, the PID 1 (the *shim*) and the stdio of one copy of one job.
+
+The shim is a small program of its own (`shim/main.py`) that outlives the engine.  `connection.py` starts it, finds
+it again, and talks to it in the frames of `protocol/frames.py`.  Which call is legal in which phase:
+
+    empty      configure, start, restore, retire           a pod may wait here, prepared, for as long as one likes
+    running    feed..., signal, resize, acknowledge, system_v, pause, dump, retire
+    frozen     undo, acknowledge, retire         the job is stopped; its relay state is in the images
+    restored   resume, retire                    stopped; says nothing of its output before resume
+    ended      acknowledge, end, retire
+
+`feed`, `signal` and `resize` in another phase are ignored by the shim: after `undo` or `resume` send again from
+`taken` and `signals_taken` on.  Between `dump` and its answer they are accepted and wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from omcore.cluster.protocol import frames, pieces
+from omcore.common.text import clean
+from omcore.errors import (
+    IN_A_MOMENT,
+    CheckpointFailed,
+    CommandNotExecutable,
+    CommandNotFound,
+    CopyDiffers,
+    ImageRefused,
+    PodError,
+    WrongProcessor,
+)
+from omcore.host.criu import (
+    TCP,
+    Criu,
+    Stdio,
+    dump_argv,
+    explain,
+    fetch_argv,
+    probe_argv,
+    restore_argv,
+)
+from omcore.pods.control.connection import Counters, PodConnection
+from omcore.pods.control.events import (
+    Continued,
+    Ended,
+    Gone,
+    Output,
+    OutputEof,
+    Piece,
+    PodEvent,
+    SignalTaken,
+    Stopped,
+    Taken,
+    Whole,
+)
+from omcore.pods.control.spawn import (
+    PAGES,
+    PodSpec,
+    short_name,
+)
+from omcore.pods.shim.images import MAX_RELAY, RELAY
+from omcore.pods.shim.scratch.files import PLACES
+from omcore.types import RunSpec
+
+__all__ = [
+    "Continued",
+    "Counters",
+    "DumpReport",
+    "Ended",
+    "Gone",
+    "Output",
+    "OutputEof",
+    "Piece",
+    "Pod",
+    "PodEvent",
+    "PodSpec",
+    "SignalTaken",
+    "Stopped",
+    "Taken",
+    "Whole",
+]
+
+_PROBE_S = 60.0
+
+
+class DumpReport(msgspec.Struct, frozen=True):
+    """What a dump made; the job is stopped."""
+
+    image_bytes: int
+    tasks: int
+    criu_s: float
+    cut_s: float  # draining pipes and writing the relay state
+
+
+class Scratch(msgspec.Struct, frozen=True):
+    """How a job leaves its files in /tmp and its like: see `omcore/pods/shim/scratch/places.py`."""
+
+    elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
+    since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
+    others: tuple[str, ...] = ()  # what programs beside it use there
+
+
+class Pod(PodConnection):
+    """The calls that an engine makes to a pod: start, dump, restore, resume."""
+
+    async def start(self, run: RunSpec, first: int = 0, history: str = "") -> int:
+        """Start the job's root; returns its PID here.  Raises PodError with the reason in words.
+
+        `first`: the number that it gets inside; 0: the next one.  `history`: see `omcore.host.processor.history`.
+        """
+        if not run.command:
+            raise PodError("there is no command to run")
+        numbers = {one.number for one in run.descriptors if 2 < one.number < 1 << 31}
+        if len(numbers) != len(run.descriptors) or len(numbers) > pieces.MOST_DESCRIPTORS:
+            raise PodError(f"a job can be given up to {pieces.MOST_DESCRIPTORS} different descriptors above 2")
+        answer = await self._call(
+            "start",
+            run={
+                "command": run.command,
+                "cwd": run.cwd,
+                "env": run.env,
+                "tty": run.tty,
+                "rows": run.rows,
+                "cols": run.cols,
+                "term": run.term,
+                "umask": run.umask,
+                "limits": run.limits,
+                "first": first,
+                "processor": history,
+                "ignored": run.ignored,
+                "blocked": run.blocked,
+                "settings": run.settings,
+                "descriptors": [msgspec.structs.asdict(one) for one in run.descriptors],
+            },
+        )
+        if not answer["ok"]:
+            raise _start_error(answer)
+        return self.root_pid
+
+    async def configure(self, address: str, gateway: str) -> None:
+        """Give the link that was put into this empty pod its address; raises PodError."""
+        answer = await self._call("address", address=address, gateway=gateway)
+        if not answer["ok"]:
+            raise PodError(f"the job's address cannot be set: {answer['text']}", answer["hint"])
+
+    async def tap(self) -> list[int]:
+        """Return a pidfd of the shim, the pod's tap and its tables of TCP sockets; the caller closes them.
+
+        Raises OmError or OSError.
+        """
+        handed = await self._handed_over("tap", 3)
+        return [os.dup(self._pidfd), *handed]
+
+    async def before_freeze(self) -> None:
+        """Let it see what a cgroup is about to hide.  An older pod says no, and does without."""
+        await self._call("before_freeze")
+
+    async def quick_images(self) -> int:
+        """Return a directory in memory for the next `dump`; it ends with the descriptor.  Raises OmError or OSError."""
+        if not (handed := await self._handed_over("quick_images", 1)):
+            raise PodError("its pod has handed no directory over")
+        return handed[0]
+
+    async def _handed_over(self, operation: str, most: int) -> list[int]:
+        async with self._side_line() as sock:
+            await self._simple(operation)
+            return socket.recv_fds(sock, 1, most)[1]
+
+    @contextlib.asynccontextmanager
+    async def _side_line(self) -> AsyncIterator[socket.socket]:
+        async with self._handing:
+            with socket.socket(socket.AF_UNIX) as sock, short_name(self.directory) as place:
+                sock.setblocking(False)
+                sock.connect(f"{place}/{PAGES}")
+                yield sock
+
+    async def probe(self) -> None:
+        """Have CRIU find out about this kernel, in a pod that is still empty; raises PodError."""
+        if self.criu is not None:
+            argv = probe_argv(self.criu, self._userns)
+            answer = await self._call("probe", argv=argv, timeout=_seconds(_PROBE_S))
+            if not answer["ok"]:
+                raise PodError(answer["text"], answer["hint"])
+
+    async def system_v(self) -> tuple[int, int, int]:
+        """System V segments, queues and semaphore sets of the running job; raises PodError in another phase."""
+        answer = await self._call("system_v")
+        if not answer["ok"]:
+            raise PodError(answer["text"], answer["hint"])
+        segments, queues, semaphores = map(int, answer["counts"])
+        return segments, queues, semaphores
+
+    async def pause(self, seconds: int) -> None:
+        """Freeze the running job for this long, or with 0 resume it; raises OmError.
+
+        It also resumes for a signal, for any call that needs it, and when this connection ends.
+        """
+        await self._simple("pause", seconds=seconds)
+
+    async def memory(self, count: str = "") -> tuple[int, int]:
+        """Bytes that could be copied ahead; with `count` "touched", also those used since "anew".  Raises OmError."""
+        answer = await self._simple("memory", count=count)
+        return int(answer["bytes"]), int(answer["touched"])
+
+    async def ahead(self, images: Path) -> None:
+        """Serve the rounds of the transfer worker that will call in this directory; raises OmError."""
+        await self._simple("ahead", images=str(images))
+
+    async def dump(
+        self,
+        images: Path | None,
+        timeout: float,
+        tcp: str = "",
+        freezer: str = "",
+        scratch: Scratch | None = None,
+        ahead: bool = False,
+        verify: bool = False,
+    ) -> DumpReport:
+        """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
+
+        `images` None: into the directory of `quick_images`.
+        `timeout` in seconds > 0; `tcp` says what becomes of connections (`omcore.host.criu.TCP`).  With
+        `freezer`, the cgroup in which the caller has frozen the job, the dump is lazy: most pages stay here, and go
+        over the page stream that must have come to the pod already; until then the pod must live.
+        `ahead`: rounds have put a store into `images`, whose pages need not be saved again.
+        `verify`: the fingerprint covers all of its memory.
+        `scratch`: what of its files in /tmp and its like goes along; None: the destination would take none.  Raises
+        CheckpointFailed; the job then runs on as if nothing had been, or has ended.
+        """
+        argv = dump_argv(self._need_criu(), self._inner_root, self._key, self._userns, tcp, freezer)
+        answer = await self._call(
+            "dump",
+            images=str(images or ""),
+            argv=argv,
+            timeout=_seconds(timeout),
+            tcp=tcp,
+            lazy=bool(freezer),
+            ahead=ahead,
+            verify=verify,
+            scratch=msgspec.structs.asdict(scratch) if scratch else None,
+        )
+        if not answer["ok"]:
+            raise _checkpoint_error(answer)
+        return DumpReport(answer["bytes"], answer["tasks"], answer["criu_s"] / 1e6, answer["cut_s"] / 1e6)
+
+    async def calls(self) -> socket.socket:
+        """Return the socket on which a worker's calls come from now on.  Raises OmError or OSError."""
+        if not (handed := await self._handed_over("calls", 1)):
+            raise PodError("its pod has handed no socket over")
+        return socket.socket(fileno=handed[0])
+
+    async def need(self) -> tuple[str, bool, bool]:
+        """For what this worker needs its job's node, or ""; whether it would fail without; whether that is memory."""
+        answer = await self._simple("need")
+        return clean(str(answer.get("path", "")), 200), answer.get("vital") is True, answer.get("memory") is True
+
+    async def waive(self, vital: bool) -> None:
+        """Let this worker make such calls where it is; raises OmError."""
+        await self._simple("waive", vital=vital)
+
+    async def borrow(self, job: str, lender: Pod) -> None:
+        """Give this worker the /tmp of its job, which runs in that pod; raises OmError or OSError."""
+        handed = await lender._handed_over("lend", 1 + len(PLACES))
+        try:
+            async with self._side_line() as sock:
+                socket.send_fds(sock, [b"f"], handed)
+                await self._simple("borrow", lender=job)
+        finally:
+            for fd in handed:
+                os.close(fd)
+
+    async def give_back(self) -> None:
+        """Undo `borrow`; raises OmError while the worker holds something there."""
+        await self._simple("give_back")
+
+    async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
+        """Have one process of the running job sent off alone, on a line that has come already; see `pod/part.py`."""
+        answer = await self._call("part", root=inner, worker=worker, memory=memory)
+        if not answer["ok"]:
+            raise PodError(answer["text"], answer["hint"])
+
+    async def deputies(self, pids: list[int]) -> str:
+        """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError."""
+        return str((await self._simple("deputies", pids=pids))["states"])
+
+    async def merge(self, images: Path) -> tuple[str, ...]:
+        """Give the running job the scratch files of a part that has ended; returns what people must hear."""
+        return tuple((await self._simple("merge", images=str(images)))["told"])
+
+    @property
+    def userns(self) -> bool:
+        """True if the job is an ordinary user's, in a user namespace."""
+        return self._userns
+
+    async def undo(self) -> None:
+        """Let the frozen job go on here.  Raises CheckpointFailed when it is not frozen."""
+        await self._simple("undo")
+
+    async def restore(self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False) -> float:
+        """Restore a dumped job into this empty pod, stopped (phase restored); returns criu's own seconds.
+
+        If the dump was lazy `fetching` is true afterwards, until the event Whole.  A copy that differs from the
+        original is refused; with `last_copy` it is kept, and `told` says what differs.  `verify`: all of its memory
+        must have been compared.  Raises CheckpointFailed; the pod is then empty again, but better retired.
+        """
+        return await self._restore(images, timeout, verify=verify, last_copy=last_copy)
+
+    async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
+        """Restore a copy only to compare it; the pod is empty afterwards.  Raises CheckpointFailed.
+
+        `destination`: the kind of processor that the copy must fit.
+        """
+        await self._restore(images, timeout, rehearsal=True, destination=destination)
+
+    async def _restore(self, images: Path, timeout: float, **proof: bool | str) -> float:
+        try:
+            stdio = await asyncio.to_thread(read_stdio, images)  # another node wrote it: it may be big
+        except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+            raise CheckpointFailed("the image has no readable relay state", "", str(error)) from error
+        argv = restore_argv(self._need_criu(), stdio, self._userns)
+        fetch = fetch_argv(self._need_criu()) if stdio.lazy else []
+        answer = await self._call(
+            "restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout), **proof
+        )
+        if not answer["ok"]:
+            raise _checkpoint_error(answer)
+        self.told = tuple(answer["told"])
+        return float(answer["criu_s"]) / 1e6
+
+    async def bring(self, images: Path) -> int:
+        """Write the private scratch files of an ended job into this directory; return their bytes, or 0 for no news.
+
+        Raises CheckpointFailed.
+        """
+        answer = await self._call("bring", images=str(images))
+        if not answer["ok"]:
+            raise _checkpoint_error(answer)
+        return 0 if answer.get("empty") is True else int(answer["bytes"])
+
+    async def resume(self) -> None:
+        """Let the restored job go on.  Raises CheckpointFailed when it is not restored."""
+        await self._simple("resume")
+
+    async def _simple(self, operation: str, **arguments: Any) -> dict[str, Any]:
+        answer = await self._call(operation, **arguments)
+        if not answer["ok"]:
+            raise _checkpoint_error(answer)
+        return answer
+
+    def _need_criu(self) -> Criu:
+        if self.criu is None:
+            raise CheckpointFailed("there is no CRIU here", "Run `omview doctor --fix`.")
+        return self.criu
+
+
+def read_stdio(images: Path) -> Stdio:
+    """What CRIU must be handed at the restore of these images; raises OSError, ValueError or KeyError."""
+    # The directory is the job's owner's, who may put anything under that name.
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    with open(os.open(images / RELAY, flags), "rb") as file:
+        data = file.read(MAX_RELAY + 1)
+    if len(data) > MAX_RELAY:
+        raise ValueError(f"{RELAY} is too large")
+    state = frames.unpack(data)
+    relay = state["relay"]
+    at_end = tuple({"out": 1, "err": 2}.get(name, 0) for name, stream in relay["streams"].items() if stream[2])
+    key = str(relay["pty"][0]) if relay["pty"] else ""
+    if not all(c in "0123456789abcdef:" for c in key):
+        raise ValueError("the terminal's name is damaged")
+    tcp = state.get("tcp", "")
+    if tcp not in TCP:
+        raise ValueError("it says nothing known of TCP connections")
+    # Paths only where the job has just left a process of this node; an engine that does not know them refuses them.
+    inodes = tuple(name if isinstance(name, str) else int(name) for name in relay["inodes"])
+    return Stdio(tuple(relay["tty"]), inodes, key, at_end, tcp, state.get("lazy") is True)
+
+
+def _seconds(timeout: float) -> int:
+    return max(1, round(timeout))
+
+
+def _start_error(answer: dict[str, Any]) -> PodError:
+    if "step" not in answer:
+        return PodError(answer["text"], answer["hint"])
+    why = os.strerror(answer["errno"])
+    step, found = answer["step"], bool(os.path.exists(answer["subject"]))
+    subject = clean(answer["subject"], 300)
+    if step == "exec" and answer["errno"] == errno.ENOENT:
+        if "/" in subject and found:
+            return CommandNotExecutable(f"{subject}: what should run it was not found", "See its first line: #!")
+        hint = "Check the spelling, and PATH in the job's environment."
+        return CommandNotFound(f"{subject}: command not found", hint)
+    if step == "exec":
+        return CommandNotExecutable(f"{subject}: {why}", "Is it a program, and may you run it?")
+    if step == "cwd":
+        return PodError(f"{subject}: {why}", "The working directory must exist inside the pod; /run is empty there.")
+    return PodError(f"cannot start the job ({step} {subject}): {why}")
+
+
+def _checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
+    if answer.get("doctored"):
+        return ImageRefused(answer["text"], answer["hint"])
+    if answer.get("unfit"):
+        return WrongProcessor(clean(answer["text"], 360), answer["hint"])
+    if answer.get("differs"):
+        hint = IN_A_MOMENT if answer["momentary"] else "Leave it where it is, or try again when it no longer has that."
+        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint)
+    log = answer["log"]
+    if not log:
+        return CheckpointFailed(answer["text"], answer["hint"])
+    sentence, hint = explain(log)
+    if "took longer" in answer["text"]:
+        sentence = answer["text"]
+    return CheckpointFailed(sentence, hint, log)

@@ -1,0 +1,273 @@
+"""Starting the shim of a pod, and finding out whether one lives in a directory."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+
+import omcore
+from omcore.cluster.protocol import frames
+from omcore.common import remedies
+from omcore.errors import OmError, PodError
+from omcore.host.criu import Criu
+from omcore.host.linux import procfs
+from omcore.host.users.helper import Helper
+from omcore.moves.files.home_mount import prefix_of, root_of
+from omcore.moves.files.placement import Places
+from omcore.pods.shim.namespaces import HELD
+from omcore.types import Account, HomeDoor, JobId
+
+SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
+CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; one that fails says so at once
+STANDALONE = Path(omcore.__file__).with_name("standalone.py")
+SHIM = ("-I", "-S", str(STANDALONE), "shim.main")
+_MADE = b"ok"
+
+
+class TapSpec(msgspec.Struct, frozen=True):
+    """What a pod needs whose network lives at home: see `shim/tap.py`."""
+
+    home_ports: tuple[int, ...]
+    small_windows: bool
+    names: dict[str, bytes]  # files of /etc
+
+
+class PodSpec(msgspec.Struct, frozen=True):
+    """What a pod needs to be made."""
+
+    job: JobId
+    directory: Path  # the job's runtime directory, 0700; holds the socket, the lock, the shim's log
+    criu: Criu | None
+    kdat: Path | None  # this user's and node's cache of criu's kernel probes; shared by all pods
+    masks: tuple[str, ...] = ()  # directories that the job must see empty; `directory` is always masked
+    own_net: bool = False  # a network namespace of its own, with nothing but its loopback
+    apart: tuple[str, ...] = ()  # of the places for scratch files, those that it has for itself
+    store: Path | None = None  # where the contents of `files` are
+    files: Places = Places()  # that came along with the job
+    home: HomeDoor | None = None  # its root is home's file system, behind this door
+    call_back: tuple[str, bool] = ("", False)  # for a home that cannot be dialled: see `root_of`
+    account: Account | None = None  # whose it is, where that is not the engine's own user
+    helper: Helper | None = None  # who makes it then
+    tap: TapSpec | None = None  # its own network leads to its home
+    processor: str = ""  # this node's, see `omcore.host.processor.kind`
+
+
+@contextlib.contextmanager
+def short_name(directory: Path) -> Iterator[str]:
+    """A name for the directory that fits into a socket address, however long its path is."""
+    fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield f"/proc/self/fd/{fd}"
+    finally:
+        os.close(fd)
+
+
+def is_alive(directory: Path) -> bool:
+    """Whether a shim holds the lock of this directory."""
+    try:
+        fd = os.open(directory / LOCK, os.O_RDWR | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return False
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(fd)
+    return False
+
+
+def certainly_held(directory: Path) -> bool:
+    """Test if a dead pod's copy was stopped after a dump, and nothing of it has run since."""
+    if is_alive(directory):
+        return False
+    try:
+        return (directory / LOCK).read_bytes()[:1] == HELD
+    except OSError:
+        return False
+
+
+class PodForkServer:
+    """Where the pods of guests come from: the engine's end of `shim/fork_server.py`.  Its calls block."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._door: socket.socket | None = None
+
+    def make(self, config: bytes, log: int, listener: int, pages: int) -> bytes:
+        """What the shim of a new pod says; b"" when none was made.  Raises OSError when it takes too long."""
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs:
+                if not self._ask([theirs.fileno(), log, listener, pages]):
+                    return b""
+            ours.settimeout(CREATE_S)
+            said = b""
+            try:
+                ours.sendall(config)
+                ours.shutdown(socket.SHUT_WR)
+                while said != _MADE and (data := ours.recv(4096)):  # its end may come late: others are being made
+                    said += data
+            except ConnectionError:
+                return b""  # it was just ending
+            return said
+
+    def _ask(self, descriptors: list[int]) -> bool:
+        with self._lock:
+            if self._door is None or self._process is None or self._process.poll() is not None:
+                self._start()
+            assert self._door is not None
+            try:
+                socket.send_fds(self._door, [b"p"], descriptors)
+            except OSError:
+                return False
+            return True
+
+    def _start(self) -> None:
+        self._close()
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(
+                [sys.executable, "-I", "-S", str(STANDALONE), "shim.fork_server"],
+                stdin=theirs.fileno(),
+                stdout=subprocess.DEVNULL,
+            )
+        self._door = ours
+
+    def _close(self) -> None:
+        if self._door is not None:
+            self._door.close()
+            self._door = None
+        if self._process is not None:
+            self._process.wait()
+            self._process = None
+
+    def reap(self) -> None:
+        """Once a second: take note when it has ended by itself.  Does not wait."""
+        if self._process is not None:
+            self._process.poll()
+
+    def close(self) -> None:
+        """End it; pods go on."""
+        with self._lock:
+            self._close()
+
+
+def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.socket:
+    """Start the shim and wait for its word (40 ms: run in a thread); returns the listening socket, ours to close.
+
+    With a `fork_server` it comes from there, and where that has none, as without.
+    """
+    if is_alive(spec.directory):
+        raise PodError("there is a pod already", "Retire it first.")
+    listener, pages = (socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) for _ in range(2))
+    try:
+        for sock, name in ((listener, SOCKET), (pages, PAGES)):
+            (spec.directory / name).unlink(missing_ok=True)
+            with short_name(spec.directory) as place:
+                sock.bind(f"{place}/{name}")
+            os.chmod(spec.directory / name, 0o600)
+            sock.setblocking(False)
+        config = {
+            "directory": str(spec.directory),
+            "listener": listener.fileno(),
+            "pages": pages.fileno(),
+            "masks": [str(spec.directory), *spec.masks],
+            "kdat": str(spec.kdat) if spec.kdat else "",
+            "own_net": spec.own_net,
+            "tap": msgspec.structs.asdict(spec.tap) if spec.tap else {},
+            "apart": list(spec.apart),
+            "in_slurm": "SLURM_JOB_ID" in os.environ,
+            "kept": [prefix_of(spec.criu)] if spec.criu else [],
+            "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
+            "home": root_of(spec.home, spec.criu, *spec.call_back) if spec.home else {},
+            "processor": spec.processor,
+            "lock": -1,
+            "maps": [],
+        }
+        with open(spec.directory / LOG, "ab") as log:
+            sockets = (listener.fileno(), pages.fileno())
+            if spec.account is not None:
+                said = _become_user(spec, config, sockets, log.fileno())
+            else:
+                packed = frames.pack(config)
+                said = fork_server.make(packed, log.fileno(), *sockets) if fork_server else b""
+                said = said or _run(packed, sockets, log)
+    except (OSError, subprocess.SubprocessError) as error:
+        listener.close()
+        raise PodError(f"a pod cannot be started: {error}") from error
+    except OmError:
+        listener.close()
+        raise
+    finally:
+        pages.close()
+    if said != _MADE:
+        listener.close()
+        raise _pod_error(said.decode("utf-8", "replace"), spec.directory)
+    return listener
+
+
+def _run(config: bytes, sockets: tuple[int, int], log: IO[bytes]) -> bytes:
+    """Start the shim as the user that we are; its word."""
+    return subprocess.run(
+        [sys.executable, *SHIM],
+        input=config,
+        stdout=subprocess.PIPE,
+        stderr=log,
+        pass_fds=sockets,
+        timeout=CREATE_S,
+        check=False,
+    ).stdout
+
+
+def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int], log: int) -> bytes:
+    """Have the helper make a shim that becomes the job's owner: he need not be able to read the interpreter."""
+    assert spec.account is not None
+    assert spec.helper is not None
+    held = os.open(spec.directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        sock = spec.helper.begin(spec.account, "pod", [*sockets, held, log], pod=config)
+    finally:
+        os.close(held)  # of the same open file: what the shim locks stays locked without us
+    with sock:
+        sock.settimeout(CREATE_S)
+        said = b""
+        while said != _MADE and (more := sock.recv(4096)):
+            said += more
+    return said
+
+
+def _pod_error(text: str, directory: Path) -> PodError:
+    if "unshare" in text and os.geteuid() == 0:  # as the service of all users is root, with four capabilities
+        return PodError(
+            "this engine holds too few rights to run programs of root",
+            "Run it as an ordinary user, or with root's own engine: XDG_RUNTIME_DIR=/run/user/0 omview serve --daemon",
+        )
+    if any(step in text for step in ("unshare", "setgroups", "uid_map")):  # Ubuntu 24.04 refuses only the second
+        if restriction := remedies.user_namespaces():
+            return PodError(f"this system does not let you make a pod: {restriction[0]}", restriction[1])
+        return PodError(
+            f"this system does not let you make a pod ({text})",
+            "User namespaces may be switched off: see `omview doctor`.",
+        )
+    return PodError(f"a pod cannot be made ({text or 'the shim died'})", f"See {directory / LOG}.")
+
+
+def outer_pid(shim: int, inner: int) -> int:
+    """The PID, here, of the child of the shim that is `inner` in the pod; 0 when it is gone."""
+    with contextlib.suppress(OSError, ValueError):
+        for child in Path(f"/proc/{shim}/task/{shim}/children").read_text().split():
+            if procfs.inner_pid(child) == inner:
+                return int(child)
+    return 0

@@ -1,0 +1,229 @@
+"""The carrier of one pod: it moves frames between the pod's tap and the job's gateway, and cuts them for a move.
+
+The order of the cut loses no frame, so no connection waits for a retransmission afterwards:
+
+1. Home keeps new callers back, and the job accepts those that are there.
+2. Home stops sending.  This comes before the dump: the kernel would acknowledge later data that no image holds.
+3. CRIU saves the job.  Its frames still flow home, and `shim/carried/tcp_windows.py` allows for them.
+4. The carrier sends the rest, and leaves.  The next pod's carrier joins, or this one again.
+
+A connection that the job has closed is in no image, though it may have bytes to deliver.  The open tap keeps the old
+pod's network alive, and the carrier serves those connections to their end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+
+from omcore.cluster.protocol.codec import pack
+from omcore.errors import Refused, RemoteProtocolError
+from omcore.pods.home_network.line import BATCH, CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, Line, Listener
+from omcore.pods.home_network.packets import LENGTH, MOST_FRAME, Flow, split
+from omcore.pods.home_network.stream import buffer
+from omcore.pods.home_network.tcp_table import TcpTable
+
+_ACCEPT_S = 2.0
+_ANSWER_S = 3.0
+_REDIAL_S = 0.5
+_FIRST_LOOK_S, _LAST_LOOK_S = 0.002, 1.0  # the pause between two looks at the sockets doubles
+_MOST_CLOSING = 16384  # fit one message
+_LAST_BATCHES = 12  # fit a line's buffer
+_BATCH = buffer(BATCH)
+
+Connect = Callable[[Listener], Awaitable[Line]]
+
+
+class Carrier:
+    """Owns the descriptors of `orders.Carry`, and lives until its pod is dead and all is delivered."""
+
+    def __init__(self, descriptors: Sequence[int], gone: Callable[[], object]) -> None:
+        self._descriptors, self._gone = descriptors, gone
+        self._shim, self._tap, *tables = descriptors
+        self._table = TcpTable(tables)
+        self._loop = asyncio.get_running_loop()
+        self._connect: Connect | None = None
+        self._redial: asyncio.Task[None] | None = None
+        self._answers: deque[asyncio.Event] = deque()
+        self._turn = asyncio.Lock()  # a new engine's order waits for that of the engine before it
+        self._speaks = self._hears = self._reading = self._closed = False
+        self._closing: list[Flow] = []
+        self._owed: list[bytes] = []  # frames that a broken line may have lost
+        self._patience = 1.0
+        self.line: Line | None = None
+        self._life = asyncio.create_task(self._live())
+
+    async def connect(self, connect: Connect) -> None:
+        """Reach the gateway in this way from now on.  Raises OSError if that fails now; it is tried again."""
+        self._connect = connect
+        try:
+            await self._dial()
+        finally:
+            self._keep_dialling()
+
+    async def join(self) -> None:
+        """Let frames pass both ways."""
+        async with self._turn:
+            self._speaks = self._hears = True
+            self._closing = []
+            self._say_state()
+
+    async def cut(self, patience: float) -> None:
+        """Let nothing reach the job any more.  Raises `Refused` if it leaves a caller waiting; `join` undoes both."""
+        async with self._turn:
+            self._patience = patience
+            await self._ask(CALM)
+            if not await self._until(lambda: not self._table.unaccepted(), _ACCEPT_S * patience):
+                text = f"it has not accepted a connection that waits at port {self._table.unaccepted()}"
+                raise Refused(text, "Try again in a moment.")
+            self._hears = False
+            await self._ask(HOLD)
+
+    async def leave(self, moves: bool = True) -> None:
+        """Deliver what the job has sent, and go on only with connections that it has closed."""
+        async with self._turn:
+            if not self._speaks:
+                return
+            self._closing = self._table.closing(delivered=moves)[:_MOST_CLOSING]
+            for _ in range(_LAST_BATCHES):
+                if not self._read_tap():
+                    break
+            self._speaks = self._hears = False
+            self.regulate()
+            await self._ask(LEAVE, pack(self._closing))
+
+    # -- the line
+
+    def heard(self, line: Line, kind: int, data: memoryview) -> None:
+        if kind == FRAMES:
+            for frame in split(data):
+                try:
+                    os.write(self._tap, frame[LENGTH.size :])
+                except OSError:  # root's job may take its link down
+                    continue
+        elif kind == DONE and self._answers:
+            self._answers.popleft().set()
+        else:
+            raise RemoteProtocolError("a message that no gateway sends")
+
+    def regulate(self) -> None:
+        wanted = (self._speaks or bool(self._closing)) and self.line is not None and not self.line.full
+        if wanted != self._reading:
+            self._reading = wanted
+            if wanted:
+                self._loop.add_reader(self._tap, self._read_tap)
+            else:
+                self._loop.remove_reader(self._tap)
+
+    def lost(self, line: Line) -> None:
+        if line is self.line:
+            self.line = None
+            self._owed += line.unconfirmed()
+            while self._answers:
+                self._answers.popleft().set()
+            self.regulate()
+            self._keep_dialling()
+
+    def _hang_up(self) -> None:
+        if (line := self.line) is not None:
+            line.close()
+            self.lost(line)
+
+    def _keep_dialling(self) -> None:
+        async def again() -> None:
+            while self._connect and self.line is None and not self._closed:
+                await asyncio.sleep(_REDIAL_S)
+                with contextlib.suppress(OSError):
+                    await self._dial()
+
+        if self._redial is None or self._redial.done():
+            self._redial = asyncio.create_task(again())
+
+    async def _dial(self) -> None:
+        if self._connect is not None and not self._closed:
+            self.take(await self._connect(self))
+
+    def take(self, line: Line) -> None:
+        """Go on over this line, unless there is one already."""
+        if self.line is None and not self._closed:
+            self.line = line
+            self._say_state()
+        else:
+            line.close()
+
+    def _say_state(self) -> None:
+        if self.line is None or not (self._hears or self._closing):
+            self.regulate()
+            return
+        if self._hears:
+            self.line.send(JOIN)
+        else:
+            self._answers.append(asyncio.Event())
+            self.line.send(LEAVE, pack(self._closing))
+        while self._owed:
+            self.line.send(FRAMES, memoryview(bytearray(self._owed.pop(0))))  # a local gateway writes into it
+        self.regulate()
+
+    async def _ask(self, kind: int, data: bytes = b"") -> None:
+        """Wait until the gateway has done something.  A silent one loses its line, which cuts as well."""
+        if self.line is None:
+            return
+        self._answers.append(done := asyncio.Event())
+        self.line.send(kind, data)
+        try:
+            async with asyncio.timeout(_ANSWER_S * self._patience):
+                await done.wait()
+        except TimeoutError:
+            self._hang_up()
+
+    # -- the pod
+
+    def _read_tap(self) -> bool:
+        """Send one batch of the job's frames; False if there was none."""
+        if self.line is None:
+            return False
+        at = 0
+        try:
+            while at + MOST_FRAME <= BATCH:
+                size = os.readv(self._tap, (_BATCH[at + LENGTH.size : at + MOST_FRAME],))
+                LENGTH.pack_into(_BATCH, at, size)
+                at += LENGTH.size + size
+        except BlockingIOError:
+            pass
+        except OSError:  # root's job has deleted its link
+            self._speaks, self._closing = False, []
+        if at:
+            self.line.send(FRAMES, _BATCH[:at])
+        self.regulate()
+        return at > 0
+
+    async def _until(self, done: Callable[[], bool], within_s: float) -> bool:
+        deadline, pause = self._loop.time() + within_s, _FIRST_LOOK_S
+        while not done():
+            if self._loop.time() > deadline:
+                return False
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LAST_LOOK_S)
+        return True
+
+    async def _live(self) -> None:
+        dead = asyncio.Event()
+        self._loop.add_reader(self._shim, dead.set)
+        await dead.wait()
+        self._loop.remove_reader(self._shim)
+        moved = not self._speaks
+        try:
+            await self.leave(moves=False)
+            if closing := set(self._closing):
+                await self._until(lambda: closing.isdisjoint(self._table.closing(delivered=moved)), LINGER_S)
+                self._read_tap()
+                await self._ask(LEAVE, pack(()))
+        finally:
+            self._closed = True
+            self._hang_up()
+            for fd in self._descriptors:
+                os.close(fd)
+            self._gone()

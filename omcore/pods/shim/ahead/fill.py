@@ -1,0 +1,124 @@
+"""Puts the pages of the store into a restored, stopped job.  It is most of the freeze, so cores share it.
+
+Where the job gets huge pages, a plain write from outside is the quickest way.  For small pages that is userfaultfd,
+which makes each with its content and without a fault.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+
+from omcore.host.linux import ptrace, written_pages
+from omcore.host.linux.file_maps import FileMap
+from omcore.pods.shim.ahead import line, memory, threads
+from omcore.pods.shim.ahead.watch import userfaultfd_of
+from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried.holding import while_held
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from omcore.host.linux.procfs import Mapping
+
+    Mapped = dict[int, list[Mapping]]  # the lines of smaps, by PID
+
+_SHARE = 4 << 20  # taken by a thread at a time
+_MOST_THREADS = 8
+_VECTOR = struct.Struct("2Q")
+
+_libc, _long = ctypes.CDLL(None, use_errno=True), ctypes.c_long
+_libc.process_vm_writev.restype = _long
+_libc.process_vm_writev.argtypes = (_long, ctypes.c_char_p, _long, ctypes.c_char_p, _long, _long)
+
+
+class Store:
+    """The store, mapped.  Only the kernel reads it, so one that shrinks gives an error instead of SIGBUS."""
+
+    def __init__(self) -> None:
+        self._map: FileMap | None = None
+
+    def close(self) -> None:
+        """Unmap it; that takes a while, so not in the freeze."""
+        if self._map:
+            self._map.close()
+        self._map = None
+
+    def fill(self, images: int, packed_runs: bytes, mapped: Mapped) -> None:
+        """Write all runs into these processes; raises OSError or ValueError, and then the job must not run."""
+        runs = line.unpack_runs(packed_runs)
+        fd = os.open(line.STORE, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
+        try:
+            store = self._map = FileMap(fd, os.fstat(fd).st_size)
+        finally:
+            os.close(fd)
+        foreign = any(pid not in mapped or offset + size > store.size or at >> 63 for pid, at, size, offset in runs)
+        if foreign or sum(run[2] for run in runs) > store.size:
+            raise ValueError("the pages that were copied ahead do not fit the job")
+        _share(lambda start: store.populate(start, _SHARE), range(0, store.size, _SHARE))
+        _share(lambda batch: _write(store, batch), list(line.batches(_place(store, runs, mapped), _SHARE)))
+
+
+def _share(work: Callable[..., None], shares: Collection[object]) -> None:
+    """Do the work on each share, with all cores."""
+    waiting = list(shares)
+
+    def take_shares() -> None:
+        while True:
+            try:
+                share = waiting.pop()
+            except IndexError:
+                return
+            work(share)
+
+    try:
+        threads.run_all([take_shares] * min(_MOST_THREADS, len(shares), len(os.sched_getaffinity(0))))
+    except BlockingIOError:  # the job has all the tasks that its limit allows
+        for share in shares:  # all of them: that error may hide another
+            work(share)
+
+
+def _place(store: FileMap, runs: list[line.Run], mapped: Mapped) -> list[line.Run]:
+    """Make small pages by userfaultfd; returns the runs that are still to be written."""
+    left: list[line.Run] = []
+    faults: dict[int, int] = {}
+
+    def place(batch: list[line.Run]) -> None:
+        for pid, address, length, offset in batch:
+            if not written_pages.place(faults[pid], address, store.at + offset, length):
+                left.append((pid, address, length, offset))
+
+    try:
+        for pid in {run[0] for run in runs}:
+            faults[pid] = _expect_pages(pid, mapped[pid])
+        _share(place, list(line.batches(runs, _SHARE)))
+    finally:
+        for fd in faults.values():
+            if fd >= 0:
+                os.close(fd)  # until then a write from outside to a missing page fails
+    return left
+
+
+def _expect_pages(pid: int, mappings: list[Mapping]) -> int:
+    """Return a userfaultfd that takes pages for the mappings of a process that get no huge ones; -1 for none."""
+    faults = -1
+    try:
+        # CRIU's SIGSTOP may still be on its way, and a tracer could swallow it.
+        if (small := memory.of_small_pages(mappings)) and stops.stands(pid):
+            try:
+                faults = while_held(pid, userfaultfd_of)
+            finally:
+                stops.stands(pid)
+            written_pages.expect(faults, small)
+    except (ptrace.SeizeError, OSError):
+        return faults  # plain writes do as well
+    return faults
+
+
+def _write(store: FileMap, batch: list[line.Run]) -> None:
+    for pid, address, length, offset in batch:
+        ours, theirs = _VECTOR.pack(store.at + offset, length), _VECTOR.pack(address, length)
+        if _libc.process_vm_writev(pid, ours, 1, theirs, 1, 0) != length:
+            raise OSError(f"process {pid} does not take its memory at {address:#x}")

@@ -1,0 +1,70 @@
+"""Has CRIU skip the pages that the store has.
+
+CRIU asks the kernel by PAGEMAP_SCAN which pages hold data.  `criu_calls.py` shows us each such question first, and we
+add "and were written to".  If CRIU asks in any other way it saves every page, and the move is a plain one.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import sys
+
+from omcore.host.linux import written_pages
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.ahead import line
+from omcore.pods.shim.carried.memory import spans
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from omcore.host.linux.call_trap import Call
+    from omcore.pods.shim.ahead.watch import Watch
+
+_ADDRESS, _PAGES_BEFORE_4_2, _PAGES = 1, 2, 5  # fields of pagemap_entry in CRIU's images/pagemap.proto
+_MASKS = struct.Struct("3Q")
+
+
+class Skipping:
+    """One dump of a job whose memory was copied ahead."""
+
+    def __init__(self, watches: dict[int, Watch]) -> None:
+        self._watches = {f"/proc/{pid}/pagemap": watch for pid, watch in watches.items()}
+        self._skipped: dict[Watch, spans.Spans] = {}
+
+    def serve(self, call: Call) -> None:
+        """Narrow CRIU's question."""
+        criu, fd, query = call.pid, call.arguments[0] & 0xFFFFFFFF, call.arguments[2]
+        try:
+            watch = self._watches.get(os.readlink(f"/proc/{criu}/fd/{fd}"))
+            if watch is not None:
+                self._narrow(watch, criu, query + written_pages.MASKS_AT)
+        except OSError as error:
+            print(f"all pages of a process are saved: {error}", file=sys.stderr, flush=True)
+
+    def _narrow(self, watch: Watch, criu: int, masks_at: int) -> None:
+        with open(f"/proc/{criu}/mem", "r+b", buffering=0) as memory:
+            if os.pread(memory.fileno(), _MASKS.size, masks_at) != _MASKS.pack(*written_pages.WITH_DATA):
+                return
+            if watch not in self._skipped:
+                self._skipped[watch] = []  # stays so if the next line fails
+                self._skipped[watch] = watch.settle()
+            if self._skipped[watch]:
+                inverted, required, any_of = written_pages.WITH_DATA
+                os.pwrite(memory.fileno(), _MASKS.pack(inverted, required | written_pages.WRITTEN, any_of), masks_at)
+
+    def runs(self, images: int) -> bytes:
+        """After the dump: the pages that only the store has.  Raises OSError or ValueError."""
+        runs: list[line.Run] = []
+        for watch, skipped in self._skipped.items():
+            lacking = spans.without(skipped, _saved(images, watch.pid))
+            runs += ((watch.pid, *place) for place in watch.layout.places(lacking))
+        return line.pack_runs(runs)
+
+
+def _saved(images: int, pid: int) -> spans.Spans:
+    """The pages of a process that CRIU has saved."""
+    found = []
+    for entry in map(dict, podimages.messages(images, f"pagemap-{pid}.img")[1:]):
+        start, pages = int(entry[_ADDRESS]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2])
+        found.append((start, start + pages * written_pages.PAGE))
+    return spans.joined(found)

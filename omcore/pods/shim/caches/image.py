@@ -1,0 +1,70 @@
+"""The list of paths that travels with a job's images.  A pod of an older omview writes none, and ignores it."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from omcore.cluster.protocol.frames import pack, unpack
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.caches import used
+from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
+
+FILE = "network-paths.img"
+MOST_PATHS = 20_000
+_ONE_NUMBERING = ("nfs", "ceph", "lustre", "gpfs", "gfs2", "ocfs2")
+"""All clients of these show the same inode for a file."""
+
+
+def save(images: int, pids: list[int], changed: list[str], same_files: bool = True) -> int:
+    """Write the list for these stopped processes, and return its size; raises OSError.
+
+    `same_files` is False for a checkpoint, whose restart may put files back as new ones.
+    """
+    if not (mounts := NetworkMounts()):
+        return 0
+    held = used.held(pids, mounts)
+    numbered = [path for path in held if same_files and mounts.kind_at(path) in _ONE_NUMBERING]
+    saved = {
+        "held": list(map(os.fsencode, held)),
+        "used": list(map(os.fsencode, used.by_processes(pids, mounts))),
+        "changed": list(map(os.fsencode, changed)),
+        "inodes": [[os.fsencode(path), str(held[path]), _inode(os.path.dirname(path))] for path in numbered],
+    }
+    if not any(saved.values()):
+        return 0
+    podimages.write(images, FILE, data := pack(saved))
+    return len(data)
+
+
+def forget_inodes(images: int) -> None:
+    """Let the job resume with files that were put back as new ones; raises OSError."""
+    if os.access(FILE, os.F_OK, dir_fd=images):
+        podimages.write(images, FILE, pack(unpack(podimages.read(images, FILE)) | {"inodes": []}))
+
+
+def load(images: int, same_files: bool = True) -> tuple[list[str], list[str]]:
+    """Ask the server about the listed paths; return those that have changed, and those that the job uses.
+
+    Raises OSError if a path now leads to another file than the job has open; ValueError, KeyError or TypeError.
+    """
+    try:
+        saved = unpack(podimages.read(images, FILE))
+    except FileNotFoundError:
+        return [], []
+    mounts = NetworkMounts()
+    held, in_use, changed = (list(map(os.fsdecode, saved[kind][:MOST_PATHS])) for kind in ("held", "used", "changed"))
+    refresh(path for path in (*held, *in_use, *changed) if mounts.kind_at(path))
+    for name, inode, directory in saved["inodes"][:MOST_PATHS] if same_files else ():
+        # In another directory it is a namesake on another server, which preflight has compared.
+        shared = mounts.kind_at(path := os.fsdecode(name)) and _inode(os.path.dirname(path)) == directory
+        if shared and _inode(path) not in ("", inode):
+            raise OSError(errno.ESTALE, "another file has taken the name of one that it has open:", path)
+    return changed, in_use
+
+
+def _inode(path: str) -> str:
+    try:
+        return str(os.stat(path).st_ino)
+    except OSError:
+        return ""

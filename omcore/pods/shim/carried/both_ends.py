@@ -1,0 +1,87 @@
+"""Keeps in step the two ends of a TCP connection inside the job, which CRIU handles one after the other.
+
+The kernel goes on sending while the job stands.  Bytes that arrive after the receiver was saved, and before the sender
+is, would be in neither image.  So both ends hear nothing during a dump.  In a restore the end that comes first may send
+at once, and the kernel would answer with a reset.  So those resets are dropped.
+"""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load much more into every pod
+import struct
+import sys
+
+from omcore.host.linux import tcp_resets
+from omcore.host.linux.tcp_queues import unacknowledged
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import loopback, tcp
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from omcore.pods.shim.processes import Task
+
+_RECEIVED = struct.Struct("128xQ")  # tcpi_bytes_received of struct tcp_info
+
+
+class Deaf:
+    """The inner connections of a standing job, for the time of one dump.  Sockets are known by their inodes."""
+
+    def __init__(self) -> None:
+        self._options: dict[int, dict[tuple[int, int], int]] = {}
+        self._received: dict[int, int] = {}
+
+    def begin(self, connections: list[tcp.Connection]) -> None:
+        """Have both ends drop every packet.  Raises OSError."""
+        inner = tcp.inner(connections)
+        for one, sock in _borrowed(inner):
+            self._options[one.inode] = {option: sock.getsockopt(*option) for option in loopback.least_hops(sock)}
+            for option in self._options[one.inode]:
+                sock.setsockopt(*option, loopback.NEVER_MET)
+        self._received = {one.inode: _received(sock) for one, sock in _borrowed(inner)}
+
+    def check(self, connections: list[tcp.Connection]) -> None:
+        """Raise InFlux if anything has arrived since: a program may give its packets the longest time to live."""
+        if any(self._received.get(one.inode) != _received(sock) for one, sock in _borrowed(tcp.inner(connections))):
+            raise loopback.InFlux("data flowed in a TCP connection inside it")
+
+    def end(self, tasks: list[Task]) -> None:
+        """Let them hear again.  The kernel repeats what was dropped."""
+        options, self._options = self._options, {}
+        for one, sock in _borrowed(tcp.connections(tasks, tcp.ANY_STATE) if options else []):
+            for option, value in options.get(one.inode, {}).items():
+                sock.setsockopt(*option, value)
+
+
+def busy_ports(connections: list[tcp.Connection]) -> list[list[int]]:
+    """For each inner end that will send as soon as it is restored: its peer's port and its own."""
+    return [
+        [one.ends[1][1], one.ends[0][1]]
+        for one, sock in _borrowed(tcp.inner(connections))
+        if one.ends and (one.state != tcp.ESTABLISHED or unacknowledged(sock.fileno()))
+    ]
+
+
+def hold_back_resets(ports: list[list[int]]) -> int:
+    """Return a descriptor to close after the restore, or -1.  Without one a reset may fail the restore, no more."""
+    try:
+        return tcp_resets.hold_back([(first, second) for first, second in ports]) if ports else -1
+    except (OSError, struct.error) as error:
+        print(f"resets cannot be held back: {error}", file=sys.stderr, flush=True)
+        return -1
+
+
+def _borrowed(connections: list[tcp.Connection]) -> Iterator[tuple[tcp.Connection, _socket.socket]]:
+    """Each socket until the next is asked for: a job may have more than one process can hold."""
+    for one in connections:
+        if (fd := processes.borrow(one.pid, one.fd)) >= 0:
+            sock = _socket.socket(fileno=fd)
+            try:
+                yield one, sock
+            finally:
+                sock.close()
+
+
+def _received(sock: _socket.socket) -> int:
+    return int(_RECEIVED.unpack(sock.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _RECEIVED.size))[0])

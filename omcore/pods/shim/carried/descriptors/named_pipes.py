@@ -1,0 +1,106 @@
+"""Carries a named pipe whose readers wait for the first writer, and the size of a pipe without readers.
+
+CRIU opens each named pipe for writing while it restores it, and the readers then see that a writer has hung up.  So the
+next pod has it open such a pipe as it does a file: for reading only.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import stat
+
+from omcore.host.linux import procfs
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+
+SAVED = 4
+Reader = list[int]
+"""PID, descriptor, whether it blocks, and the size of the pipe."""
+_USUAL_SIZE = 16 * os.sysconf("SC_PAGE_SIZE")
+_FILES = "files.img"
+_REGULAR, _FIFO = 1, 3  # fd_types in CRIU's images/fdinfo.proto
+_KIND, _ID, _AS_REGULAR, _AS_FIFO = 1, 2, 3, 17  # fields of file_entry
+_PATH_ID = 3  # of fifo_entry
+_FLAGS, _POSITION, _NO_POSITION = 2, 3, 2**64 - 1  # of reg_file_entry
+_FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
+
+
+def look(images: int, pids: list[int]) -> list[Reader]:
+    """The readers of each named pipe of these stopped processes that is empty and has not had a writer."""
+    if not any(entry.startswith(bytes((_KIND << 3, _FIFO))) for entry in podimages.entries(images, _FILES)):
+        return []
+    pipes: dict[tuple[int, int], list[Reader | None]] = {}
+    for pid, fd, target in procfs.descriptors(pids):
+        if not target.startswith("/") or not stat.S_ISFIFO((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
+            continue
+        pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd))
+    return [reader for readers in pipes.values() if all(readers) for reader in readers if reader]
+
+
+def without_reader(pids: list[int]) -> list[Reader]:
+    """Rows for `give` of the resized pipes that have only writers left; CRIU saves a pipe's size by its reader."""
+    rows = []
+    for pid, fd in {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link[:5] == "pipe:"}.values():
+        if (file := processes.borrow(pid, fd)) < 0:
+            continue
+        try:
+            watcher, size = select.poll(), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)
+            watcher.register(file, 0)
+            if size != _USUAL_SIZE and any(events & select.POLLERR for _, events in watcher.poll(0)):
+                rows.append([pid, fd, int(os.get_blocking(file)), size])
+        finally:
+            os.close(file)
+    return rows
+
+
+def _waiting(pid: int, fd: int) -> Reader | None:
+    file = processes.borrow(pid, fd)
+    if file < 0:
+        return None
+    try:
+        flags, watcher = fcntl.fcntl(file, fcntl.F_GETFL), select.poll()
+        watcher.register(file, select.POLLIN)
+        if flags & (os.O_ACCMODE | os.O_PATH) != os.O_RDONLY or watcher.poll(0):
+            return None
+        return [pid, fd, int(not flags & os.O_NONBLOCK), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)]
+    finally:
+        os.close(file)
+
+
+def prepare(images: int, readers: list[Reader]) -> None:
+    """Call before the restore; raises OSError, ValueError or KeyError."""
+    if not readers:
+        return
+    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, _FILES))}
+    places: dict[str, set[int]] = {}
+    for pid, fd, _, _ in readers:
+        places.setdefault(podimages.descriptor_table(images, pid), set()).add(fd)
+    paths = {}
+    for table, numbers in places.items():
+        rows = [dict(row) for row in podimages.messages(images, table)]
+        for row in rows:
+            if row[_FD_NUMBER] in numbers and row[_FD_KIND] == _FIFO:
+                path = paths[row[_FD_ID]] = dict(podimages.fields(files[row[_FD_ID]][_AS_FIFO]))[_PATH_ID]
+                row |= {_FD_ID: path, _FD_KIND: _REGULAR}
+        podimages.write_entries(images, table, [podimages.message(row.items()) for row in rows])
+    for pipe, path in paths.items():
+        del files[pipe]
+        found = podimages.fields(files[path][_AS_REGULAR])
+        changed = {_FLAGS: int(dict(found)[_FLAGS]) | os.O_NONBLOCK, _POSITION: _NO_POSITION}
+        files[path][_AS_REGULAR] = podimages.message((field, changed.get(field, value)) for field, value in found)
+    podimages.write_entries(images, _FILES, [podimages.message(entry.items()) for entry in files.values()])
+
+
+def give(readers: list[Reader]) -> None:
+    """Call on the restored job; raises OSError."""
+    for pid, fd, blocks, size in readers:
+        file = processes.borrow(pid, fd)
+        try:
+            os.set_blocking(file, bool(blocks))
+            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
+                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
+        finally:
+            if file >= 0:
+                os.close(file)

@@ -1,0 +1,62 @@
+"""Looks after the links by which CRIU carries files that were deleted on NFS while they are open.
+
+NFS keeps such a file as .nfsXXXX.  CRIU gives it a second name, which only a restore removes.  After a checkpoint or a
+rollback that name would keep the file's space for ever, and the next dump would fail over it.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.pods.shim import images as podimages
+
+_FILES, _REMAPS = "files.img", "remap-fpath.img"
+_ORIGINAL, _REMAP, _KIND, _LINKED = 1, 2, 3, 0  # in CRIU's images/remap-file-path.proto
+_AS_REGULAR, _ID, _NAME = 3, 1, 6  # a field of file_entry, and those of the reg_file_entry in it
+
+
+def make_unique(images: int) -> list[bytes]:
+    """Rename the links of a dump, and return them.  Each job in a directory would get the same numbers."""
+    new = {link: link + b"." + os.urandom(6).hex().encode() for link in _links(images)}
+    for link, name in new.items():
+        os.rename(link, name)
+
+    def renamed(field: int, entry: int | bytes) -> int | bytes:
+        if field != _AS_REGULAR:
+            return entry
+        found = podimages.fields(entry)
+        return podimages.message((one, new.get(bytes(value), value) if one == _NAME else value) for one, value in found)
+
+    if new:
+        podimages.rewrite(images, _FILES, renamed)
+    return list(new.values())
+
+
+def remove(links: list[bytes]) -> None:
+    """Call when the original resumes."""
+    while links:
+        try:
+            os.unlink(links.pop())
+        except OSError:
+            continue  # a restore has done it
+
+
+def prepare(images: int) -> list[bytes]:
+    """Before a restore: make the links that are gone, and return them.  A restart has put their files back."""
+    gone = {link: file for link, file in _links(images).items() if not os.path.lexists(link)}
+    for link, file in gone.items():
+        os.link(file, link)
+    return list(gone)
+
+
+def _links(images: int) -> dict[bytes, bytes]:
+    """Each link, and the name that NFS has given to its file; raises OSError, ValueError or KeyError."""
+    try:
+        remaps = [one for one in map(dict, podimages.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
+    except FileNotFoundError:
+        return {}
+    files = map(dict, podimages.messages(images, _FILES) if remaps else [])
+    regular = (dict(podimages.fields(file[_AS_REGULAR])) for file in files if _AS_REGULAR in file)
+    names = {file[_ID]: bytes(file[_NAME]) for file in regular}
+    links = {names[remap[_REMAP]]: names[remap[_ORIGINAL]] for remap in remaps}
+    return {link: file for link, file in links.items() if os.path.basename(file).startswith(b".nfs")}

@@ -1,0 +1,39 @@
+"""Notices a process that is in the middle of reading a file of /proc.
+
+The next node would give it the rest of another text, from the middle of a line on.  But programs such as top keep these
+files open, and rewind them for each reading.  So only a position counts that has changed since just before the freeze.
+"""
+
+from __future__ import annotations
+
+from omcore.host.linux import procfs
+
+Positions = set[tuple[int, int, str, str]]
+_LONG = ("/maps", "/smaps")  # on a busy node a reader may get no further between our two looks
+
+
+class HalfRead(ValueError):
+    """The tree cannot be carried just now."""
+
+
+def at_rest(found: list[procfs.Stat]) -> Positions:
+    """Call while the tree still runs."""
+    running = {task.pid for task in found if task.state == "R"}
+    return {one for one in _positions(found) if not (one[0] in running and one[2].endswith(_LONG))}
+
+
+def check(found: list[procfs.Stat], before: Positions) -> None:
+    """Call on the stopped tree; raises `HalfRead`."""
+    for pid, _, path, _ in _positions(found) - before:
+        raise HalfRead(f"process {pid} has read only a part of {path}")
+
+
+def _positions(found: list[procfs.Stat]) -> Positions:
+    positions = set()
+    for pid, fd, link in procfs.descriptors(task.pid for task in found):
+        try:
+            if link.startswith("/proc/") and (position := procfs.fdinfo(pid, fd)["pos"]) != "0":
+                positions.add((pid, fd, link, position))
+        except OSError:
+            continue  # it was closed
+    return positions

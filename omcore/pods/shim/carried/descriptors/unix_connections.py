@@ -1,0 +1,32 @@
+"""Corrects the images of two kinds of unix connections that CRIU could not restore.
+
+One waits to be accepted by a process that was saved after the caller.  CRIU looks for the listener only among the
+sockets that it has read before the caller's, so listeners come first.
+
+The other has lost both its peer and the file of its name.  CRIU would wait for ever for that name, so it gets none.
+"""
+
+from __future__ import annotations
+
+from omcore.pods.shim import images as podimages
+
+_FILES = "files.img"
+_TYPE, _STATE, _PEER, _NAME, _DELETED = 3, 4, 8, 11, 15  # of unix_sk_entry in images/sk-unix.proto
+_OF_ITS_FILE = (13, 14, _DELETED)  # there too: the mode, and the directory of a relative name
+_CONNECTED, _LISTENS, _DATAGRAMS = 1, 10, 2
+
+
+def fix_images(images: int) -> None:
+    """Correct the images of a dump; raises OSError or ValueError."""
+    entries = podimages.entries(images, _FILES)
+    ordered = sorted(entries, key=lambda entry: podimages.unix_socket(entry).get(_STATE) != _LISTENS)
+    if (fixed := list(map(_without_lost_name, ordered))) != entries:
+        podimages.write_entries(images, _FILES, fixed)
+
+
+def _without_lost_name(entry: bytes) -> bytes:
+    sock = podimages.unix_socket(entry)
+    if not sock.get(_DELETED) or sock.get(_PEER) or sock[_STATE] != _CONNECTED or sock[_TYPE] == _DATAGRAMS:
+        return entry
+    kept = ((field, b"" if field == _NAME else value) for field, value in sock.items() if field not in _OF_ITS_FILE)
+    return podimages.with_unix_socket(entry, kept)

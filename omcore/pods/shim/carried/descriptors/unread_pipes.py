@@ -1,0 +1,84 @@
+"""Carries the bytes and the size of a named pipe that has only writers.
+
+CRIU saves both through a reader.  Without one they still matter, because the next reader gets them.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import stat
+import termios
+
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_AT_ONCE = os.O_NONBLOCK | os.O_CLOEXEC
+
+
+def look(pids: list[int]) -> list[list[Any]]:
+    """PID, descriptor, size and content of each such pipe of these stopped processes; raises OSError or ValueError."""
+    rows = {}
+    for pid, fd, link in procfs.descriptors(pids):
+        if not link.startswith("/") or link.startswith("/proc/"):
+            continue
+        about = os.stat(path := f"/proc/{pid}/fd/{fd}")
+        if not stat.S_ISFIFO(about.st_mode) or (pipe := (about.st_dev, about.st_ino)) in rows:
+            continue
+        if (file := processes.borrow(pid, fd)) < 0:
+            continue
+        try:
+            if _has_no_reader(file):
+                size, count = fcntl.fcntl(file, fcntl.F_GETPIPE_SZ), _unread(file)
+                rows[pipe] = [pid, fd, size, _peek(path, size, count) if count else b""]
+        finally:
+            os.close(file)
+    return list(rows.values())
+
+
+def give(rows: list[list[Any]]) -> None:
+    """Call on the restored job; raises OSError, ValueError or TypeError."""
+    for pid, fd, size, data in rows:
+        file = processes.borrow(pid, fd)
+        try:
+            if not _has_no_reader(file) or _unread(file):
+                continue  # it is still the original's pipe, or another program's: the comparison decides
+            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
+                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
+            if data:
+                with open(os.open(f"/proc/self/fd/{file}", os.O_RDWR | _AT_ONCE), "wb", buffering=0) as both:
+                    if both.write(data) != len(data):
+                        raise ValueError("the bytes of its named pipe find no room")
+        finally:
+            if file >= 0:
+                os.close(file)
+
+
+def _has_no_reader(file: int) -> bool:
+    watcher = select.poll()
+    watcher.register(file, 0)
+    return any(events & select.POLLERR for _, events in watcher.poll(0))
+
+
+def _unread(file: int) -> int:
+    return int.from_bytes(fcntl.ioctl(file, termios.FIONREAD, bytes(4)), "little")
+
+
+def _peek(path: str, size: int, count: int) -> bytes:
+    """Copy the bytes, and leave them in the pipe."""
+    out, into = os.pipe2(_AT_ONCE)
+    try:
+        fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, size)
+        with open(os.open(path, os.O_RDONLY | _AT_ONCE), "rb", buffering=0) as reader:
+            syscalls.tee(reader.fileno(), into, count)
+        if len(data := os.read(out, count)) != count:
+            raise ValueError("its named pipe holds separate packets, or has just changed")
+        return data
+    finally:
+        os.close(out)
+        os.close(into)

@@ -1,0 +1,60 @@
+"""Keeps the signal handlers of a restored job from starting before it has stopped.
+
+CRIU lets all processes go at once, each with a SIGSTOP pending.  The kernel takes other signals first: the SIGCHLD of a
+child that has already stopped, a timer's, or one that was pending.  It would set up the handler in front of the
+interrupted call, and the call would then wait for a signal that has come and gone.  A process that may get one is
+therefore restored with its signals blocked.  They stay pending, and `stops.py` drops the SIGCHLD.
+"""
+
+from __future__ import annotations
+
+from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.thread_hold import ThreadHold
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import stops
+
+SAVED = 3
+Mask = list[int]
+"""A process, one of its threads, and the signals that this thread blocks."""
+_HELD = ptrace.ALL_SIGNALS & ~(1 << processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
+_MASKS = {3: 5, 5: 6}  # the field blk_sigset in the parts tc and thread_core of core_entry, in CRIU's images/core.proto
+
+
+def look(found: list[processes.Task]) -> list[Mask]:
+    """The masks of those dumped processes that may get a signal early; raises OSError."""
+    parents = {task.ppid for task in found if not task.ended}
+    return [
+        [pid, thread, int(procfs.status(f"{pid}/task/{thread}")["SigBlk"], 16)]
+        for pid in sorted(task.pid for task in found if not task.ended)
+        if processes.expects_signal(pid) or (pid in parents and processes.catches(pid, processes.SIGCHLD))
+        for thread in procfs.threads(pid)
+    ]
+
+
+def block(images: int, masks: list[Mask]) -> None:
+    """Have CRIU restore these threads with their signals blocked; raises OSError or ValueError."""
+
+    def blocked(part: int, value: int | bytes) -> int | bytes:
+        if part not in _MASKS:
+            return value
+        fields = podimages.fields(value)
+        return podimages.message((field, int(one) | _HELD if field == _MASKS[part] else one) for field, one in fields)
+
+    for _, thread, _ in masks:
+        podimages.rewrite(images, f"core-{thread}.img", blocked)
+
+
+def unblock(masks: list[Mask]) -> None:
+    """Give the restored threads their own masks; raises ValueError."""
+    pids = sorted({pid for pid, *_ in masks})
+    try:
+        with ThreadHold() as hold:
+            # A tracer could swallow a SIGSTOP that is still on its way.
+            hold.take_stopped([pid for pid in pids if stops.stands(pid)])
+            for _, thread, mask in masks:
+                ptrace.mask(thread, mask)
+    except ptrace.SeizeError as error:
+        raise ValueError(f"its signals cannot be unblocked: {error}") from error
+    for pid in pids:
+        stops.stands(pid)

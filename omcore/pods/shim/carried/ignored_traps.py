@@ -1,0 +1,51 @@
+"""Keeps SIGTRAP ignored.  CRIU stops each process by a breakpoint, which resets the signal to its default."""
+
+from __future__ import annotations
+
+import struct
+
+from omcore.host.linux import procfs
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim.carried import holding
+from omcore.pods.shim.carried.agent import Agent
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable
+
+_SIGTRAP = 5
+_IGNORE = struct.pack("4Q", 1, 0, 0, 0)  # the kernel's struct sigaction
+
+
+def find(pids: Iterable[int]) -> list[int]:
+    """Those of these processes that ignore it."""
+    return [pid for pid in pids if _has(pid, "SigIgn")]
+
+
+def ignore_again(pids: list[int], held: Container[int] = ()) -> None:
+    """Have these stopped processes ignore it where it was reset; `held` are traced by us already."""
+    for pid in pids:
+        if _has(pid, "SigIgn") or _has(pid, "SigCgt"):
+            continue
+        try:
+            if pid in held:
+                _ignore(pid)
+            else:
+                holding.while_held(pid, _ignore)
+        except (SeizeError, OSError):
+            continue  # it has ended
+
+
+def _has(pid: int, field: str) -> bool:
+    try:
+        return bool(int(procfs.status(pid)[field], 16) >> _SIGTRAP - 1 & 1)
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+def _ignore(pid: int) -> int:
+    agent = Agent(pid, pid)
+    try:
+        return agent.call("rt_sigaction", _SIGTRAP, agent.argument(_IGNORE), 0, 8)
+    finally:
+        agent.leave()

@@ -1,0 +1,418 @@
+"""Restarts the system calls that a dump interrupted.
+
+CRIU restarts most calls itself, but a signal that comes before such a call has begun again would not end it.  And
+poll(), sleeps and a few others would return EINTR without a signal.  Programs take that for an error (tail -f and
+script end), ignore it (perl), or sleep their whole time again (sleep).  So the kernel is made to restart both kinds,
+with the time that they have left.  `short_calls.py` finishes those that are done in part.
+
+The kernel does not tell when a call began, so that is estimated from when its thread last ran.
+On ARM there is nothing to do: the kernel itself puts a thread back before its call when it stops it there.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from omcore.host.linux import procfs
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import short_calls
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from omcore.pods.shim.carried.clocks import Clock
+
+_HEADER = 12  # two magic numbers, the length of the message
+_THREAD, _REGISTERS = 2, 2  # fields of core_entry and thread_info_x86 in CRIU's images/core*.proto
+_AX, _CX, _ASKED, _IP = 11, 12, 16, 17  # of user_x86_regs_entry
+_ARGUMENTS = 15, 14, 13, 8  # di, si, dx, r10
+_EINTR, _FOREVER = 2**64 - 4, 2**32 - 1
+_RESTARTS_IF_ASKED = 2**64 - 512  # ERESTARTSYS: a handler ends the call, unless it was set with SA_RESTART
+
+# Numbers of calls of x86-64.
+_READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 45, 47, 65
+_SIGTIMEDWAIT, _FUTEX, _RESTART, _SEMTIMEDOP, _CLOCK_NANOSLEEP, _EPOLL_WAIT = 128, 202, 219, 220, 230, 232
+_EPOLL_PWAIT, _ACCEPT4, _IO_URING_ENTER, _EPOLL_PWAIT2 = 281, 288, 426, 441
+_READV, _SENDFILE, _CONNECT, _IO_GETEVENTS, _SPLICE, _RECVMMSG, _SENDMMSG = 19, 40, 42, 208, 275, 299, 307
+_RECEIVING = (_READ, _READV, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4, _RECVMMSG)
+_OF_SOCKETS = (*_RECEIVING, *short_calls.WRITES, _SENDFILE, _CONNECT, _SPLICE, _SENDMMSG)
+"""Calls that return EINTR after a stop only if their socket has a timeout."""
+_PLAIN = (*_OF_SOCKETS, _SEMOP, _IO_GETEVENTS, _IO_URING_ENTER)
+"""Calls that are restarted with unchanged arguments."""
+_UNTIL_SIGNAL = (23, 34, 69, 70, 130, _POLL, _CLOCK_NANOSLEEP, 270, 271, 333)
+"""Calls that any handler ends: select, pause, msgsnd, msgrcv, sigsuspend, pselect, ppoll and io_pgetevents too."""
+_RESTARTABLE = (*_OF_SOCKETS, 2, 16, 61, 72, 73, 242, 243, 247, 257, 276, 278, 327, 328, 437, 449)
+"""Calls that SA_RESTART restarts: also open, ioctl, wait, fcntl, flock, those of message queues, tee and vmsplice."""
+_FUTEX_COMMAND, _FUTEX_WAITS = 0x7F, (0, 9)  # no handler ends the wait for a lock with priority inheritance
+_MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
+"""For each call, the argument that is its timeout in milliseconds."""
+_TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3, _SIGTIMEDWAIT: 2, _SEMTIMEDOP: 3}
+"""For each call, the argument that points to its timeout as a timespec."""
+_SECOND, _MILLISECOND = 10**9, 10**6
+_LONGEST = 2**31 - 1  # milliseconds
+SAVED = 3 + len(_ARGUMENTS)  # numbers of each call: its thread, when it ends, what it is, four arguments
+_PAGE = 4096
+_RED_ZONE = 128  # bytes below the stack pointer that a function may use
+_OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of negative numbers
+
+Call = tuple[int, list[int]]
+"""A system call's number and its first four arguments."""
+Seen = tuple[tuple[int, ...], ...]
+"""Rows of a thread, the number of its call, and those arguments."""
+
+
+def before_freeze(pids: Iterable[int]) -> Seen:
+    """The calls in which these processes wait.  Once a cgroup has frozen them, a restarted call cannot be told."""
+    rows = []
+    for thread in (thread for pid in pids for thread in procfs.threads(pid)):
+        try:
+            if (call := _call_of(thread)) and call[0] == _RESTART:
+                call = _restarted(thread, call[1])
+        except OSError:
+            continue  # it has ended
+        if call:
+            rows.append((thread, call[0], *call[1]))
+    return tuple(rows)
+
+
+class Waits:
+    """The blocking call of each thread of a job, and its deadline by the job's own clock.
+
+    A thread that was stopped earlier is in restart_syscall(), which hides the original call: poll(), futex() or a
+    sleep.  `before`, the result of a look a moment ago, says which; or `seen`, from `before_freeze`.
+    """
+
+    def __init__(
+        self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None, seen: Seen = ()
+    ) -> None:
+        self._seen = {thread: (number, arguments) for thread, number, *arguments in seen}
+        self._calls: dict[int, Call] = {}  # by thread
+        self._ends: dict[int, int] = {}
+        self._sleeps: dict[int, int] = {}  # how often each had gone to sleep when we looked
+        self.clock = clock
+        self.came = False  # these are of the copy that was dumped elsewhere
+        if os.uname().machine == "x86_64" and clock:
+            began = _Beginnings(clock)
+            try:
+                for thread in (thread for pid in pids for thread in procfs.threads(pid)):
+                    self._look(thread, began, before or self)
+            finally:
+                began.close()
+
+    @classmethod
+    def load(cls, saved: list[list[int]], clock: Clock) -> Waits:
+        """Rebuild the waits of a restored job from the rows that `save` returned."""
+        waits = cls()
+        waits.clock, waits.came = clock, True
+        for thread, ends, number, *arguments in saved:
+            waits._calls[thread] = number, arguments
+            if ends:
+                waits._ends[thread] = ends
+        return waits
+
+    def save(self, threads: Iterable[int]) -> list[list[int]]:
+        """The calls and deadlines of these threads, as rows for the relay state."""
+        return [[one, self._ends.get(one, 0), self._calls[one][0], *self._calls[one][1]] for one in threads]
+
+    def _look(self, thread: int, began: _Beginnings, before: Waits) -> None:
+        try:
+            self._sleeps[thread] = processes.sleeps(thread)
+            call, known = _call_of(thread), before._calls.get(thread)
+            # A thread that we have just let go may still wait for a processor, on its way back into the same call.
+            if known and call in (None, (_RESTART, known[1])):
+                self._calls[thread] = known
+                if thread in before._ends:
+                    self._ends[thread] = before._ends[thread]
+                return
+            if call and call[0] == _RESTART:
+                seen = self._seen.get(thread)
+                call = seen if seen and seen[1] == call[1] else _restarted(thread, call[1])
+            if call is None:
+                return
+            length = timeout_of(thread, *call)
+            self._calls[thread] = call
+            if length is not None:
+                self._ends[thread] = began.of(thread) + length
+        except OSError:
+            return  # it has ended
+
+    def lasting(self) -> Waits:
+        """Those of these waits that were interrupted a while ago and still go on, as `before` for a new look."""
+        waits = Waits()
+        for thread, call in self._calls.items():
+            try:
+                if _call_of(thread) == (_RESTART, call[1]):
+                    waits._calls[thread] = call
+            except OSError:
+                continue  # it has ended
+        waits._ends = self._ends
+        return waits
+
+    def confirm(self) -> None:
+        """Call when the job has just stopped: forget the deadlines of calls that ended since we looked.
+
+        A loop makes the same call with the same arguments again, and the new one must get all of its time.
+        """
+        for thread in list(self._ends):
+            try:
+                woke = processes.sleeps(thread) > self._sleeps[thread] + 1  # the stop itself counts as one
+                if woke and _call_of(thread) == self._calls[thread]:
+                    del self._ends[thread]
+            except OSError:
+                continue  # it has ended
+
+    def use_remainders(self) -> None:
+        """Call for a job that a cgroup froze before we looked, which hides how long its threads had waited.
+
+        A sleep that asked for its remaining time has got it by now.  Other calls wait all their time once more.
+        """
+        for thread in self._ends:
+            number, arguments = self._calls[thread]
+            if self.clock and number in (_NANOSLEEP, _CLOCK_NANOSLEEP) and (place := arguments[_TIMES[number] + 1]):
+                try:
+                    self._ends[thread] = self.clock.now() + max(0, _span(thread, place))
+                except OSError:
+                    continue  # it has ended
+
+    def endangered(self, pids: Iterable[int]) -> bool:
+        """Whether a dump that fails would interrupt one of these processes, which CRIU then lets run at once.
+
+        Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.  Not so one
+        that expects a signal: even after a good dump it would start the handler, and the copy would never get that.
+        """
+        if any(fails_after_stop(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
+            return True
+        return any(
+            processes.expects_signal(pid) or (pid not in self._calls and processes.mostly_waits(pid)) for pid in pids
+        )
+
+    def of(self, pid: int) -> list[int]:
+        """The threads of a process that may have been interrupted."""
+        threads = procfs.threads(pid)
+        return [thread for thread in threads if thread in self._calls] if self.came else threads
+
+    def number(self, thread: int, asked: int, arguments: list[int]) -> int:
+        """The call that a stopped thread has made; the registers of a restored one do not say it."""
+        known = self._calls.get(thread)
+        return known[0] if self.came and known and known[1] == arguments else asked
+
+    def note(self, thread: int, call: Call) -> None:
+        """Have `save` name a call without a known deadline."""
+        self._calls[thread] = call
+        self._ends.pop(thread, None)
+
+    def was_in(self, thread: int, call: Call) -> bool:
+        """Whether a thread was waiting in this call when the job was stopped."""
+        return self._calls.get(thread) == call
+
+    def again(self, thread: int, number: int, arguments: list[int]) -> Call | None:
+        """The call that replaces a thread's interrupted one; None if the thread must get EINTR."""
+        known = self._calls.get(thread)
+        if number == _RESTART:
+            if not known or known[1] != arguments:
+                return None
+            number = known[0]
+        if not fails_after_stop(number, arguments):
+            return None
+        same = known is not None and known == (number, arguments)
+        if not same or thread not in self._ends or self.clock is None:
+            return number, arguments
+        return shortened(thread, number, arguments, max(0, self._ends[thread] - self.clock.now()))
+
+    def timed(self, thread: int, number: int, arguments: list[int]) -> bool:
+        """Whether it is known when this call of a thread has to end."""
+        known = self._calls.get(thread)
+        return thread in self._ends and known is not None and number in (known[0], _RESTART) and known[1] == arguments
+
+
+class _Beginnings:
+    """Estimates when each thread began to wait, by the job's clock.
+
+    The kernel tells when each last ran, by a clock of its processor that stands still while the machine is without it.
+    So a wait seems shorter than it is, if anything, and no sleep ends too early.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._mine = os.sched_getaffinity(0)
+        self._behind: dict[int, int] = {}  # of the job's clock, by processor
+
+    def of(self, thread: int) -> int:
+        """When a thread last ran; the present if the kernel does not tell."""
+        now = self._clock.now()
+        try:
+            processor = procfs.stat(thread).field(39)
+            if processor not in self._behind:
+                os.sched_setaffinity(0, {processor})
+                mine = _ran(0)  # first: a delay between the two readings must not shorten a wait
+                self._behind[processor] = self._clock.now() - mine
+            ran = _ran(thread)  # 0 if a busy kernel has given the sleeping thread to another processor
+            return min(now, self._behind[processor] + ran) if ran else now
+        except (OSError, ValueError):
+            return now  # this kernel does not tell, or not us: it begins anew
+
+    def close(self) -> None:
+        """Restore our own CPU affinity, which `of` changes."""
+        if self._behind:
+            os.sched_setaffinity(0, self._mine)
+
+
+def _ran(thread: int) -> int:
+    with open(f"/proc/{thread or 'thread-self'}/sched", encoding="utf-8", errors="replace") as file:
+        for line in file:
+            if line.startswith("se.exec_start"):
+                return int(float(line.rpartition(":")[2]) * _MILLISECOND)
+    raise ValueError("no exec_start")
+
+
+def _call_of(thread: int) -> Call | None:
+    """The call in which a thread sleeps or was stopped; None if it runs.  Raises OSError if it has ended."""
+    with open(f"/proc/{thread}/syscall", encoding="ascii") as file:
+        number, *rest = file.read().split()
+    return (int(number), [int(word, 16) for word in rest[:4]]) if rest and int(number) >= 0 else None
+
+
+def _restarted(thread: int, arguments: list[int]) -> Call | None:
+    """Tell the call behind restart_syscall() by where the thread sleeps; None if it is stopped, frozen or awake."""
+    with open(f"/proc/{thread}/wchan", encoding="ascii") as file:
+        place = file.read()
+    if place == "0" or any(word in place for word in ("signal", "freez", "ptrace")):
+        return None  # EINTR does less harm than another call made with these arguments
+    sleep = _CLOCK_NANOSLEEP if arguments[0] < _PAGE or "cpu" in place else _NANOSLEEP  # a clock, or a place in memory
+    return (_POLL if "poll" in place else _FUTEX if "futex" in place else sleep), arguments
+
+
+def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
+    """A call's timeout in nanoseconds; None if it has none, or if a restart needs no correction."""
+    if number in _MILLISECONDS:
+        wait = arguments[_MILLISECONDS[number]] & _FOREVER
+        return wait * _MILLISECOND if wait <= _LONGEST else None
+    if (
+        number not in _TIMES
+        or not fails_after_stop(number, arguments)
+        or not arguments[_TIMES[number]]
+        or _tells(number, arguments)
+    ):
+        return None
+    if number == _CLOCK_NANOSLEEP and (arguments[0] in _OF_WORK or arguments[0] > _LONGEST):
+        return None
+    return _span(thread, arguments[_TIMES[number]])
+
+
+def _span(thread: int, address: int) -> int:
+    """Read a timespec from a thread's memory, as nanoseconds; raises OSError."""
+    try:
+        seconds, rest = struct.unpack("qq", processes.peek(thread, address, 16))
+    except (struct.error, OverflowError) as error:
+        raise OSError(f"thread {thread} has no time at {address:#x}") from error
+    return min(int(seconds * _SECOND + rest), 2**62)  # `sleep infinity` must fit into the relay state
+
+
+def _tells(number: int, arguments: list[int]) -> bool:
+    """Whether a sleep has its remaining time written over its requested time."""
+    first, second, third, fourth = arguments
+    return (number == _NANOSLEEP and first == second) or (number == _CLOCK_NANOSLEEP and third == fourth)
+
+
+def fails_after_stop(number: int, arguments: list[int]) -> bool:
+    """Whether a dump makes this call return EINTR; sleeps until an absolute time restart by themselves."""
+    if number == _CLOCK_NANOSLEEP:
+        return not arguments[1]
+    if number == _FUTEX:
+        return arguments[3] != 0  # without a limit it goes on by itself
+    return number in _PLAIN or number in _MILLISECONDS or number in _TIMES
+
+
+def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call:
+    """A call that waits for `left` nanoseconds; it counts in ms, as the program's memory must not change."""
+    wait = -(-left // _MILLISECOND)
+    if wait > _LONGEST:
+        return number, arguments
+    if number in _MILLISECONDS:
+        place = _MILLISECONDS[number]
+        return number, [wait if at == place else one for at, one in enumerate(arguments)]
+    if number in (_SIGTIMEDWAIT, _SEMTIMEDOP):  # no call that counts in ms does their work
+        address = _put_below_stack(thread, struct.pack("qq", *divmod(left, _SECOND)))
+        return number, [address if address and at == _TIMES[number] else one for at, one in enumerate(arguments)]
+    if processes.filters_calls(thread):
+        return number, arguments  # it may not be allowed the other one
+    if number == _EPOLL_PWAIT2:
+        return _EPOLL_PWAIT, [*arguments[:3], wait]
+    return _POLL, [0, 0, wait, arguments[3]]
+
+
+def _put_below_stack(thread: int, data: bytes) -> int:
+    """Write where a signal's frame would go, so that the program can have nothing there; 0 if that fails."""
+    try:
+        address = int(procfs.read(thread, "syscall").split()[-2], 16) - _RED_ZONE - len(data)
+        processes.poke(thread, address, data)
+    except (OSError, IndexError, OverflowError):
+        return 0
+    return address
+
+
+# -- in the images
+
+
+def note(images: int, waits: Waits) -> list[int]:
+    """Note the calls that the dump of a job has interrupted, and return their threads; x86-64 only.
+
+    `stops.wait_on` mends these calls when the job is resumed.
+    """
+    if os.uname().machine != "x86_64":
+        return []
+    threads = [int(name[5:-4]) for name in os.listdir(images) if name.startswith("core-")]
+    return [thread for thread in threads if _note(podimages.read(images, f"core-{thread}.img"), thread, waits)]
+
+
+def _note(core: bytes, thread: int, waits: Waits) -> bool:
+    part = _fields(core, _HEADER, len(core)).get(_THREAD)
+    place = _fields(core, *part).get(_REGISTERS) if part else None
+    if place is None:
+        return False
+    values = {number: podimages.varint(core, at)[0] for number, (at, _) in _fields(core, *place).items()}
+    asked, result, pc, rcx = (values.get(number, 0) for number in (_ASKED, _AX, _IP, _CX))
+    arguments = [values.get(number, 0) for number in _ARGUMENTS]
+    call: Call | None = asked, arguments
+    if result == _EINTR:
+        if waits.timed(thread, asked, arguments):
+            return True
+        call = waits.again(thread, asked, arguments)
+    elif (result, pc + short_calls.CALL_BYTES) == (asked, rcx):
+        if not (restart_code(asked, arguments) and int(procfs.status(thread)["SigCgt"], 16)):
+            return False
+    elif not short_calls.is_short(thread, asked, arguments, result, pc, rcx):
+        return False
+    if call is not None:
+        waits.note(thread, call)
+    return call is not None
+
+
+def restart_code(number: int, arguments: list[int]) -> int:
+    """The result that the kernel had for a waiting call before CRIU put the thread back in front of it; 0 if unknown.
+
+    By that result the kernel decides whether a signal handler ends the call.  Without it the call would go on waiting.
+    """
+    if number in _UNTIL_SIGNAL:
+        return short_calls.RESTARTS
+    if number == _FUTEX:
+        return _RESTARTS_IF_ASKED if arguments[1] & _FUTEX_COMMAND in _FUTEX_WAITS else 0
+    return _RESTARTS_IF_ASKED if number in _RESTARTABLE else 0
+
+
+def _fields(data: bytes, at: int, end: int) -> dict[int, tuple[int, int]]:
+    """Where the value of each field of a message begins and ends; raises ValueError for fields of unknown kind."""
+    found = {}
+    while at < end:
+        tag, at = podimages.varint(data, at)
+        start = at
+        value, at = podimages.varint(data, at)
+        if tag & 7 == 2:
+            start, at = at, at + value
+        elif tag & 7:
+            raise ValueError("core: unexpected field")
+        found[tag >> 3] = start, at
+    return found

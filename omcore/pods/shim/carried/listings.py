@@ -1,0 +1,76 @@
+"""Directories that a job is listing.
+
+CRIU restores the position, but that means something only in the very same directory.  In a copy, such as one in another
+node's /tmp, the program would miss some names and get others twice.  So a listing that has ended is put at the end of
+the copy, and one that is under way there fails the restore.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import zlib
+from itertools import islice
+
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+SAVED = 4
+Listing = list[int]
+"""PID, descriptor, a sum of which directory it is, and one of the names that come next (0: none does)."""
+_NAMES = 32
+_PROC = "/proc"  # its positions are PIDs, which hold everywhere
+
+
+class Elsewhere(ValueError):
+    """A listing cannot go on in this node's directory."""
+
+
+def look(pids: Iterable[int]) -> list[Listing]:
+    """The listings that these stopped processes have begun."""
+    files = ((pid, fd) for pid, fd, target in procfs.descriptors(pids) if target.startswith("/") and target != _PROC)
+    return [[pid, fd, *sums] for pid, fd in files if (sums := _sums(pid, fd))]
+
+
+def under_way(pid: int, fd: int) -> bool:
+    """Whether a process has read some of a directory's names from the kernel, and not all."""
+    return (sums := _sums(pid, fd)) is not None and sums[1] != 0
+
+
+def go_on(listings: list[Listing]) -> None:
+    """Fit the listings of a restored job to the directories here; raises `Elsewhere` or OSError."""
+    for pid, fd, directory, names in listings:
+        here = _sums(pid, fd)
+        if here is None or here[0] == directory or here[1] == names:
+            continue
+        if names:
+            path = os.readlink(f"/proc/{pid}/fd/{fd}")
+            raise Elsewhere(f"it is in the middle of listing {path}, whose names come in another order here")
+        theirs = processes.borrow(pid, fd)
+        syscalls.skip_names(theirs)
+        os.close(theirs)
+
+
+def _sums(pid: int, fd: int) -> tuple[int, int] | None:
+    """None unless this is a directory of which something was read."""
+    try:
+        if not stat.S_ISDIR((info := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
+            return None
+        position = int(procfs.fdinfo(pid, fd)["pos"])
+        if not position:
+            return None
+        own = os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            os.lseek(own, position, os.SEEK_SET)
+            with os.scandir(own) as entries:
+                names = [os.fsencode(entry.name) for entry in islice(entries, _NAMES)]
+            which = b"%d %d" % (os.fstatvfs(own).f_fsid, info.st_ino)
+            return zlib.crc32(which), 1 + zlib.crc32(b"/".join(names)) if names else 0
+        finally:
+            os.close(own)
+    except OSError:
+        return None  # closed or removed meanwhile

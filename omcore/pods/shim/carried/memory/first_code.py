@@ -1,0 +1,76 @@
+"""Keeps CRIU from writing into a file that a process has mapped as code below its program.
+
+CRIU puts an instruction at the start of the lowest executable mapping for a moment.  If that is shared, the write fails
+or others see it.  If it is private, the page becomes a copy and no longer follows the file.  So `lookups.py` shows CRIU
+such mappings as not executable, and the images are corrected afterwards.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.host.linux import procfs
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried.memory.calls import Inside
+from omcore.pods.shim.carried.memory.contents import PAGE
+
+_VMAS, _START, _PROTECTION = 14, 1, 5  # fields of mm_entry and vma_entry in CRIU's images/*.proto
+_EXECUTE, _DONT_NEED = 4, 4
+
+
+def find(pid: int, mappings: list[procfs.Mapping]) -> list[procfs.Mapping]:
+    """The executable mappings of a process below the first that CRIU may write into; raises OSError."""
+    found = []
+    # CRIU changes the rights of an unreadable mapping, and would give it back those that it was shown.
+    for one in (one for one in mappings if "x" in one.permissions):
+        fixed = not one.inode or ".so" in os.path.basename(one.path) or one.path == os.readlink(f"/proc/{pid}/exe")
+        if (fixed and not one.shared) or "r" not in one.permissions:
+            break
+        found.append(one)
+    return found
+
+
+def any_in(pids: list[int]) -> bool:
+    """Whether one of these running processes has such a mapping."""
+    for pid in pids:
+        try:
+            if find(pid, procfs.maps(pid)):
+                return True
+        except (FileNotFoundError, ProcessLookupError, PermissionError):
+            continue  # it has ended, or CRIU cannot look at it either
+    return False
+
+
+def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> str:
+    """Correct the images; raises OSError or ValueError.  Returns a file that was mapped too late for us, or ""."""
+    for pid, starts in hidden.items():
+        _make_executable(images, pid, starts)
+    late = {pid: one for pid in mappings.keys() - hidden for one in find(pid, mappings[pid])[:1] if not one.shared}
+    if frozen or not late:
+        return ""
+    for pid, one in late.items():
+        _follow_the_file(pid, one.start)
+    return one.path
+
+
+def _make_executable(images: int, pid: int, starts: set[int]) -> None:
+    def corrected(field: int, value: int | bytes) -> int | bytes:
+        if field != _VMAS or (vma := dict(podimages.fields(value)))[_START] not in starts:
+            return value
+        return podimages.message((vma | {_PROTECTION: int(vma[_PROTECTION]) | _EXECUTE}).items())
+
+    podimages.rewrite(images, f"mm-{pid}.img", corrected)
+
+
+def _follow_the_file(pid: int, start: int) -> None:
+    """Drop the copy that CRIU has caused, unless the process had written to the page itself."""
+    before = processes.peek(pid, start, PAGE)
+    try:
+        with Inside(pid) as agent:
+            agent.call("madvise", start, PAGE, _DONT_NEED)
+    except SeizeError:
+        return  # it is locked or sealed
+    if processes.peek(pid, start, PAGE) != before:
+        processes.poke(pid, start, before)

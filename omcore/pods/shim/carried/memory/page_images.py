@@ -1,0 +1,67 @@
+"""CRIU's images of one file in memory: pagemap-shmem-N.img lists the runs of pages that lie in a pages-M.img."""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from omcore.pods.shim import images as podimages
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_PAGE = os.sysconf("SC_PAGE_SIZE")
+_MAGIC = struct.pack("<II", 0x54564319, 0x56084025)
+_PAGES_ID = 1  # field of pagemap_head in CRIU's images/pagemap.proto
+_OFFSET, _PAGES_BEFORE_4_2, _FLAGS, _PAGES = 1, 2, 4, 5  # of pagemap_entry
+_PRESENT = 4
+_LONGEST_RUN = 1 << 30
+
+
+def last_number(images: int) -> int:
+    """The highest M.  New ones must follow it and only be appended to, because they are sent while they grow."""
+    return sum(name.startswith("pages-") for name in os.listdir(images))
+
+
+class Writer:
+    """A context that adds a file to finished images; raises OSError."""
+
+    def __init__(self, images: int, shmid: int, number: int) -> None:
+        self._images, self._shmid, self._id = images, shmid, number
+        self._runs: list[list[int]] = []
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        self._pages = open(os.open(f"pages-{self._id}.img", flags, 0o600, dir_fd=images), "wb")  # noqa: SIM115
+        os.fchmod(self._pages.fileno(), 0o640)
+
+    def write(self, offset: int, data: bytes) -> None:
+        """Add whole pages."""
+        self._pages.write(data)
+        if self._runs and sum(self._runs[-1]) == offset and self._runs[-1][1] < _LONGEST_RUN:
+            self._runs[-1][1] += len(data)
+        else:
+            self._runs.append([offset, len(data)])
+
+    def __enter__(self) -> Writer:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._pages.close()
+        entries: list[podimages.Fields] = [[(_PAGES_ID, self._id)]]
+        for offset, size in self._runs:
+            pages = size // _PAGE
+            entries.append([(_OFFSET, offset), (_PAGES_BEFORE_4_2, pages), (_FLAGS, _PRESENT), (_PAGES, pages)])
+        write_messages(self._images, f"pagemap-shmem-{self._shmid}.img", entries, _MAGIC)
+
+
+def runs(images: int, shmid: int) -> tuple[str, Iterator[tuple[int, int]]]:
+    """The name of the image with a file's pages, and offset and size of each run in it; raises OSError, ValueError."""
+    head, *entries = map(dict, podimages.messages(images, f"pagemap-shmem-{shmid}.img"))
+    found = ((int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries)
+    return f"pages-{int(head[_PAGES_ID])}.img", found
+
+
+def write_messages(images: int, name: str, entries: list[podimages.Fields], magic: bytes = b"") -> None:
+    """Write an image file with these messages; without `magic` it must exist, and keeps its own."""
+    encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(podimages.message, entries))
+    podimages.write(images, name, (magic or podimages.read(images, name)[: len(_MAGIC)]) + encoded)

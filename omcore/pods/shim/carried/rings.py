@@ -1,0 +1,227 @@
+"""Takes idle io_uring rings out of a stopped job, because CRIU refuses them, and puts rings back before it runs.
+
+Meanwhile the job has a dummy socket and plain memory in their places.  The kernel passes no ring from one process to
+another.  So each process sets up its own again, also where a move is taken back, and the shim gives it the old state.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.host.linux import io_uring, procfs, ptrace
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.pods.shim.carried.holding import have_it_call
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from typing import Any
+
+_SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
+_DONT_FORK = 10  # of madvise()
+_RETRY_S = 10.0  # the kernel frees the memory of a closed ring later, and a user has a limit on it
+_WORKERS_S, _WALL, _ONLY_ASK = 3.0, 0x40000000, 0xFFFFFFFF
+_LOWEST = 1 << 16  # some systems allow no mapping below
+
+
+class Ring:
+    """The state of a ring, and where its process has it."""
+
+    def __init__(self, state: io_uring.State, descriptor: list[int], places: list[list[int]]) -> None:
+        self.state = state
+        self.pid, self.number, self.flags = descriptor
+        self.places = places  # start, size, protection, offset
+
+
+def used(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """PID and number of each descriptor of a ring."""
+    return [(pid, number) for pid, number, link in procfs.descriptors(pids) if link == io_uring.LINK]
+
+
+class Rings:
+    """The rings that the stopped job lacks just now.  The methods raise OSError, ValueError or SeizeError."""
+
+    def __init__(self) -> None:
+        self._lacking: list[Ring] = []
+
+    def take_out(self, pids: list[int]) -> None:
+        """Call `put_back` before the job goes on, also if this fails."""
+        found = used(pids)
+        inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
+        if len(inodes) < len(found):
+            raise ValueError("its processes share an io_uring")
+        _inside([_look(*where, inode) for inode, where in inodes.items()], self._take_out)
+        for pid in {pid for pid, _ in found}:
+            _end_workers(pid)
+
+    def save(self) -> list[list[Any]]:
+        """The rings, for the relay state."""
+        return [
+            [
+                one.state.shape.layout,
+                one.state.counters,
+                one.state.requests,
+                [one.pid, one.number, one.flags],
+                one.places,
+            ]
+            for one in self._lacking
+        ]
+
+    def restore(self, saved: list[list[Any]]) -> None:
+        """Give a restored job its rings."""
+        self._lacking = [
+            Ring(io_uring.State.load(*state), podimages.rows([descriptor], 3)[0], podimages.rows(places, 4))
+            for *state, descriptor, places in saved
+        ]
+        self.put_back()
+
+    def put_back(self) -> None:
+        """Give the job its rings; nobody may hold it by ptrace."""
+        rings, self._lacking = self._lacking, []
+        _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
+
+    def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
+        for ring in rings:  # a trial of the way back, before anything is given up
+            _set_up(agent, ring, 0.0)
+        unforked = _unforked(agent.pid, rings)
+        _fill_gaps(agent)
+        dummy = agent.open("socket", 1, 1, 0)
+        for ring in rings:
+            self._lacking.append(ring)
+            for start, size, protection, _ in ring.places:
+                agent.call("mmap", start, size, protection, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+                if start in unforked:  # the plain memory takes that advice along
+                    agent.call("madvise", start, size, _DONT_FORK)
+            agent.replace(dummy, ring.number, ring.flags)
+
+
+def _look(pid: int, number: int, inode: int) -> Ring:
+    fd = _borrow(pid, number)
+    try:
+        if why := io_uring.obstacle(pid, number, fd):
+            raise ValueError(f"process {pid} uses io_uring {why}")
+        if not io_uring.idle(fd):
+            raise ValueError(f"process {pid} waits for a request to io_uring")
+        state = io_uring.State.of(fd)
+    finally:
+        os.close(fd)
+    places = [one for one in procfs.maps(pid) if (one.inode, one.path) == (inode, io_uring.LINK)]
+    rows = [[place.start, place.size, place.protection, place.offset] for place in places]
+    return Ring(state, [pid, number, int(procfs.fdinfo(pid, number)["flags"], 8)], rows)
+
+
+def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> None:
+    """Have each process work on its rings; it is stopped again afterwards."""
+    for pid in sorted({ring.pid for ring in rings}):
+        ptrace.hold(pid)
+        try:
+            stops.arrive(pid)
+            agent = Agent(pid, pid)
+            try:
+                work(agent, [ring for ring in rings if ring.pid == pid])
+            finally:
+                agent.leave()
+        finally:
+            ptrace.let_go(pid)
+        stops.stands(pid)
+
+
+def _end_workers(pid: int) -> None:
+    """Let the kernel's worker threads end while the program's own stay stopped.
+
+    A worker ends when the thread that it serves has noticed that the ring is closed.  That takes a system call.
+    """
+    until, left = time.monotonic() + _WORKERS_S, []
+    try:
+        for worker in io_uring.workers(pid):
+            ptrace.hold(worker)
+            left.append(worker)
+        while left := [worker for worker in left if not _ends(worker)]:
+            if time.monotonic() > until:
+                raise ValueError(f"process {pid} uses io_uring with threads of the kernel")
+            time.sleep(0.005)
+            for thread in set(procfs.threads(pid)) - set(left):
+                have_it_call(thread, "personality", _ONLY_ASK)
+    finally:
+        for worker in left:
+            _stop_again(worker)
+    stops.stands(pid)
+
+
+def _ends(worker: int) -> bool:
+    """Let a held worker run; True if it has ended."""
+    found, status = os.waitpid(worker, _WALL | os.WNOHANG)
+    if found and os.WIFSTOPPED(status):
+        ptrace.ptrace(ptrace.CONT, worker)
+    return bool(found) and not os.WIFSTOPPED(status)
+
+
+def _stop_again(worker: int) -> None:
+    try:
+        ptrace.interrupt(worker)
+        os.waitpid(worker, _WALL)
+    except (ptrace.SeizeError, ChildProcessError):
+        return  # it has ended
+    ptrace.let_go(worker)
+
+
+def _put_back(agent: Agent, rings: list[Ring]) -> None:
+    numbers = [_set_up(agent, ring, time.monotonic() + _RETRY_S) for ring in rings]
+    unforked = _unforked(agent.pid, rings)
+    _fill_gaps(agent)
+    for ring, number in zip(rings, numbers, strict=True):
+        fd = _borrow(agent.pid, number)
+        try:
+            ring.state.give(fd)
+        finally:
+            os.close(fd)
+        for start, size, protection, offset in ring.places:
+            _map_at(agent, start, size, protection, _SHARED, number, offset)
+            if start in unforked:
+                agent.call("madvise", start, size, _DONT_FORK)
+        agent.replace(number, ring.number, ring.flags)
+
+
+def _unforked(pid: int, rings: list[Ring]) -> set[int]:
+    """The places of these rings that a child would not inherit; MariaDB asks for that."""
+    kept = [one for one in procfs.smaps(pid) if "dc" in one.flags.split()]
+    return {start for ring in rings for start, *_ in ring.places if any(one.start <= start < one.end for one in kept)}
+
+
+def _set_up(agent: Agent, ring: Ring, until: float) -> int:
+    while True:
+        try:
+            return agent.open("io_uring_setup", ring.state.shape.entries, agent.argument(bytes(io_uring.PARAMS.size)))
+        except ptrace.SeizeError:
+            if time.monotonic() > until or procfs.state(agent.pid) in "ZX":
+                raise
+            time.sleep(0.02)
+
+
+def _fill_gaps(agent: Agent) -> None:
+    """Reserve all free addresses of a process until the agent leaves; that takes no memory."""
+    free = _LOWEST
+    for mapping in procfs.maps(agent.pid):
+        if mapping.start > free and mapping.path != "[vsyscall]":
+            agent.map(free, mapping.start - free, 0, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+        free = max(free, mapping.end)
+
+
+def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:
+    """The kernel takes no address for a ring.  So the old place is made the only one that is free."""
+    agent.call("munmap", start, size)
+    for _ in range(_LOWEST // size + 1):
+        if agent.map(0, size, *how) == start:
+            agent.keep(start, size)
+            return
+    raise ValueError("its io_uring cannot get its old address")
+
+
+def _borrow(pid: int, number: int) -> int:
+    if (fd := processes.borrow(pid, number)) < 0:
+        raise ValueError(f"the io_uring of process {pid} cannot be read")
+    return fd

@@ -1,0 +1,135 @@
+"""Finishes the reads and writes that a stop has cut short; x86-64 only.
+
+A blocking write() to a full pipe returns what it has written so far when its thread is stopped.  Programs that expect
+no signal drop the rest (`python -u`), and `dd if=/dev/urandom` counts a short read as a whole block.  The call cannot
+be restarted, because a part of it is done.  So the thread goes on in a few instructions of ours, which make the call
+for the rest, add both results, and jump back.  They stay in a small mapping, which moves like any other.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import struct
+
+from omcore.host.linux import procfs, ptrace
+from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.pods.shim.processes import peek, poke
+from omcore.pods.shim.scratch.files import SERVED
+
+_READ, _WRITE, _WRITEV, _SENDTO, _RECVFROM, _SENDMSG, _GETRANDOM = 0, 1, 20, 44, 45, 46, 318
+WRITES = _WRITE, _WRITEV, _SENDTO, _SENDMSG
+_PEEK, _DONTWAIT, _WAITALL = 0x2, 0x40, 0x100
+_ENDLESS = {os.makedev(1, minor) for minor in (5, 7, 8, 9)}  # /dev/zero, full, random, urandom
+_TERMINALS = (5, *range(136, 144))  # majors of /dev/tty, /dev/ptmx and /dev/pts
+_MOST_BYTES, _MOST_VECTORS = 0x7FFFF000, 1024  # of one call
+_VECTOR, _MESSAGE = struct.Struct("2Q"), struct.Struct("16x2Q24x")  # struct iovec; struct msghdr with nothing else
+
+_CODE = struct.Struct("<11sQ5sQ2sQ2sQ2sQ8s")
+_BEFORE_NUMBERS = (
+    bytes.fromhex("0f05 4885c0 7902 31c0 48b9"),  # syscall; an error counts as 0 more bytes; rcx = the bytes before
+    bytes.fromhex("4801c8 48bf"),  # rax += rcx; rdi =
+    bytes.fromhex("48be"),  # rsi =
+    bytes.fromhex("48ba"),  # rdx =
+    bytes.fromhex("48b9"),  # rcx = where the program goes on, as after every call
+)
+_JUMP, CALL_BYTES = bytes.fromhex("ffe1"), 2
+_HEAD, _MARK, _ROOM = struct.Struct("8sQ"), b"omview\0\1", 64 << 10  # the mapping begins with how much of it is used
+_READ_EXECUTE = 5
+RESTARTS = 2**64 - 514  # ERESTARTNOHAND: the kernel makes the call again, unless a handler runs before that
+
+Vectors = list[tuple[int, int]]
+
+
+def is_short(thread: int, number: int, arguments: list[int], done: int, pc: int, rcx: int) -> bool:
+    """Whether a stopped thread's call has moved only `done` of the bytes for which it would have waited.
+
+    A call leaves the address behind it in rcx.  A thread that was put back before its call has another `pc`, and its
+    `done` is the number of the call.
+    """
+    try:
+        return pc == rcx and bool(_left(thread, number, arguments, done))
+    except (OSError, OverflowError, struct.error):
+        return False
+
+
+def finish(thread: int, number: int, arguments: list[int], registers: bytes) -> None:
+    """Have a held thread do the rest of its short call when it goes on; raises SeizeError or OSError."""
+    machine = ptrace.MACHINES["x86_64"]
+    done, back = machine.get(registers, "result"), machine.get(registers, "pc")
+    left = _left(thread, number, arguments, done)
+    at = _take_room(thread, _CODE.size + _MESSAGE.size + len(left) * _VECTOR.size)
+    message_at, vectors_at = at + _CODE.size, at + _CODE.size + _MESSAGE.size
+    numbers = done, *arguments[:3], back
+    code = _CODE.pack(*(one for pair in zip(_BEFORE_NUMBERS, numbers, strict=True) for one in pair), _JUMP)
+    poke(thread, at, code + _MESSAGE.pack(vectors_at, len(left)) + b"".join(_VECTOR.pack(*one) for one in left))
+    if number == _GETRANDOM:
+        rest = {"first": left[0][0], "second": left[0][1]}
+    elif number == _WRITEV:
+        rest = {"second": vectors_at, "third": len(left)}
+    elif number == _SENDMSG:  # descriptors have gone with the first byte
+        rest = {"second": message_at}
+    else:
+        rest = {"second": left[0][0], "third": left[0][1]}
+    ptrace.set_registers(thread, machine.put(registers, pc=at + CALL_BYTES, asked=number, result=RESTARTS, **rest))
+
+
+def _left(thread: int, number: int, arguments: list[int], done: int) -> Vectors:
+    """Where the bytes lie that the call has not moved yet; none if it is whole, or may well be short."""
+    if not 0 < done < _MOST_BYTES or not _waits_for_all(thread, number, arguments):
+        return []
+    left = []
+    for start, size in _vectors(thread, number, arguments):
+        if done < size:
+            left.append((start + done, size - done))
+        done = max(0, done - size)
+    return left
+
+
+def _waits_for_all(thread: int, number: int, arguments: list[int]) -> bool:
+    if number not in (_READ, _RECVFROM, *WRITES):
+        return number == _GETRANDOM
+    fd, flags = arguments[0] & 0xFFFFFFFF, {_SENDTO: arguments[3], _RECVFROM: arguments[3], _SENDMSG: arguments[2]}
+    file = os.stat(f"/proc/{thread}/fd/{fd}")
+    device = stat.S_ISCHR(file.st_mode)
+    if number == _READ:
+        return device and file.st_rdev in _ENDLESS
+    mode = int(procfs.fdinfo(thread, fd)["flags"], 8)
+    if mode & os.O_NONBLOCK or flags.get(number, 0) & (_DONTWAIT | _PEEK):
+        return False
+    if number == _RECVFROM:
+        return bool(flags[number] & _WAITALL) and _is_stream(thread, fd)
+    terminal = device and os.major(file.st_rdev) in _TERMINALS
+    forwarded = os.readlink(f"/proc/{thread}/fd/{fd}").startswith(SERVED)  # the pipe of a worker
+    return terminal or forwarded or stat.S_ISFIFO(file.st_mode) or stat.S_ISSOCK(file.st_mode)
+
+
+def _is_stream(thread: int, fd: int) -> bool:
+    """A short datagram is whole, and another call would append the next one to it."""
+    return os.getxattr(f"/proc/{thread}/fd/{fd}", "system.sockprotoname") in (b"TCP\0", b"TCPv6\0", b"UNIX-STREAM\0")
+
+
+def _vectors(thread: int, number: int, arguments: list[int]) -> Vectors:
+    if number == _GETRANDOM:
+        return [(arguments[0], arguments[1])]
+    if number not in (_WRITEV, _SENDMSG):
+        return [(arguments[1], arguments[2])]
+    at, count = arguments[1:3] if number == _WRITEV else _MESSAGE.unpack(peek(thread, arguments[1], _MESSAGE.size))
+    return list(_VECTOR.iter_unpack(peek(thread, at, min(count & 0xFFFFFFFF, _MOST_VECTORS) * _VECTOR.size)))
+
+
+def _take_room(thread: int, size: int) -> int:
+    """Return the address of so many unused bytes.  None is used twice: a handler may yet return into old code."""
+    for start in [one.start for one in procfs.maps(thread) if one.permissions == "r-xp" and not one.path]:
+        mark, used = _HEAD.unpack(peek(thread, start, _HEAD.size))
+        if mark == _MARK and used + size <= _ROOM:
+            poke(thread, start, _HEAD.pack(_MARK, used + size))
+            return start + int(used)
+    agent = Agent(thread, thread)
+    try:
+        start = agent.map(0, _ROOM, _READ_EXECUTE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
+        poke(thread, start, _HEAD.pack(_MARK, _HEAD.size + size))
+        agent.keep(start, _ROOM)
+    finally:
+        agent.leave()
+    return start + _HEAD.size

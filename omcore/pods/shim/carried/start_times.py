@@ -1,0 +1,103 @@
+"""Keeps the start times that a job reads in /proc/PID/stat.
+
+Java and psutil know a process by its PID and its start time.  If that changes they take it for another process, and no
+longer signal it.  The kernel sets the time at the fork and has no call to change it, and one offset of a time namespace
+cannot fit processes of different ages.  So the pod shows the old times itself (`stat_files.py`).
+
+Such a file is slower than the kernel's and not quite like it.  Therefore only a job that has loaded a known reader gets
+it, or one that asks for it by `SWITCH`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.carried import aside, clocks
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+SWITCH = b"OMVIEW_START_TIMES"
+"""In the environment of a process: 1 keeps the start times of its job, 0 does not."""
+_READERS = (b"/libjava.so", b"/_psutil_linux", b"/libcoreclr.so")
+_SECOND = 1_000_000_000
+
+
+def kept(pids: list[int]) -> bool:
+    """Whether the job of these processes keeps its start times."""
+    found = False
+    for pid in pids:
+        try:
+            environment = procfs.read(pid, "environ").split(b"\0")
+            if SWITCH + b"=0" in environment:
+                return False
+            if not found:
+                maps = procfs.read(pid, "maps")
+                found = SWITCH + b"=1" in environment or any(name in maps for name in _READERS)
+        except OSError:
+            continue  # it has ended, or hides its memory
+    return found
+
+
+def look(root: int, pids: list[int]) -> dict[str, Any]:
+    """The entry for relay.img: the times as these stopped processes see them.  Raises OSError."""
+    if not kept(pids):
+        return {}
+
+    def read() -> dict[str, Any]:
+        with open("/proc/stat", "rb") as file:
+            boot = next(int(line.split()[1]) for line in file if line.startswith(b"btime "))
+        return {"boot": boot, "starts": [[task.pid, task.start] for task in procfs.stats([1, *pids])]}
+
+    def read_inside() -> dict[str, Any]:  # to add the offset ourselves could be wrong by a tick
+        syscalls.enter_namespace(os.open(f"/proc/{root}/ns/time", os.O_RDONLY))
+        return read()
+
+    same = not os.path.exists("/proc/self/ns/time") or os.path.samefile("/proc/self/ns/time", f"/proc/{root}/ns/time")
+    return read() if same else dict(aside.run(read_inside))
+
+
+def prepare(images: int, saved: Any) -> None:
+    """Call before the restore; raises OSError, ValueError, KeyError or TypeError.
+
+    psutil adds the time of the boot, which is the wall clock minus the boot clock.  So the job's boot clock counts the
+    freeze, as it counts a suspension of the machine.  The aim lies within the second, because the restore takes time.
+    """
+    if not saved:
+        return
+    from omcore.pods.shim.carried import stat_files
+
+    ((boot,),) = podimages.rows([[saved["boot"]]], 1)
+    clocks.advance_boot_clock(images, time.time_ns() - boot * _SECOND - _SECOND // 10)
+    stat_files.start()
+
+
+def give(saved: Any) -> None:
+    """Show the restored, stopped job its old start times; raises ValueError, KeyError or TypeError."""
+    if not saved:
+        return
+    from omcore.pods.shim.carried import stat_files
+
+    starts = dict(map(tuple, podimages.rows(saved["starts"], 2)))  # type: ignore[arg-type,var-annotated]
+    try:
+        stat_files.cover(starts)
+    except OSError as error:  # leases may be switched off; that is no reason to lose a checkpoint
+        print(f"its start times cannot be kept: {error}", file=sys.stderr, flush=True)
+
+
+def before_resume(saved: Any) -> None:
+    """See to the files that the job has open: a reader may have been frozen between its open() and its read()."""
+    if not saved:
+        return
+    from omcore.pods.shim.carried import stat_files
+
+    try:
+        stat_files.take_over_open_files()
+    except (OSError, SeizeError) as error:
+        print(f"an open file shows a new start time: {error}", file=sys.stderr, flush=True)

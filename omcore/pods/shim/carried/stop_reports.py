@@ -1,0 +1,185 @@
+"""Carries what wait() has still to tell a parent about children that were stopped or continued.
+
+A restore stops every process by SIGSTOP, and a SIGCONT ends the freeze.  So a parent would hear of a stop that it has
+collected already, or hear of the wrong signal, and would miss that a child was continued.  That SIGCONT also discards
+stop signals that are blocked and pending.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import time
+
+from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.ptrace import SeizeError
+from omcore.host.linux.thread_hold import ThreadHold
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import holding, stops
+from omcore.pods.shim.processes import SIGCHLD, SIGSTOP
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
+_EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
+_SHOWN_SINCE = (5, 17)
+_WALL = 0x40000000
+
+
+class StopReports:
+    """The reports of one process tree.  The next pod is the parent of its root, and needs none about that."""
+
+    def __init__(self) -> None:
+        self.continued: list[int] = []  # children whose parent has not collected that they go on
+        self.pending: list[list[int]] = []  # PID and a stop signal that it blocks
+        self.news = stops.ChildNews()
+        self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
+        self._told: dict[int, bool] = {}
+
+    def collect(self, found: list[procfs.Stat]) -> None:
+        """Look at a tree before it is stopped."""
+        pids = {task.pid for task in found}
+        children = [task for task in found if task.ppid in pids and not task.ended]
+        self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
+        self.continued = _continued([task.pid for task in found if task.ppid > 1 and task.state not in "TZX"])
+        self.news = stops.ChildNews(found)
+        self.pending = [
+            [task.pid, number] for task in found for number in processes.held_back(task.pid, _FROM_TERMINAL)
+        ]
+
+    def save(self) -> dict[str, list[list[int]]]:
+        """The entry for relay.img; a dump leaves the report of a stopped child as it is."""
+        shown = tuple(int(part) for part in os.uname().release.partition("-")[0].split(".")[:2]) >= _SHOWN_SINCE
+        stopped = [
+            [task.pid, task.field(_EXIT_CODE) if shown else SIGSTOP, int(self._told[task.pid])]
+            for task in procfs.stats(self._told)
+        ]
+        listed = {"continued": self.continued, "heard": self.news.heard, "unread": self.news.unread}
+        rows = {name: [[pid] for pid in pids] for name, pids in listed.items()}
+        return {"stopped": stopped, "pending": self.pending, **rows}
+
+    def load(self, saved: Any) -> None:
+        """Take over what `save` returned; raises ValueError."""
+        if not isinstance(saved, dict):
+            raise ValueError("the stop reports are damaged")
+        self._stopped = podimages.rows(saved.get("stopped", []), 3)
+        self.continued, self.news.heard, self.news.unread = (
+            [pid for (pid,) in podimages.rows(saved.get(name, []), 1)] for name in ("continued", "heard", "unread")
+        )
+        self.pending = podimages.rows(saved.get("pending", []), 2)
+        if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
+            raise ValueError("the stop reports are damaged")
+
+    def give(self) -> None:
+        """Correct the reports of a restored, stopped tree; raises OSError or ValueError."""
+        untold = set()
+        try:
+            for pid, number, told in self._stopped:
+                parent = procfs.stat(pid).ppid
+                if not (stops.stands(pid) and stops.stands(parent)):
+                    raise SeizeError(f"process {pid} does not stop")
+                if number in _FROM_TERMINAL:
+                    _stop_again(pid, number)
+                elif not number:
+                    holding.have_it_call(parent, "waitid", os.P_PID, pid, 0, os.WSTOPPED | os.WNOHANG | _WALL, 0)
+                if not told:
+                    untold.add(parent)
+            for parent in untold:
+                with ThreadHold() as hold:
+                    hold.take_stopped([parent])
+                    if stops.origin(parent, SIGCHLD)[0] in (os.CLD_STOPPED, os.CLD_CONTINUED):
+                        stops.drop_child_signal(parent, self.news)
+        except SeizeError as error:
+            raise ValueError(f"a stopped child cannot be restored: {error}") from error
+
+
+def _continued(pids: list[int]) -> list[int]:
+    """Those whose parent can still collect that they were continued.
+
+    Only the parent and a tracer can ask.  A tracer can let go of a process without stopping it only by ending, so a
+    thread of its own does this.
+    """
+    found: list[int] = []
+    tracer: list[int] = []
+    done = _thread.allocate_lock()
+
+    def ask() -> None:
+        try:
+            tracer.append(_thread.get_native_id())
+            for pid in pids:
+                try:
+                    if procfs.status_or_empty(pid).get("TracerPid") != str(os.getpid()):
+                        ptrace.ptrace(ptrace.SEIZE, pid)
+                    news = os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG | os.WNOWAIT | _WALL)
+                except (SeizeError, ChildProcessError):
+                    continue  # it has ended, or CRIU will not be able to trace it either
+                if news and news.si_code == os.CLD_CONTINUED:
+                    found.append(pid)
+        finally:
+            done.release()
+
+    if not pids:
+        return []
+    done.acquire()
+    try:
+        _thread.start_new_thread(ask, ())
+    except RuntimeError:  # a limit of tasks, or a time namespace on an old kernel
+        return []
+    done.acquire()
+    while os.path.exists(f"/proc/self/task/{tracer[0]}"):
+        time.sleep(0.00005)
+    return found
+
+
+def _stop_again(pid: int, number: int) -> None:
+    """Have a stopped process stopped by this signal instead; it executes nothing in between."""
+    fields = procfs.status(pid)
+    if (int(fields["SigCgt"], 16) | int(fields["SigIgn"], 16)) >> number - 1 & 1:
+        return  # another thread has changed the action since
+    with ThreadHold() as hold:
+        hold.take_stopped([pid])
+        stops.continue_held(pid)
+        if not _take_stop(pid, number):  # the kernel ignores it in a process group that has become an orphan
+            _take_stop(pid, SIGSTOP)
+    stops.stands(pid)
+
+
+def _take_stop(pid: int, number: int) -> bool:
+    """Have a held process take a stop signal and nothing else; True if that has stopped it."""
+    blocked = ptrace.mask(pid)
+    try:
+        ptrace.mask(pid, ptrace.ALL_SIGNALS & ~(1 << number - 1))
+        os.kill(pid, number)
+        status = 0
+        while not (status and ptrace.signalled(status)):
+            ptrace.ptrace(ptrace.CONT, pid)
+            status = stops.arrive(pid)
+        ptrace.interrupt(pid)
+        ptrace.let_on(pid, status)
+        return os.WSTOPSIG(stops.arrive(pid)) == number
+    finally:
+        ptrace.mask(pid, blocked)
+
+
+def make_plain(asleep: list[int]) -> None:
+    """Let CRIU see SIGSTOP where SIGTTIN or SIGTTOU has stopped a process, because it refuses those.
+
+    A further stop of a stopped process changes what a tracer is told, and nothing that the process or its parent sees.
+    """
+    for pid in asleep:
+        try:
+            ptrace.hold(pid)
+            try:
+                number = os.WSTOPSIG(stops.arrive(pid))
+            finally:
+                ptrace.let_go(pid)
+            if number in _FROM_TERMINAL[1:] and stops.stands(pid):
+                with ThreadHold() as hold:
+                    hold.take_stopped([pid])
+                    _take_stop(pid, SIGSTOP)
+            stops.stands(pid)
+        except (SeizeError, OSError):
+            continue  # it was killed, or CRIU will say why it cannot be traced

@@ -1,0 +1,129 @@
+"""TCP connections of the job, as its pod's PID 1 sees and mends them.
+
+A dump that keeps connections leaves their sockets in repair mode: silent, and of no use to a job that goes on here.
+At the other end a connection both of whose ends were restored may still have broken.  Both are looked at through
+descriptors borrowed from the stopped job; nothing here waits.
+"""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load much more into every pod
+import os
+
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+
+    from omcore.pods.shim.processes import Task
+
+    Address = tuple[str, int]
+
+_SOL_SOCKET, _SO_REUSEADDR, _SO_PEERNAME = 1, 2, 28
+ESTABLISHED, CLOSED = 1, 7
+_IPPROTO_TCP, _TCP_INFO, _TCP_REPAIR = 6, 11, 19
+_CONNECTED = (1, 2, 4, 5, 8, 9, 11)  # TCP_ESTABLISHED and the states of a connection that one side has closed
+ANY_STATE = tuple(range(1, 12))
+
+
+class Connection:
+    """One connected socket: who has it, its state, and whether its address may be used again.
+
+    `ends`: its own address and its peer's; None while it has no peer.
+    """
+
+    __slots__ = ("ends", "fd", "inode", "pid", "reuse", "state")
+
+    def __init__(self, pid: int, fd: int, state: int, borrowed: int) -> None:
+        self.pid, self.fd, self.state = pid, fd, state
+        self.reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
+        self.inode = os.fstat(borrowed).st_ino
+        self.ends = _ends(borrowed)
+
+
+def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
+    """The TCP connections of these processes, each socket once."""
+    found = []
+    for pid, fd in procfs.sockets(task.pid for task in tasks):
+        borrowed = processes.borrow(pid, fd)
+        if borrowed < 0:
+            continue
+        try:
+            state = syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF
+            if state in states:
+                found.append(Connection(pid, fd, state, borrowed))
+        except OSError:
+            continue  # a socket of another kind
+        finally:
+            os.close(borrowed)
+    return found
+
+
+def finished(tasks: Iterable[Task]) -> list[Connection]:
+    """Sockets whose connection is over: both ends have shut it down, or it was reset.  CRIU takes them for open."""
+    found = []
+    for one in connections(tasks, (CLOSED,)):
+        borrowed = processes.borrow(one.pid, one.fd)
+        if borrowed >= 0:
+            if syscalls.answers_option(borrowed, _SOL_SOCKET, _SO_PEERNAME, bytes(16)):
+                found.append(one)
+            os.close(borrowed)
+    return found
+
+
+def inner(found: list[Connection]) -> list[Connection]:
+    """Those whose other end is among them too."""
+    known = {one.ends for one in found}
+    return [one for one in found if one.ends and one.ends[::-1] in known]
+
+
+def plain(address: tuple[Any, ...]) -> Address:
+    """Host and port, written alike for sockets of both families."""
+    return address[0].removeprefix("::ffff:"), address[1]
+
+
+def _ends(fd: int) -> tuple[Address, Address] | None:
+    sock = _socket.socket(fileno=fd)
+    try:
+        return plain(sock.getsockname()), plain(sock.getpeername())
+    except OSError:
+        return None
+    finally:
+        sock.detach()
+
+
+def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
+    """Take sockets out of the repair mode that a dump left, and restore the options noted in `before`."""
+    reuse = {(one.pid, one.fd): one.reuse for one in before}
+    for pid, fd in procfs.sockets(task.pid for task in tasks):
+        borrowed = processes.borrow(pid, fd)
+        if borrowed < 0:
+            continue
+        try:
+            if syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_REPAIR):
+                syscalls.set_option(borrowed, _IPPROTO_TCP, _TCP_REPAIR, 0)
+                syscalls.set_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR, reuse.get((pid, fd), 0))
+        except OSError:
+            continue  # a socket of another kind
+        finally:
+            os.close(borrowed)
+
+
+def broken(before: list[list[int]]) -> int:
+    """How many of the connections [pid, fd, state] that were dumped are not what they were."""
+    count = 0
+    for pid, fd, state in before:
+        borrowed = processes.borrow(pid, fd)
+        if borrowed < 0:
+            count += 1
+            continue
+        try:
+            count += syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF != state
+        except OSError:
+            count += 1
+        finally:
+            os.close(borrowed)
+    return count

@@ -1,0 +1,82 @@
+"""Timers that a program reads from a descriptor (timerfd): CRIU makes them again, but not exactly.
+
+A periodic one that ran out and was not read yet would never run out again, which stops programs in Haskell for good.
+One that was set to a moment could run out up to a second too early.  So the pod looks at them itself while the job
+stands still, and sets them again before it goes on, through descriptors borrowed from it.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from omcore.pods.shim.carried.clocks import Clock
+
+_NAMES = ("anon_inode:[timerfd]", "anon_inode:timerfd")
+_REALTIME = 0
+_CANCELLED_WHEN_SET = 2  # TFD_TIMER_CANCEL_ON_SET: it ends, too, when somebody sets the machine's clock
+
+SAVED = 7
+Timer = list[int]
+"""PID, descriptor, clock, flags, when it runs out by that clock (0: never), its interval, how often it has."""
+
+
+def find(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """PID and descriptor of every timerfd that these processes hold."""
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in _NAMES]
+
+
+def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
+    """Read the state of a stopped job's timers; closed ones are left out."""
+    timers = []
+    for pid, number in found:
+        fd = processes.borrow(pid, number)
+        if fd < 0:
+            continue
+        try:
+            # The kernel counts here what ran out unread, as it does when the program reads it.
+            left, every = syscalls.timer(fd)
+            fields = procfs.fdinfo("self", fd)
+            kind, flags, ticks = int(fields["clockid"]), int(fields["settime flags"], 8), int(fields["ticks"])
+            if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
+                left = every
+            timers.append([pid, number, kind, flags, _now(kind, clock) + left if left else 0, every, ticks])
+        except (OSError, KeyError):
+            continue
+        finally:
+            os.close(fd)
+    return timers
+
+
+def set_again(timers: list[Timer], clock: Clock) -> None:
+    """Rearm the timers of a restored job before it goes on."""
+    for pid, number, kind, flags, until, every, ticks in timers:
+        fd = processes.borrow(pid, number)
+        if fd < 0:
+            continue
+        try:
+            if until and flags & _CANCELLED_WHEN_SET:
+                syscalls.set_timer(fd, flags, until, every)
+            elif until:
+                left = until - _now(kind, clock)
+                if left <= 0 and every:  # it ran out meanwhile
+                    missed = 1 + -left // every
+                    left, ticks = left + missed * every, ticks + missed
+                syscalls.set_timer(fd, 0, max(1, left), every)
+            if ticks:
+                syscalls.set_ticks(fd, ticks)
+        except OSError:
+            continue  # as CRIU made it
+        finally:
+            os.close(fd)
+
+
+def _now(kind: int, clock: Clock) -> int:
+    return time.time_ns() if kind == _REALTIME else clock.now()

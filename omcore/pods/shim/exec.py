@@ -1,0 +1,209 @@
+"""Starting programs from the pod's PID 1: the job's root, exactly as its caller wanted it, and criu."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import resource
+
+from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
+from omcore.host.linux import ptrace, syscalls
+from omcore.pods.shim.inherited import first_process
+from omcore.pods.shim.namespaces import Hardening
+from omcore.pods.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+CRIU_ENVIRONMENT = {
+    "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+    "XDG_RUNTIME_DIR": "/run",
+    "HOME": "/",
+    "LC_ALL": "C",
+    "GNUTLS_NO_IMPLICIT_INIT": "1",  # a quarter of its start, for encryption that it is never asked for
+}
+_SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
+_TRACE_EXEC = 0x10
+_ENOEXEC, _EINVAL = 8, 22
+
+
+def start_job(
+    run: dict[str, Any], relay: Relay, hardening: Hardening, stopped: bool = False
+) -> tuple[int, int, str, str]:
+    """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind.
+
+    `stopped`: SIGSTOP stops it before its first instruction.
+    """
+    descriptors = run.get("descriptors", [])
+    for one in descriptors:
+        if one["kind"] in ("in", "out"):
+            relay.channels.add(one["number"], one["kind"])
+    ours, theirs = os.pipe2(os.O_CLOEXEC)
+    pid = os.fork()
+    if pid == 0:
+        os.close(ours)
+        step = ["setup", ""]
+        try:
+            if stopped:
+                ptrace.trace_me()
+                os.kill(os.getpid(), _SIGSTOP)
+            theirs = first_process.apart(theirs, descriptors)
+            _become_job(run, relay, hardening, step, theirs)
+        except OSError as error:
+            os.write(theirs, f"{error.errno}\0{step[0]}\0{step[1]}".encode("utf-8", "surrogateescape"))
+        finally:
+            os._exit(127)
+    os.close(theirs)
+    if stopped:
+        _stop_after_exec(pid)
+    with open(ours, "rb") as file:
+        problem = file.read()
+    if not problem:
+        return pid, 0, "", ""
+    os.waitpid(pid, 0)
+    number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0")
+    return 0, int(number), step_name, subject
+
+
+def _stop_after_exec(pid: int) -> None:
+    """Until its exec() the child is as closed to tracers as we are, so it has had to ask for us."""
+    try:
+        ptrace.stop_of(pid)
+        ptrace.set_options(pid, _TRACE_EXEC)
+        ptrace.go_on(pid)
+        while ptrace.signalled(status := ptrace.stop_of(pid) or 0):
+            ptrace.let_on(pid, status)
+    except ptrace.SeizeError:
+        return  # it has ended, and has written why
+    os.kill(pid, _SIGSTOP)
+    ptrace.let_go(pid)
+
+
+def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str], report: int) -> None:
+    os.setpgid(0, 0)
+    if relay.pty:
+        os.tcsetpgrp(relay.pty.slave, os.getpid())
+    for fd in (0, 1, 2):
+        os.dup2(relay.pty.slave if relay.pty and fd in relay.tty else relay.job_fds[fd], fd)
+    resource.setrlimit(resource.RLIMIT_CORE, hardening.core)
+    files = [limit for limit in run["limits"] if limit[0] == resource.RLIMIT_NOFILE]
+    _limits([limit for limit in run["limits"] if limit not in files], step)
+    first_process.take_settings(dict(run.get("settings", ())))
+    step[:] = ["cwd", run["cwd"]]
+    os.chdir(run["cwd"])
+    os.umask(run["umask"])
+    syscalls.become_subreaper()
+    step[:] = ["setup", ""]
+    if hardening.userns:
+        syscalls.give_up_privileges()
+    if run.get("descriptors"):
+        first_process.take_descriptors(run["descriptors"], relay.channels, report)
+    _limits(files, step)  # only now: a descriptor may be above it
+    syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
+    environment = dict(item.partition("=")[::2] for item in run["env"])
+    step[:] = ["exec", run["command"][0]]
+    _exec(run["command"], environment)
+
+
+def _limits(limits: list[list[int]], step: list[str]) -> None:
+    for number, soft, hard in limits:
+        step[:] = ["limit", str(number)]
+        _limit(number, soft, hard)
+
+
+def _limit(number: int, soft: int, hard: int) -> None:
+    """Set a resource limit, capped at our own hard limit if that cannot be raised."""
+    try:
+        resource.setrlimit(number, (soft, hard))
+    except (ValueError, OSError):
+        ceiling = resource.getrlimit(number)[1]
+        hard = hard if ceiling == resource.RLIM_INFINITY else ceiling
+        resource.setrlimit(number, (soft if 0 <= soft < hard else hard, hard))
+
+
+def _exec(command: list[str], environment: dict[str, str]) -> None:
+    """exec, searching PATH of the job's own environment as a shell would; a script without #! goes to sh."""
+    name = command[0]
+    places = [""] if "/" in name else environment.get("PATH", os.defpath).split(":")
+    problem = FileNotFoundError(2, "not found")
+    for place in places:
+        path = os.path.join(place or ".", name) if "/" not in name else name
+        try:
+            os.execve(path, command, environment)
+        except OSError as error:
+            if error.errno == _ENOEXEC:
+                os.execve("/bin/sh", ["sh", path, *command[1:]], environment)
+            if not isinstance(error, (FileNotFoundError, NotADirectoryError)):
+                problem = error  # type: ignore[assignment]  # any OSError will do
+    raise problem
+
+
+def start_criu(
+    argv: list[str],
+    images: int,
+    relay: Relay | None,
+    own_ipc: bool = False,
+    more: dict[int, int] | None = None,
+    first: Callable[[], None] | None = None,
+) -> int:
+    """Spawn criu with the images directory and the job's new ends at their fixed numbers; returns its PID.
+
+    posix_spawn, not fork: no copy of this process's page tables inside the freeze. With `own_ipc` criu is in an IPC
+    namespace of its own: it saves the System V objects of a job only where that job's namespace is not its own.
+    `more`: further descriptors by the number they have in criu; they are closed here.  `first`: called in the new
+    process before it becomes criu.
+    """
+    wanted = {IMAGES_FD: images, **(more or {})}
+    if relay:
+        wanted |= {JOB_FDS[fd]: end for fd, end in relay.job_fds.items()}
+        if relay.pty:
+            wanted[TTY_FD] = relay.pty.slave
+        ends, words = relay.channels.for_criu()
+        wanted |= ends
+        argv = [*argv, *words]
+    null = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
+    moved = {target: fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 64) for target, fd in wanted.items()}
+    actions: list[tuple[int, int, int]] = [(os.POSIX_SPAWN_DUP2, null, number) for number in (0, 1, 2)]
+    actions += [(os.POSIX_SPAWN_DUP2, fd, target) for target, fd in moved.items()]
+    try:
+        if not own_ipc and not first:
+            try:
+                return os.posix_spawn(
+                    argv[0],
+                    argv,
+                    CRIU_ENVIRONMENT,
+                    file_actions=actions,
+                    setsigmask=(),
+                    setsigdef=(_SIGPIPE, _SIGXFSZ),
+                )
+            except OSError as error:
+                if error.errno != _EINVAL:  # kernels before 6.1 want a fork into another time namespace
+                    raise
+        return _fork_criu(argv, [(fd, target) for target, fd in moved.items()], null, own_ipc, first)
+    finally:
+        for fd in (null, *moved.values(), *(more or {}).values()):
+            os.close(fd)
+
+
+def _fork_criu(
+    argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool, first: Callable[[], None] | None
+) -> int:
+    """Start criu by fork and exec, which lets it leave our IPC namespace first; returns its PID."""
+    pid = os.fork()
+    if pid == 0:
+        try:
+            if own_ipc:
+                syscalls.unshare(syscalls.CLONE_NEWIPC)
+            if first:
+                first()
+            for number in (0, 1, 2):
+                os.dup2(null, number)
+            for fd, target in moved:
+                os.dup2(fd, target)
+            syscalls.reset_signals()
+            os.execve(argv[0], argv, CRIU_ENVIRONMENT)
+        finally:
+            os._exit(127)
+    return pid

@@ -1,0 +1,158 @@
+"""Hands what a worker shares with its job to the deputy that is about to take its place."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+
+from omcore.host.linux import procfs
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried.agent import Door
+from omcore.pods.shim.carried.memory import nameless
+from omcore.pods.shim.carried.memory.calls import Inside
+from omcore.pods.shim.forwarding import holdings, images, nodes, semaphores, sockets
+from omcore.pods.shim.forwarding.memory import regions
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Hashable
+    from typing import Any
+
+IDLE = "it waits for a semaphore, as a worker does that has no task"
+
+
+class InCall(ValueError):
+    """The worker was stopped at a moment at which it cannot leave."""
+
+
+class Shared:
+    """Our descriptors of these things, in the order in which the deputy gets them.  Raises OSError or ValueError.
+
+    `keeper`: a socket to the keeper of the job's shared memory; -1 if the worker shares none.
+    """
+
+    def __init__(self, semaphore_files: dict[nameless.Key, int], keeper: int) -> None:
+        self._semaphore_files, self.keeper = semaphore_files, keeper
+        self._numbers: dict[Hashable, int] = {}
+        self._kept: list[int] = []
+        self._files: list[list[Any]] = []
+        self._given: list[int] = []  # to the original, until it is replaced
+
+    def descriptors(self) -> list[int]:
+        """Those that this was made with."""
+        return [*self._semaphore_files.values(), self.keeper]
+
+    def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
+        """Correct the finished images of the held tree, and add what its server and its wrappers begin with.
+
+        `carried`: CRIU's names of the standard streams that the deputy writes itself.  `code`: of the wrappers.
+        `relayed`: the inodes of its sockets to its job.
+        """
+        memory = self._memory(pids)
+        for _, text in holdings.obstacles(pids, away=False):
+            raise ValueError(f"it {text}")
+        if any(map(semaphores.is_in_call, pids)):
+            raise InCall(IDLE)
+        private = _private_pipes(pids) | {f"pipe:[{name}]" for name in carried}
+
+        def of_descriptor(pid: int, fd: int, link: str, file: int) -> int | None:
+            pipe = link.startswith("pipe:[") and link not in private
+            if not (pipe or holdings.is_forwarded(link)) or link[1:] in carried:
+                return None
+            if file not in self._numbers:
+                self._keep_file(file, processes.borrow(pid, fd))
+            return self._numbers[file]
+
+        far = {str(pid): rows for pid in pids if (rows := self._semaphores(pid))}
+        directories = images.redirect(directory, pids, of_descriptor, self._of_mapping, carried)
+        for inode, place in sockets.find(pids, relayed).items():
+            self._keep(("socket", inode), processes.borrow(*place))
+        ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
+        state = {"files": self._files, "directories": directories, "semaphores": far, "code": code, "memory": memory}
+        images.add_state(directory, state | {"sockets": sockets.disconnect(directory, pids, ends)})
+
+    def _memory(self, pids: list[int]) -> dict[str, Any] | None:
+        if self.keeper < 0:
+            return None
+        if regions.unpaged(pids, [pid for pid in processes.pids() if pid != os.getpid()]):
+            raise InCall("it has just begun to share more memory")
+        self._keep("keeper", os.dup(self.keeper))
+        sizes = [[number, os.stat(path).st_size] for (path, _), number in regions.paged(pids).items()]
+        return {"socket": self._numbers["keeper"], "regions": sizes}
+
+    def _keep(self, key: Hashable, fd: int) -> None:
+        if fd < 0 or len(self._kept) >= holdings.MOST_KEPT:
+            raise ValueError(f"it shares more than {holdings.MOST_KEPT} pipes, semaphores and files with its job")
+        self._numbers[key] = holdings.FIRST_KEPT + len(self._kept)
+        self._kept.append(fd)
+
+    def _keep_file(self, key: Hashable, fd: int) -> None:
+        self._keep(key, fd)
+        self._files.append([self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), nodes.about(os.fstat(fd))])
+
+    def _semaphores(self, pid: int) -> list[list[int]]:
+        rows = []
+        for one in filter(holdings.is_semaphore, procfs.maps(pid)):
+            if (key := nameless.key(one)) not in self._semaphore_files:
+                raise InCall("it has just opened a semaphore")
+            if key not in self._numbers:
+                self._keep(key, os.dup(self._semaphore_files[key]))
+            rows.append([one.start, self._numbers[key]])
+        return rows
+
+    def _of_mapping(self, _: int, mapping: procfs.Mapping) -> int:
+        if (key := nameless.key(mapping)) not in self._numbers:
+            self._keep_file(key, os.open(mapping.path, os.O_RDONLY | os.O_CLOEXEC))
+            if os.fstat(self._kept[-1]).st_ino != mapping.inode:
+                raise InCall(f"{mapping.path} has just been replaced")
+        return self._numbers[key]
+
+    def give(self, root: int) -> str:
+        """Give the held original these descriptors for its execve(), and return their numbers for the deputy."""
+        door = Door()
+        try:
+            with Inside(root) as agent:
+                for fd in agent.take(door, self._kept):
+                    self._given.append(agent.call("fcntl", fd, fcntl.F_DUPFD, 3))
+        finally:
+            door.close()
+        return ",".join(map(str, self._given))
+
+    def take_back(self, root: int) -> None:
+        """Undo `give`, and close ours."""
+        self.close()
+        given, self._given = self._given, []
+        try:
+            if given:
+                with Inside(root) as agent:
+                    for fd in given:
+                        agent.call("close", fd)
+        except (SeizeError, OSError):
+            return  # it was killed
+
+    def close(self) -> None:
+        """Close ours, which would keep the job from seeing the end of a pipe."""
+        while self._kept:
+            os.close(self._kept.pop())
+        self._numbers, self._files = {}, []
+
+
+def _private_pipes(pids: list[int]) -> set[str]:
+    """The pipes of which a tree has all ends that are open, and nobody else one."""
+    ends: dict[str, set[int]] = {}
+    for pid, fd, link in procfs.descriptors(pids):
+        if link.startswith("pipe:["):
+            ends.setdefault(link, set()).add(int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE)
+            if fd > 2 and _is_hung_up(pid, fd):
+                ends[link] |= {os.O_RDONLY, os.O_WRONLY}
+    others = {link for _, _, link in procfs.descriptors(set(processes.pids()) - {*pids, os.getpid()})}
+    return {link for link, modes in ends.items() if len(modes) > 1} - others
+
+
+def _is_hung_up(pid: int, fd: int) -> bool:
+    with open(processes.borrow(pid, fd), "rb", buffering=0) as end:
+        poll = select.poll()
+        poll.register(end, 0)  # a hang-up or an error is reported all the same
+        return bool(poll.poll(0))

@@ -1,0 +1,164 @@
+"""Requests about open files: opening, reading, writing, listing, locking and closing.  Pipes are read in `pipes.py`.
+
+Reads and writes pass the kernel's cache, so the kernel refuses to map such a file as shared.  Files that are open only
+for reading are cached, so that they can be mapped.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+
+from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.forwarding.line import OUT, RESULT, Call
+from omcore.pods.shim.forwarding.names import HERE
+from omcore.pods.shim.forwarding.nodes import NO_HANDLE, STAT, Handle, Node, Tree
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from omcore.pods.shim.forwarding.nodes import Steps
+    from omcore.pods.shim.forwarding.recall import Recall
+
+_PASSED = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_TRUNC | os.O_SYNC | os.O_DIRECTORY
+_CHANGEABLE = os.O_APPEND | os.O_NONBLOCK
+_AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY  # a lease must not hold up all other calls
+_NEVER_CHANGED = b"/joblib_memmapping_folder_"
+"""These files stay cached from one opening to the next.  A write through a mapping may leave a file's times alone."""
+_LOCK, _RANGE = struct.Struct("<QQqqI4xI4x"), struct.Struct("<hh4xqqi4x")
+_TO_THE_END = (1 << 63) - 1
+_FLOCKS = {fcntl.F_RDLCK: fcntl.LOCK_SH, fcntl.F_WRLCK: fcntl.LOCK_EX, fcntl.F_UNLCK: fcntl.LOCK_UN}
+_COMMANDS = {fuse.GETLK: fcntl.F_OFD_GETLK, fuse.SETLK: fcntl.F_OFD_SETLK, fuse.SETLKW: fcntl.F_OFD_SETLKW}
+
+
+def open_reply(handle: Handle) -> bytes:
+    """Tell the kernel of one more opening, and how it may cache the file."""
+    node, flags = handle.node, fuse.DIRECT_IO
+    handle.opened += 1
+    if node.pipe:
+        flags |= fuse.STREAM
+    elif not handle.flags & os.O_ACCMODE:
+        before, node.cached = node.cached, (node.about[7], *node.about[-4:])
+        flags = fuse.KEEP_CACHE if before == node.cached and _NEVER_CHANGED in node.shown() else 0
+    return struct.pack("<QI4x", handle.fd, flags)
+
+
+def follow_flags(handle: Handle, flags: int) -> Steps:
+    """Pass on what the worker has changed by fcntl(), of which FUSE tells only with the next read or write."""
+    if changed := (flags ^ handle.flags) & _CHANGEABLE:
+        now, _ = yield Call("fcntl", handle.fd, fcntl.F_GETFL)
+        yield Call("fcntl", handle.fd, fcntl.F_SETFL, now & ~changed | flags & changed)
+        handle.flags ^= changed
+    return b""
+
+
+class Files:
+    """Answers these requests."""
+
+    def __init__(self, tree: Tree, recall: Recall) -> None:
+        self._tree, self._recall = tree, recall
+        self.lockers: dict[tuple[int, int], int] = {}  # by node and process: a descriptor that holds its fcntl() locks
+
+    def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
+        """By operation."""
+        return {
+            fuse.OPEN: self._open, fuse.OPENDIR: self._open, fuse.CREATE: self._create, fuse.READ: self._read,
+            fuse.WRITE: self._write, fuse.READDIR: self._list, fuse.FSYNC: self._sync, fuse.FSYNCDIR: self._sync,
+            fuse.FALLOCATE: self._allocate, fuse.FLUSH: self._flush, **dict.fromkeys(_COMMANDS, self._lock),
+            fuse.TMPFILE: self._create_nameless,
+        }  # fmt: skip
+
+    def _handle(self, request: fuse.Request) -> Handle:
+        return self._tree.handle(struct.unpack_from("<Q", request.body)[0])
+
+    def _open(self, request: fuse.Request, node: Node) -> Steps:
+        flags = struct.unpack_from("<I", request.body)[0] & _PASSED
+        if not node.pipe:
+            self._recall.opens(request, node.shown(), flags)
+        try:
+            fd, _ = yield Call("openat", HERE, node.path(), flags if node.pipe else flags | _AT_ONCE, blocks=node.pipe)
+        except BlockingIOError:  # the file has a lease, for which the deputy does not wait
+            self._recall.require(request, node.shown())
+            raise
+        reply = open_reply(self._tree.open(fd, node, flags))
+        return reply if request.operation == fuse.OPEN else reply[:8] + bytes(8)
+
+    def _create(self, request: fuse.Request, parent: Node) -> Steps:
+        (flags, mode), (name,) = struct.unpack_from("<II", request.body), request.names(16)
+        flags = flags & (_PASSED | os.O_EXCL) | os.O_CREAT | os.O_NOFOLLOW
+        self._recall.opens(request, parent.shown(name), flags)
+        fd, _ = yield Call("openat", HERE, parent.path(name), flags | _AT_ONCE, mode & 0o7777)
+        _, data = yield Call("fstatat", HERE, b"/proc/self/fd/%d" % fd, OUT, 0, back=STAT.size)
+        node = self._tree.found(parent, name, data)
+        return node.entry() + open_reply(self._tree.open(fd, node, flags))
+
+    def _create_nameless(self, request: fuse.Request, parent: Node) -> Steps:
+        yield Call("faccessat", HERE, parent.path(), os.W_OK)
+        self._recall.require(request, parent.shown(), vital=False)
+        raise OSError(errno.EOPNOTSUPP, "O_TMPFILE")
+
+    def _read(self, request: fuse.Request, _: Node) -> Steps:
+        offset, size = fuse.TRANSFER.unpack_from(request.body)[1:3]
+        return (yield Call("pread", self._handle(request).fd, OUT, size, offset, back=RESULT))[1]
+
+    def _write(self, request: fuse.Request, _node: Node) -> Steps:
+        handle, (_, offset, size, flags) = self._handle(request), fuse.TRANSFER.unpack_from(request.body)
+        yield from follow_flags(handle, flags)
+        count, _data = yield Call("pwrite", handle.fd, request.body[fuse.TRANSFER.size :], size, offset)
+        return struct.pack("<I4x", count)
+
+    def _list(self, request: fuse.Request, _: Node) -> Steps:
+        handle, (offset, size) = self._handle(request), fuse.TRANSFER.unpack_from(request.body)[1:3]
+        if offset != handle.position:
+            yield Call("lseek", handle.fd, offset, os.SEEK_SET)
+        data, reply = (yield Call("getdents", handle.fd, OUT, size * 3 // 4, back=RESULT))[1], b""  # ours are longer
+        handle.position = offset
+        while data:
+            inode, handle.position, length, kind = struct.unpack_from("<QqHB", data)
+            name, data = data[19:length].partition(b"\0")[0], data[length:]
+            reply += struct.pack("<QqII", inode, handle.position, len(name), kind) + name + bytes(-len(name) % 8)
+        return reply
+
+    def _sync(self, request: fuse.Request, _: Node) -> Steps:
+        yield Call("fsync", self._handle(request).fd, blocks=True)
+        return b""
+
+    def _allocate(self, request: fuse.Request, _: Node) -> Steps:
+        offset, length, mode = struct.unpack_from("<8xqqI", request.body)
+        yield Call("fallocate", self._handle(request).fd, mode, offset, length)
+        return b""
+
+    def _lock(self, request: fuse.Request, node: Node) -> Steps:
+        handle, (_, owner, start, end, kind, is_flock) = self._handle(request), _LOCK.unpack(request.body)
+        waits = request.operation == fuse.SETLKW
+        if is_flock:
+            yield Call("flock", handle.fd, _FLOCKS[kind] | (0 if waits else fcntl.LOCK_NB), blocks=waits)
+            return b""
+        if (node.number, owner) not in self.lockers:
+            yield from self._add_locker(node, owner, handle)
+        wanted = _RANGE.pack(kind, os.SEEK_SET, start, 0 if end == _TO_THE_END else end - start + 1, 0)
+        fd, command = self.lockers[node.number, owner], _COMMANDS[request.operation]
+        data = (yield Call("fcntl", fd, command, wanted, back=_RANGE.size, blocks=waits))[1]
+        kind, _, start, length, _ = _RANGE.unpack(data)
+        found = struct.pack("<qqII", start, start + length - 1 if length else _TO_THE_END, kind, 0)
+        return found if request.operation == fuse.GETLK else b""
+
+    def _add_locker(self, node: Node, owner: int, handle: Handle) -> Steps:
+        """All processes of a worker have one deputy, so the locks of each belong to an open file of its own."""
+        path = b"/proc/self/fd/%d" % handle.fd
+        try:
+            fd, _ = yield Call("openat", HERE, path, os.O_RDWR)
+        except PermissionError:
+            fd, _ = yield Call("openat", HERE, path, handle.flags & os.O_ACCMODE)
+        if self.lockers.setdefault((node.number, owner), fd) != fd:  # another thread was quicker
+            yield Call("close", fd)
+        return b""
+
+    def _flush(self, request: fuse.Request, node: Node) -> Steps:
+        number, owner = struct.unpack_from("<Q8xQ", request.body)
+        if number != NO_HANDLE and (fd := self.lockers.pop((node.number, owner), None)) is not None:
+            yield Call("close", fd)
+        return b""

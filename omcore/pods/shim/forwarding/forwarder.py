@@ -1,0 +1,163 @@
+"""The shim's end of a worker's server: its mounts, its process, and the orders to it."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+
+from omcore.cluster.protocol import frames
+from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim import processes
+from omcore.pods.shim.forwarding import fuse, holdings, images, semaphores, server, sockets
+from omcore.pods.shim.forwarding.memory import direct_reads, pager, worker_memory
+from omcore.pods.shim.forwarding.nodes import top_name
+from omcore.pods.shim.forwarding.places import Borrowed
+from omcore.pods.shim.scratch.files import PAGED, PLACES, SERVED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_EXITING = 4  # PF_EXITING
+
+
+class Forwarder:
+    """Does nothing in the pod of a job that is no worker.  The methods raise OSError or ValueError."""
+
+    def __init__(self) -> None:
+        self.pid = 0
+        self.places = Borrowed()
+        self.relays = False  # the server has got sockets
+        self._orders = -1
+        self._mounted: list[str] = []
+        self._open: dict[str, Any] = {}
+        self._memory: dict[str, Any] | None = None
+
+    @property
+    def pages(self) -> bool:
+        """Whether the server is a pager of shared memory."""
+        return bool(self.pid and self._memory)
+
+    def begin(self, saved: dict[str, Any], root: int) -> None:
+        """Start the server and mount its files, before CRIU restores the worker."""
+        os.makedirs(SERVED, 0o755, exist_ok=True)
+        device = fuse.mount(holdings.SERVER, SERVED)
+        self._mounted = [SERVED]
+        self._orders, theirs = syscalls.socketpair()
+        given, self._memory = [device, theirs], saved.get("memory")
+        if self._memory:
+            given += [*pager.mount(), direct_reads.start()]
+            self._mounted.append(PAGED)
+        self.pid = processes.start_own(holdings.SERVER, given, lambda: server.Server(saved, root, *given).serve())
+        for place in filter(os.path.isdir, PLACES):
+            syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
+            self._mounted.append(place)
+
+    def connect(self, saved: dict[str, Any]) -> None:
+        """Connect the restored, stopped worker's sockets with its server."""
+        for pid, fd, *_ in saved.get("sockets", []):
+            with open(sockets.connect(pid, fd), "rb", buffering=0) as other_end:
+                os.write(self._orders, server.SOCKET)
+                syscalls.send_fds(self._orders, [other_end.fileno()])
+            self.relays = True
+
+    def finish(self) -> None:
+        """The worker's first process has ended.  Have the server deliver what is in its sockets and memory, and end."""
+        self.ask(server.FINISH)
+
+    def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
+        """Give the restored, stopped worker its wrappers, if it has just left its job."""
+        for pid, far in dict(saved.get("semaphores", {})).items():
+            if int(pid) not in pids:
+                raise ValueError("it names a process that is not the job's")
+            try:
+                semaphores.wrap(int(pid), bytes(saved["code"]), podimages.rows(far, 2))
+            except SeizeError as error:
+                raise ValueError(f"its semaphores cannot be forwarded: {error}") from error
+
+    def join_memory(self, pids: list[int]) -> None:
+        """Give the settled worker its job's real shared memory, if the job hands that over."""
+        if worker_memory.take_real_files(self.places.link, pids):
+            self._memory, self.places.for_good = None, True
+            self.ask(server.JOINED)  # first: a pager takes the end of its mount for a failure
+            syscalls.unmount(PAGED)
+
+    def end(self) -> None:
+        """Take all of it away, after a restore that has failed."""
+        while self._mounted:
+            syscalls.unmount(self._mounted.pop())
+        if self.pid:
+            os.close(self._orders)
+        self.pid = 0
+
+    def lives(self) -> bool:
+        """Whether the server has not begun to end."""
+        return any(not one.ended and not one.flags & _EXITING for one in procfs.stats([self.pid]))
+
+    def ask(self, order: bytes) -> dict[str, Any]:
+        """Give the server an order, and return its answer."""
+        splitter, said = frames.Splitter(), list[tuple[int, bytes]]()
+        try:
+            os.write(self._orders, order)
+            while not said and (data := os.read(self._orders, frames.MAX_DATA)):
+                said += splitter.feed(data)
+        except ConnectionError:
+            said.clear()  # its end ends the worker too
+        return dict(frames.unpack(said[0][1])) if said else {"refused": "its server has ended"}
+
+    def go(self) -> None:
+        """Call before the worker runs.  This waits, because a server that is still would refuse its calls."""
+        if self.pid:
+            self.ask(server.BESIDE if self.places.lender else server.GO)
+
+    def new_line(self) -> int:
+        """Return a socket on which the server speaks to the deputy from now on."""
+        ours, theirs = syscalls.socketpair()
+        try:
+            os.write(self._orders, server.CONNECT)
+            syscalls.send_fds(self._orders, [theirs])
+        except OSError:
+            os.close(ours)
+            raise
+        finally:
+            os.close(theirs)
+        return ours
+
+    def settle(self) -> None:
+        """Have the server become still, once the worker is stopped.
+
+        A stop ends each forwarded call as made or as not made, but only the deputy can say which.
+        """
+        self._open = self.ask(server.STILL)
+        if why := self._open.get("refused"):
+            raise ValueError(why)
+
+    def prepare_dump(self, pids: list[int]) -> None:
+        """Make sure that the settled worker has only what another server can stand for."""
+        for _, text in holdings.obstacles(pids, away=True):
+            raise ValueError(f"it {text}")
+        if why := self._open.get("unmovable"):
+            raise ValueError(why)
+        if self.places.lender:
+            self.places.give_back(pids)
+
+    def criu_words(self, pids: list[int]) -> list[str]:
+        """What the dump of the settled worker needs on CRIU's command line."""
+        return sockets.criu_words(pids, [row[0] for row in self._open.get("sockets", [])])
+
+    def save(self, directory: int, pids: list[int]) -> None:
+        """Correct the finished images of the dumped worker, and add what the next server begins with."""
+        inodes = dict(self._open["inodes"])
+        directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
+        ends = sockets.disconnect(directory, pids, self._open["sockets"])
+        state = {"files": self._open["files"], "directories": directories, "sockets": ends, "memory": self._memory}
+        images.add_state(directory, state)
+
+
+def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:
+    if not holdings.is_forwarded(link):
+        return None
+    with open(processes.borrow(pid, fd), "rb", buffering=0) as file:
+        return fcntl.ioctl(file, server.WHICH_HANDLE)

@@ -1,0 +1,106 @@
+"""The kernel's side of FUSE: mounting, the numbers of requests, and the layout of those that several modules answer.
+
+libfuse would not do: a pod loads only the standard library, and its server must answer requests in any order.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from omcore.host.linux import syscalls
+
+DEVICE = "/dev/fuse"
+LOOKUP, FORGET, GETATTR, SETATTR, READLINK, SYMLINK = 1, 2, 3, 4, 5, 6
+MKNOD, MKDIR, UNLINK, RMDIR, RENAME, LINK, OPEN, READ, WRITE, STATFS, RELEASE = range(8, 19)
+FSYNC, SETXATTR, GETXATTR, LISTXATTR, REMOVEXATTR, FLUSH, INIT, OPENDIR, READDIR, RELEASEDIR = range(20, 30)
+FSYNCDIR, GETLK, SETLK, SETLKW, ACCESS, CREATE, INTERRUPT = range(30, 37)
+IOCTL, POLL, BATCH_FORGET, FALLOCATE, RENAME2, TMPFILE = 39, 40, 42, 43, 45, 51
+DIRECT_IO, KEEP_CACHE, STREAM = 1, 2, 16  # in the answer to OPEN
+ROOT = 1
+MOST_BYTES = 128 << 10
+"""Of one read or write."""
+FOR_EVER = 1 << 30
+TRANSFER = struct.Struct("<QQI12xI4x")  # of READ, WRITE and READDIR: handle, offset, size, flags of the open file
+
+_REQUEST, _REPLY = struct.Struct("<IIQQ8xI4x"), struct.Struct("<IiQ")
+_ASYNC_READ, _POSIX_LOCKS, _TRUNCATING_OPEN, _BIG_WRITES = 1, 2, 8, 32
+_FLOCK, _CHECK_CACHE, _PARALLEL_LOOKUPS, _MAX_PAGES = 1 << 10, 1 << 12, 1 << 18, 1 << 22
+_WANTED = _ASYNC_READ | _POSIX_LOCKS | _TRUNCATING_OPEN | _BIG_WRITES | _FLOCK | _CHECK_CACHE | _PARALLEL_LOOKUPS
+_NOTIFY_POLL = 1
+_HAS_OWNER = 2  # among the flags of a READ
+
+
+class Request:
+    """One request.  `thread`: who makes it, in the PID namespace of the mount; 0 for the kernel or an outsider."""
+
+    __slots__ = ("body", "node", "operation", "thread", "unique")
+
+    def __init__(self, data: memoryview) -> None:
+        _, self.operation, self.unique, self.node, self.thread = _REQUEST.unpack_from(data)
+        self.body = bytes(data[_REQUEST.size :])
+
+    @property
+    def reads_directly(self) -> bool:
+        """Whether this is a READ into the caller's memory, and not into the kernel's cache."""
+        return self.operation == READ and bool(self.body[20] & _HAS_OWNER)
+
+    def names(self, start: int = 0) -> list[bytes]:
+        """The names that follow so many bytes of the body."""
+        return self.body[start:].split(b"\0")[:-1]
+
+
+class Device:
+    """The server's end of a mount."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self._buffer = memoryview(bytearray(MOST_BYTES + 4096))
+        os.set_blocking(fd, False)
+
+    def take(self) -> Request | None:
+        """The next request, if there is one; raises OSError when the mount is gone."""
+        try:
+            return Request(self._buffer[: os.readv(self.fd, [self._buffer])])
+        except (BlockingIOError, FileNotFoundError):  # its caller was killed
+            return None
+
+    def reply(self, unique: int, body: bytes = b"", error: int = 0) -> None:
+        """Answer a request with a body or an errno."""
+        try:
+            os.write(self.fd, _REPLY.pack(_REPLY.size + len(body), -error, unique) + body)
+        except FileNotFoundError:
+            return  # nobody waits for it any more
+
+    def greet(self, request: Request, caches_for_ever: bool = False) -> None:
+        """Answer INIT.  `caches_for_ever`: the kernel neither reads ahead nor drops pages for a file's new time."""
+        ahead, offered = struct.unpack_from("<8xII", request.body)
+        flags, pages = offered & (_WANTED | _MAX_PAGES), MOST_BYTES // 4096 + 1
+        if caches_for_ever:
+            ahead, flags = 0, flags & ~(_CHECK_CACHE | _TRUNCATING_OPEN)
+        self.reply(request.unique, struct.pack("<4I2H2IH34x", 7, 31, ahead, flags, 64, 64, MOST_BYTES, 1, pages))
+
+    def wake(self, poller: int) -> None:
+        """Have the kernel poll a file again."""
+        self.reply(0, struct.pack("<Q", poller), -_NOTIFY_POLL)
+
+
+def may_mount() -> bool:
+    """Whether this user can open the device."""
+    try:
+        os.close(os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC))
+    except OSError:
+        return False
+    return True
+
+
+def mount(name: str, place: str, most_read: int = MOST_BYTES) -> int:
+    """Mount an empty file system, and return the descriptor on which its requests come; raises OSError."""
+    fd = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC)
+    options = f"fd={fd},rootmode=40000,user_id={os.getuid()},group_id={os.getgid()},max_read={most_read}"
+    try:
+        syscalls.mount(name, place, "fuse", syscalls.MS_NOSUID | syscalls.MS_NODEV, options)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd

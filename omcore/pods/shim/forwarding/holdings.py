@@ -1,0 +1,134 @@
+"""What of a process tree can be forwarded to its job, and what cannot.  Preflight and the shim both ask here."""
+
+from __future__ import annotations
+
+import _socket
+import os
+import resource
+import stat
+
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+from omcore.pods.shim.scratch.files import PAGED, PLACES, SEMAPHORES, SERVED, place_of
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable, Iterator
+
+FIRST_KEPT, MOST_KEPT = 16, 256
+"""The numbers that a deputy gives to the descriptors that it begins with; as in `parts/calls.c`."""
+SERVER, MACHINE = "omview-server", "x86_64"
+_PAGE = 4096
+_LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # which its deputy inherits, and needs to renumber them
+
+
+def is_semaphore(mapping: procfs.Mapping) -> bool:
+    """Whether a mapping is one that sem_open() has made, also after a move."""
+    name = mapping.path.removeprefix("/memfd:").rpartition("/")[2]
+    place = mapping.path.startswith(("/dev/shm/", "/memfd:"))
+    return place and name.startswith("sem.") and mapping.permissions == "rw-s" and mapping.size == _PAGE
+
+
+def is_in_view(path: str) -> bool:
+    """Whether a worker reaches this path through its server."""
+    return place_of(path) in PLACES or path.startswith(SERVED + "/")
+
+
+def is_forwarded(path: str) -> bool:
+    """Whether the deputy keeps a file open that a worker has open or mapped under this link."""
+    return is_in_view(path) and path != SEMAPHORES and not path.endswith(procfs.DELETED)
+
+
+def is_worker(mountinfo: bytes) -> bool:
+    """Whether these are the mounts of a worker's pod."""
+    return f" {SERVED} ".encode() in mountinfo
+
+
+def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterator[tuple[int, str]]:
+    """A process, and the end of a sentence about what no server can stand for; raises OSError.
+
+    `away`: the tree is a worker already.  Before, a deleted file is its own and is copied; then it is the deputy's.
+    `paged`: the paths of the shared memory that will be paged.
+    """
+    if away:
+        yield from of_borrowed_places(pids)
+    for pid in pids:
+        try:
+            yield from ((pid, text) for text in (*_of_mappings(pid, away, paged), *_of_descriptors(pid, away)))
+            if is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")) and cwd.endswith(procfs.DELETED):
+                yield pid, f"works in {cwd}"
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # it has ended
+
+
+def working_directories(pids: Iterable[int]) -> dict[int, str]:
+    """Of those processes that work in one of the job's places."""
+    found = {}
+    for pid in pids:
+        try:
+            if place_of(path := os.readlink(f"/proc/{pid}/cwd")) in PLACES:
+                found[pid] = path
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return found
+
+
+def of_borrowed_places(pids: list[int]) -> Iterator[tuple[int, str]]:
+    """As `obstacles`: what a worker holds in its job's places directly, and not through its server."""
+    for pid in pids:
+        try:
+            yield from ((pid, f"uses {path} together with its job") for path in _borrowed(pid))
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # it has ended, or still runs and has closed that
+
+
+def _borrowed(pid: int) -> Iterator[str]:
+    served = os.stat(f"/proc/{pid}/root{SERVED}").st_dev
+    device = f"{os.major(served):02x}:{os.minor(served):02x}"
+    yield from (one.path for one in procfs.maps(pid) if is_in_view(one.path) and one.device != device)
+    for _, fd, link in procfs.descriptors([pid]):
+        if is_in_view(link) and os.stat(f"/proc/{pid}/fd/{fd}").st_dev != served:
+            yield link
+    for _, _, sock in processes.borrow_sockets(procfs.sockets([pid])):
+        path = syscalls.unix_path(sock.fileno()) if sock.family == _socket.AF_UNIX else ""
+        if path and (is_in_view(path) or not os.path.isabs(path)):
+            yield path
+
+
+def _of_mappings(pid: int, away: bool, paged: Container[str]) -> Iterator[str]:
+    mappings = [one for one in procfs.maps(pid) if one.path not in paged or not is_in_view(one.path)]
+    if not away and any(map(is_semaphore, mappings)) and not any("/libc.so.6" in one.path for one in mappings):
+        yield "uses semaphores without glibc's shared library"
+    if not away and any(one.path.endswith("/libshm.so") for one in mappings):
+        yield "has loaded PyTorch, whose tensors travel in shared memory"
+    detailed = procfs.smaps(pid) if any(one.path.startswith(PAGED) for one in mappings) else ()
+    if any(one.path.startswith(PAGED) and "lo" in one.flags.split() for one in detailed):  # a restore would fetch it
+        yield "has locked shared memory"
+    for one in mappings:
+        if one.path.startswith(PAGED) and (not one.shared or "x" in one.permissions):  # CRIU would read it
+            yield "has mapped shared memory privately or as code"
+        if not is_in_view(one.path) or one.path == SEMAPHORES or (not away and (one.deleted or is_semaphore(one))):
+            continue
+        if one.deleted:
+            yield f"has mapped {one.path}"
+        elif not one.shared or "x" in one.permissions:
+            yield f"has loaded {one.path}"
+        elif "w" in one.permissions:
+            yield f"has mapped {one.path} for writing"
+
+
+def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
+    if not away and 0 <= resource.prlimit(pid, resource.RLIMIT_NOFILE)[0] < _LEAST_FILES:
+        yield f"has a limit of less than {_LEAST_FILES} open files"
+    for _, fd, link in procfs.descriptors([pid]):
+        if not (link.startswith("pipe:[") or is_in_view(link)):
+            continue
+        try:
+            flags = int(procfs.fdinfo(pid, fd)["flags"], 8)
+            mode = os.stat(f"/proc/{pid}/fd/{fd}").st_mode
+        except FileNotFoundError:
+            continue  # closed meanwhile
+        if flags & (os.O_PATH | os.O_ASYNC):
+            yield f"has opened {link} with O_PATH or O_ASYNC"
+        elif is_in_view(link) and (not stat.S_ISREG(mode) or (away and link.endswith(procfs.DELETED))):
+            yield f"has {link} open"

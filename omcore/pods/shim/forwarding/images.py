@@ -1,0 +1,125 @@
+"""Makes CRIU restore the server's files in place of what a worker shares with its job."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.host.linux import procfs
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.forwarding import holdings
+from omcore.pods.shim.scratch.files import SEMAPHORES, SERVED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container
+    from typing import Any
+
+    Entry = dict[int, int | bytes]
+
+# Fields of the messages in CRIU's images/*.proto
+_TYPE, _ID, _AS_REGULAR = 1, 2, 3  # file_entry
+_FLAGS, _POSITION, _OWNER, _NAME = 2, 3, 5, 6  # reg_file_entry
+_FILE, _KIND, _NUMBER = 1, 3, 4  # fdinfo_entry
+_VMAS, _START, _OFFSET, _MAPPED, _PROTECTION, _STATUS, _ACCESS = 14, 1, 3, 4, 5, 7, 10  # mm_entry, vma_entry
+_REGULAR, _SHARED_FILE = 1, 1 | 1 << 7  # a kind of file, and the status of a mapping
+_NO_POSITION = 2**64 - 1  # CRIU then does not seek, which a pipe would refuse
+_NOBODY = podimages.message((field, 0) for field in range(1, 6))  # gets SIGIO
+_OF_OPENING = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOFOLLOW
+
+
+def redirect(
+    images: int,
+    pids: list[int],
+    of_descriptor: Callable[[int, int, str, int], int | None],
+    of_mapping: Callable[[int, procfs.Mapping], int],
+    carried: Container[int | str] = (),
+) -> list[str]:
+    """Correct the images of a stopped tree, and return its working directories among the server's files.
+
+    The two functions give the deputy's descriptor: for a PID, descriptor, link and CRIU's number of that open file, or
+    None if it is not forwarded; and for a PID and mapping.  `carried`: see `Shared.save`.  Raises OSError, ValueError
+    or KeyError.
+    """
+    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, "files.img"))}
+    directories = []
+    for pid in pids:
+        _descriptors(images, pid, files, of_descriptor)
+        _mappings(images, pid, files, of_mapping)
+        if holdings.is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")):
+            number = dict(podimages.messages(images, f"fs-{pid}.img")[0])[1]
+            files[number] = _regular(number, cwd, os.O_RDONLY, 0)
+            directories.append(cwd)
+    _keep_deleted_files_local(images, files, carried)
+    podimages.write_entries(images, "files.img", [podimages.message(entry.items()) for entry in files.values()])
+    return directories
+
+
+def add_state(images: int, state: dict[str, Any]) -> None:
+    """Add a worker's entry to relay.img.  Its version keeps an older pod from trying to restore it."""
+    version = 7 if state["memory"] else 6
+    podimages.write_relay(images, podimages.read_relay(images) | {"version": version, "worker": state})
+
+
+def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> Entry:
+    """A file of which CRIU checks neither size nor mode."""
+    about = {1: number, _FLAGS: int(flags) & ~_OF_OPENING, _POSITION: position, _OWNER: _NOBODY}
+    return {_TYPE: _REGULAR, _ID: number, _AS_REGULAR: podimages.message((about | {_NAME: os.fsencode(path)}).items())}
+
+
+def _descriptors(
+    images: int, pid: int, files: dict[int | bytes, Entry], in_deputy: Callable[[int, int, str, int], int | None]
+) -> None:
+    name = podimages.descriptor_table(images, pid)
+    table = [dict(entry) for entry in podimages.messages(images, name)]
+    for entry in table:
+        fd, number = int(entry[_NUMBER]), int(entry[_FILE])
+        if (kept := in_deputy(pid, fd, os.readlink(f"/proc/{pid}/fd/{fd}"), number)) is None:
+            continue
+        info = procfs.fdinfo(pid, fd)
+        position = int(info["pos"]) or _NO_POSITION
+        flags = int(info["flags"], 8) & ~os.O_CLOEXEC
+        files[number], entry[_KIND] = _regular(number, f"{SERVED}/{kept}", flags, position), _REGULAR
+    podimages.write_entries(images, name, [podimages.message(entry.items()) for entry in table])
+
+
+def _mappings(
+    images: int, pid: int, files: dict[int | bytes, Entry], in_deputy: Callable[[int, procfs.Mapping], int]
+) -> None:
+    """A semaphore's page gets no rights: whatever finds a way around the wrappers must crash, and not see a copy."""
+    changes: dict[int | bytes, Entry] = {}
+    for one in procfs.maps(pid):
+        number = max(map(int, files)) + 1 if one.shared else 0
+        if holdings.is_semaphore(one):
+            files[number] = _regular(number, SEMAPHORES, os.O_RDONLY, 0)
+            changes[one.start] = {_PROTECTION: 0, _OFFSET: 0, _MAPPED: number}
+        elif one.shared and holdings.is_forwarded(one.path):
+            files[number] = _regular(number, f"{SERVED}/{in_deputy(pid, one)}", os.O_RDONLY, 0)
+            changes[one.start] = {_MAPPED: number}
+
+    def changed(field: int, value: int | bytes) -> int | bytes:
+        if field != _VMAS or (vma := dict(podimages.fields(value)))[_START] not in changes:
+            return value
+        return podimages.message((vma | changes[vma[_START]] | {_STATUS: _SHARED_FILE, _ACCESS: os.O_RDONLY}).items())
+
+    if changes:
+        podimages.rewrite(images, f"mm-{pid}.img", changed)
+
+
+def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
+    """CRIU makes a deleted file again where it was.  That place is the job's now, and the file is the worker's own.
+
+    An output that the deputy writes is not made.  It keeps its name, by which the restore puts a pipe in its place.
+    """
+    if "remap-fpath.img" not in os.listdir(images):
+        return
+    kept = []
+    for remap in podimages.entries(images, "remap-fpath.img"):
+        entry = files[dict(podimages.fields(remap))[1]]
+        about = dict(podimages.fields(entry[_AS_REGULAR]))
+        if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))):
+            if path[1:] in carried:
+                continue
+            about[_NAME] = os.fsencode(f"/run/{os.path.basename(path)}")
+            entry[_AS_REGULAR] = podimages.message(about.items())
+        kept.append(remap)
+    podimages.write_entries(images, "remap-fpath.img", kept)

@@ -1,0 +1,102 @@
+"""The pager in a worker's server.  It speaks to the keeper by forwarded calls, so each message arrives exactly once."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import time
+
+from omcore.pods.shim.forwarding.line import OUT, RESULT, Call, Line
+from omcore.pods.shim.forwarding.memory import directory
+from omcore.pods.shim.forwarding.memory.blocks import Blocks
+from omcore.pods.shim.forwarding.memory.direct_reads import DirectReads
+from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, RECALL
+from omcore.pods.shim.forwarding.memory.pager import Pager, store_whole
+from omcore.pods.shim.forwarding.restarts import Restarts
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.pods.shim.forwarding.memory.directory import Block
+
+_PUNCH_HOLE = 3
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class Guest:
+    """`saved`: the deputy's descriptor of the keeper's socket, and the size of each region."""
+
+    def __init__(
+        self, line: Line, restarts: Restarts, saved: dict[str, Any], device: int, helper: int, reads: int
+    ) -> None:
+        self._line, self._socket = line, saved["socket"]
+        self.pager = Pager(device, Blocks(helper, self._say), restarts)
+        self.pager.closed = True
+        self.reads = DirectReads(reads)
+        self.descriptors = (*self.pager.descriptors, reads)
+        self.sent_at = 0.0
+        self._outgoing: list[bytes] = []
+        self._reading: Call | None = None
+        self._writing = self._gathering = False
+        for region, size in saved["regions"]:
+            os.ftruncate(store := os.memfd_create("blocks"), size)
+            self.pager.add(region, store)
+
+    @property
+    def delivered(self) -> bool:
+        """Whether the pager is closed, and the keeper has all blocks."""
+        return self.pager.closed and not len(self.pager.blocks) and not self._outgoing
+
+    def advance(self) -> float | None:
+        """Do what is due, and return the seconds until more is."""
+        pause_s = self.pager.advance()
+        if self.pager.gathers and not self._gathering:
+            self._gathering = True
+            self._outgoing.append(directory.pack(GATHER, data=self.pager.gathers.encode()))
+        if self._outgoing and not self._writing:
+            self._writing, message = True, self._outgoing[0]
+            self._line.ask(Call("write", self._socket, message, len(message), blocks=True), self._written)
+        if not self._reading and not self.delivered:
+            self._reading = Call("read", self._socket, OUT, directory.MOST_BYTES, back=RESULT, blocks=True)
+            self._line.ask(self._reading, self._read)
+        return pause_s
+
+    def unwanted(self) -> list[Call]:
+        """The calls that are to be cancelled."""
+        return [self._reading] if self._reading and self.delivered else []
+
+    def close(self) -> None:
+        """End the mount and the helpers."""
+        for fd in (*self.descriptors, *self.pager.stores.values()):
+            os.close(fd)
+
+    def _say(self, kind: int, block: Block, changed: bool) -> None:
+        store, offset = self.pager.stores[block[0]], block[1]
+        self._outgoing.append(directory.pack(kind, block, os.pread(store, BLOCK, offset) if changed else b""))
+        # A block comes without the zeros at its end, so it must find a hole.
+        if kind == GIVE and _libc.fallocate(store, _PUNCH_HOLE, ctypes.c_long(offset), ctypes.c_long(BLOCK)):
+            raise OSError(ctypes.get_errno(), "fallocate")
+
+    def _written(self, result: int, _: bytes) -> None:
+        if result != len(self._outgoing.pop(0)):
+            raise ValueError("the keeper of its shared memory has ended")
+        self._writing, self.sent_at = False, time.monotonic()
+
+    def _read(self, result: int, message: bytes) -> None:
+        self._reading = None
+        if result == -errno.EINTR:
+            return
+        if result <= 0:
+            raise ValueError("the keeper of its shared memory has ended")
+        kind, block, data = directory.unpack(message)
+        if kind == GATHER:
+            self.pager.gathers, self._gathering = data[:100].decode(errors="replace"), True
+        elif kind == RECALL:
+            self.pager.blocks.recall(block)
+        elif self.pager.blocks.awaits(block):
+            store_whole(self.pager.stores[block[0]], data[:BLOCK], block[1])
+            self.pager.blocks.came(block)
+        else:
+            raise ValueError("a block has come that was not asked for")

@@ -1,0 +1,139 @@
+"""The process in the job's pod that has the real files of the regions, and hands their blocks out.
+
+It is that pod's pager too.  Each worker reaches it by a socket that its deputy keeps.  When a block is lost it ends,
+and the shim then ends the job.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import time
+
+from omcore.cluster.protocol import frames
+from omcore.host.linux import syscalls
+from omcore.pods.shim.forwarding.memory import directory
+from omcore.pods.shim.forwarding.memory.blocks import Blocks
+from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, WANT, Directory
+from omcore.pods.shim.forwarding.memory.pager import Pager, store_whole
+from omcore.pods.shim.forwarding.restarts import Restarts
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from omcore.pods.shim.forwarding.memory.directory import Block, Order
+
+REGION, WORKER, LOOK, OPENED, CLOSE, REOPEN = (bytes([letter]) for letter in b"rwlnco")
+"""The shim's orders, all of which are answered.  A descriptor follows the first two."""
+BY_NAME = "shared memory that was opened by its name"
+_HERE = -1
+_REPEAT_S = 1.0  # a worker that moves forgets that it is to gather
+
+
+class Keeper:
+    """A pod is known by the descriptor of its socket."""
+
+    def __init__(self, device: int, helper: int, orders: int) -> None:
+        self._orders, self._directory, self._restarts = orders, Directory(), Restarts()
+        self._own: list[tuple[int, Block]] = []  # what our own pager has said
+        self._pager = Pager(device, Blocks(helper, self._note), self._restarts)
+        self._outgoing: dict[int, list[bytes]] = {}
+        self._poll, self._repeat_at = select.poll(), 0.0
+
+    def serve(self) -> None:
+        """Serve until the shim hangs up."""
+        children = syscalls.watch_children()
+        for fd in (*self._pager.descriptors, self._orders, children):
+            self._poll.register(fd, select.POLLIN)
+        while True:
+            ready = dict(self._poll.poll(1000 * (self._pager.advance() or _REPEAT_S)))
+            self._pager.serve(ready)
+            while self._own:
+                self._hear(_HERE, *self._own.pop(0), b"")
+            for pod in ready.keys() & self._outgoing.keys():
+                self._receive(pod)
+            if children in ready:
+                self._restarts.hear(children)
+            if self._orders in ready and not self._obey():
+                return
+            self._send()
+
+    def _note(self, kind: int, block: Block, _: bool) -> None:
+        self._own.append((kind, block))
+
+    def _obey(self) -> bool:
+        order, pager = os.read(self._orders, 1), self._pager
+        if order == REGION:
+            pager.add(len(pager.stores), *syscalls.receive_fds(self._orders, 1))
+        elif order == WORKER:
+            (pod,) = syscalls.receive_fds(self._orders, 1)
+            os.set_blocking(pod, False)
+            self._outgoing[pod] = []
+            self._poll.register(pod, select.POLLIN)
+        elif order == OPENED:
+            pager.gathers = pager.gathers or BY_NAME
+        elif order in (CLOSE, REOPEN):
+            pager.closed = order == CLOSE
+        if order:
+            state = {"workers": len(self._outgoing), "gathers": pager.gathers, "whole": self._directory.empty}
+            os.write(self._orders, frames.pack(state))
+        return bool(order)
+
+    def _receive(self, pod: int) -> None:
+        while True:
+            try:
+                message = os.read(pod, directory.MOST_BYTES)
+            except BlockingIOError:
+                return
+            except ConnectionResetError:
+                continue  # its last messages follow
+            if not message:
+                break
+            self._hear(pod, *directory.unpack(message))
+        self._directory.forget(pod)
+        self._poll.unregister(pod)
+        del self._outgoing[pod]
+        os.close(pod)
+
+    def _hear(self, pod: int, kind: int, block: Block, data: bytes) -> None:
+        if kind == GATHER:
+            self._pager.gathers = self._pager.gathers or data[:100].decode(errors="replace")
+            return
+        store, offset = self._pager.stores[block[0]], block[1]
+        if offset % BLOCK or offset + max(1, len(data)) > os.fstat(store).st_size:
+            raise ValueError("a block that no region has")
+        orders = self._directory.want(pod, block) if kind == WANT else self._directory.give(pod, block)
+        if data and kind == GIVE:
+            store_whole(store, data, offset)
+        for order in orders:
+            self._carry_out(order)
+
+    def _carry_out(self, order: Order) -> None:
+        pod, kind, block = order
+        if pod != _HERE:
+            data = os.pread(self._pager.stores[block[0]], BLOCK, block[1]).rstrip(b"\0") if kind == GIVE else b""
+            self._outgoing[pod].append(directory.pack(kind, block, data))
+        elif kind == GIVE:
+            self._pager.blocks.came(block)
+        else:
+            self._pager.blocks.recall(block)
+
+    def _send(self) -> None:
+        if self._pager.gathers and time.monotonic() > self._repeat_at:
+            self._repeat_at = time.monotonic() + _REPEAT_S
+            for messages in self._outgoing.values():
+                messages += [] if messages else [directory.pack(GATHER, data=self._pager.gathers.encode())]
+        for pod, messages in self._outgoing.items():
+            if messages:
+                self._poll.register(pod, select.POLLIN | select.POLLOUT * _is_left_after_sending(pod, messages))
+
+
+def _is_left_after_sending(pod: int, messages: list[bytes]) -> bool:
+    try:
+        while messages:
+            os.write(pod, messages[0])
+            del messages[0]
+    except ConnectionError:
+        messages.clear()  # reading will tell
+    except BlockingIOError:
+        return True
+    return False

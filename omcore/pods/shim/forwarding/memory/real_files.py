@@ -1,0 +1,102 @@
+"""The real files of a job's paged regions.
+
+Whoever opened one by its name would see stale bytes.  So it has a lease: the kernel grants that only if nobody else has
+the file, and then makes each open() wait for us, up to a limit.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+
+from omcore.host.linux import procfs
+from omcore.pods.shim.carried.memory import contents, nameless
+from omcore.pods.shim.carried.memory.calls import Helpers
+from omcore.pods.shim.forwarding.memory import regions
+from omcore.pods.shim.forwarding.memory.pager import store_whole
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from omcore.pods.shim.forwarding.memory.regions import Region
+
+_PATIENCE = 2 / 3  # of that limit
+
+
+def open_real(which: Region, pids: list[int]) -> int:
+    """Open a region of held processes, or a copy if only mappings lead to it; raises OSError or ValueError."""
+    mappings = [(pid, one) for its, pid, one in regions.mappings(pids, flags=True) if its == which]
+    paths = [nameless.link_of(pid, fd) for its, pid, fd in regions.descriptors(pids) if its == which]
+    file = nameless.find({pid: [one] for pid, one in mappings}).get(nameless.key(mappings[0][1]))
+    if file and not (paths or file.name):
+        file.mappings = mappings
+        return _copy(file)
+    with open(paths[0] if paths else file.name if file else which[0], "r+b", buffering=0) as real:
+        if os.fstat(real.fileno()).st_ino != which[1]:
+            raise ValueError(f"{which[0]} has just been replaced")
+        if which[0].startswith(nameless.MEMFD) and fcntl.fcntl(real, fcntl.F_GET_SEALS) & ~fcntl.F_SEAL_SEAL & 31:
+            raise ValueError(f"{which[0]} is sealed")
+        return os.dup(real.fileno())
+
+
+def _copy(file: nameless.NamelessFile) -> int:
+    with open(os.memfd_create(file.path.removeprefix(nameless.MEMFD)[-60:]), "r+b", buffering=0) as copy:
+        reading = contents.Reading(True, lambda offset, data: store_whole(copy.fileno(), data, offset))
+        with Helpers(frozen=False) as helpers:
+            reading.read(file, helpers)
+        copy.truncate(reading.size)
+        return os.dup(copy.fileno())
+
+
+def passes_descriptors(pids: list[int]) -> bool:
+    """Whether a socket holds some that nobody has received.  One of them could be of a region."""
+    for pid, fd in procfs.sockets(pids):
+        try:
+            if procfs.fdinfo(pid, fd).get("scm_fds", "0") != "0":
+                return True
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return False
+
+
+class Leases:
+    """Those on the files that have names."""
+
+    def __init__(self) -> None:
+        self.files: list[int] = []
+        self._unbroken_at = time.monotonic()
+
+    def take(self, files: list[int]) -> None:
+        """Take all or none; raises OSError."""
+        before = len(self.files)
+        try:
+            for fd in (fd for fd in files if os.fstat(fd).st_nlink):
+                fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+                self.files.append(fd)
+        except OSError:
+            self.release(before)
+            raise
+        if not before:
+            self._unbroken_at = time.monotonic()
+
+    def release(self, but: int = 0) -> None:
+        """Let the files be opened, except so many of the first."""
+        while len(self.files) > but:
+            fcntl.fcntl(self.files.pop(), fcntl.F_SETLEASE, fcntl.F_UNLCK)
+
+    def broken(self) -> bool:
+        """Whether somebody has tried to open one."""
+        now = time.monotonic()
+        if any(fcntl.fcntl(fd, fcntl.F_GETLEASE) != fcntl.F_WRLCK for fd in self.files):
+            return True
+        self._unbroken_at = now
+        return False
+
+    def run_out(self) -> bool:
+        """Whether the kernel will soon stop waiting for us."""
+        limit_s = int(procfs.read("sys/fs", "lease-break-time"))
+        return 0 < _PATIENCE * limit_s < time.monotonic() - self._unbroken_at
+
+    def names(self) -> list[str]:
+        """Those that the files still have."""
+        return [os.readlink(f"/proc/self/fd/{fd}") for fd in self.files if os.fstat(fd).st_nlink]

@@ -1,0 +1,66 @@
+"""A worker's side of the moment at which all sharers get the real files back.
+
+It speaks to the job's shim on the socket of its loan (`forwarding/places.py`):
+
+    worker: `HERE`    job: `STOP`    worker: `READY` or `BUSY`    job: `RESUME`, or `FILES` and their descriptors
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+
+from omcore.host.linux import syscalls
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim import processes
+from omcore.pods.shim.forwarding.memory import regions
+from omcore.pods.shim.forwarding.memory.remap import HalfDone, remap
+
+HERE, STOP, READY, BUSY, RESUME, FILES = (bytes([letter]) for letter in b"hsrbgf")
+
+
+def say(link: int, word: bytes) -> None:
+    """Send a word to a shim that may have ended."""
+    try:
+        os.write(link, word)
+    except OSError:
+        return
+
+
+def hear(link: int, within_s: float | None) -> bytes:
+    """The next word; empty if none comes in time, or the other shim has ended."""
+    poll = select.poll()
+    poll.register(link, select.POLLIN)
+    try:
+        return os.read(link, 1) if poll.poll(None if within_s is None else max(0.0, within_s) * 1000) else b""
+    except ConnectionError:
+        return b""
+
+
+def is_called(link: int) -> bool:
+    """Whether the job waits for this worker to stop."""
+    last = b""
+    while word := hear(link, 0):
+        last = word
+    return last == STOP
+
+
+def take_real_files(link: int, pids: list[int]) -> bool:
+    """Call when the worker is stopped and has no block.  False if the job has given up."""
+    if hear(link, 0):  # it has taken too long
+        return False
+    say(link, READY)
+    if hear(link, None) != FILES:
+        return False
+    files: list[int] = []
+    try:
+        files = syscalls.receive_fds(link, regions.MOST)
+        remap(pids, {which: f"/proc/self/fd/{files[number]}" for which, number in regions.paged(pids).items()})
+    except (OSError, SeizeError, IndexError, HalfDone) as error:
+        print(f"its shared memory could not be replaced: {error}", file=sys.stderr, flush=True)
+        processes.kill_job()
+    finally:
+        for fd in files:
+            os.close(fd)
+    return True

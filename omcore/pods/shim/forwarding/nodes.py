@@ -1,0 +1,199 @@
+"""What the kernel knows of the server's files: nodes, which have names, and handles, which are open files."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import struct
+
+from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.scratch.files import PLACES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from omcore.pods.shim.forwarding.line import Call
+
+    Steps = Generator[Call, tuple[int, bytes], bytes]
+    """How a request is answered: yields calls, gets their results, and returns the reply or raises OSError."""
+
+STAT = struct.Struct("<3Q3I4xQ9q24x")
+_ATTRIBUTES = struct.Struct("<3Q3q10I")
+NO_HANDLE = 1 << 32
+"""Of a file that an outsider has opened, and with which nothing can be done."""
+
+
+def top_name(place: str) -> str:
+    """The name under which the server's root has one of `PLACES`."""
+    return place[1:].replace("/", "-")
+
+
+def about(found: os.stat_result) -> list[int]:
+    """The fields of `STAT`, with the times left out."""
+    first = found.st_dev, found.st_ino, found.st_nlink, found.st_mode, found.st_uid, found.st_gid, 0
+    return [*first, found.st_size, found.st_blksize, found.st_blocks, *[0] * 6]
+
+
+class Node:
+    """A file or directory.  One that is `fixed` is the server's own, and the kernel need never ask about it again."""
+
+    def __init__(self, number: int, parent: Node | None, name: bytes, mode: int, fixed: bool = False) -> None:
+        self.number, self.parent, self.name, self.fixed = number, parent, name, fixed
+        self.children: dict[bytes, Node] = {}
+        self.handles: list[Handle] = []
+        self.lookups = 0
+        self.cached: tuple[int, ...] = ()  # its size and times when the kernel's cache was begun
+        self.identity: tuple[int, ...] = ()
+        self.about = [0, number, 1, mode, os.getuid(), os.getgid(), 0, 0, 4096, 0, 0, 0, 0, 0, 0, 0]
+
+    @property
+    def mode(self) -> int:
+        """Its kind and permissions in the job."""
+        return self.about[3]
+
+    @property
+    def pipe(self) -> bool:
+        """Whether it is a pipe there."""
+        return stat.S_ISFIFO(self.mode)
+
+    @property
+    def inode(self) -> int:
+        """Its number; the job's places may be several file systems, and here they are one."""
+        return (self.about[1] ^ self.about[0] << 44) & (1 << 63) - 1
+
+    def note(self, data: bytes) -> None:
+        """Take what the deputy's stat() has said."""
+        self.about = list(STAT.unpack(data))
+        self.identity = identity_of(data)
+
+    def attributes(self) -> bytes:
+        """As FUSE wants them.  A named pipe shows as a file, or the kernel would make one of its own."""
+        _, _, links, mode, uid, gid, device, size, block, blocks, *times = self.about
+        if os.getuid():  # the pod knows no other user, and the kernel would refuse all writing there
+            uid, gid = os.getuid(), os.getgid()
+        mode = stat.S_IFREG | stat.S_IMODE(mode) if self.pipe else mode
+        rest = mode, links, uid, gid, device & 0xFFFFFFFF, block, 0
+        return _ATTRIBUTES.pack(self.inode, size, blocks, *times[0::2], *times[1::2], *rest)
+
+    def entry(self) -> bytes:
+        """The reply that tells the kernel of this node."""
+        self.lookups += 1
+        return struct.pack("<4Q8x", self.number, 0, fuse.FOR_EVER if self.fixed else 0, 0) + self.attributes()
+
+    def shown(self, name: bytes = b"") -> bytes:
+        """The path by which the worker knows it, or a name in it."""
+        if self.parent is None:
+            own = self.name
+        elif self.parent.number == fuse.ROOT:
+            own = b"/" + self.name.replace(b"-", b"/")
+        else:
+            own = self.parent.shown(self.name)
+        return own + b"/" + name if name else own
+
+    def path(self, name: bytes = b"") -> bytes:
+        """How the deputy reaches it, or a name in it.  An open file is found also when it was renamed or deleted."""
+        if self.handles:
+            own = b"/proc/self/fd/%d" % self.handles[0].fd
+        elif self.parent is None:
+            raise OSError(errno.ENOENT, "deleted")
+        elif self.parent.number != fuse.ROOT:
+            own = self.parent.path(self.name)
+        elif (place := "/" + self.name.decode().replace("-", "/")) in PLACES:
+            own = place.encode()
+        else:
+            raise OSError(errno.ENOENT, "closed")
+        return own + b"/" + name if name else own
+
+
+def identity_of(data: bytes) -> tuple[int, ...]:
+    """What two answers of stat() have in common if they are one node.  A directory is known by its name alone."""
+    device, inode, _, mode, *_ = STAT.unpack(data)
+    return (stat.S_IFDIR,) if stat.S_ISDIR(mode) else (stat.S_IFMT(mode), device, inode)
+
+
+class Handle:
+    """A descriptor of the deputy, which is also the number by which the kernel names it."""
+
+    def __init__(self, fd: int, node: Node, flags: int) -> None:
+        self.fd, self.node, self.flags = fd, node, flags
+        self.opened = 0  # CRIU opens and closes a file more than once
+        self.position = 0  # in a directory
+        self.pollers: set[int] = set()
+        self.events = 0  # that they wait for
+        self.watched: dict[int, Call] = {}  # the poll() that waits for each of these
+        node.handles.append(self)
+
+
+class Tree:
+    """All nodes and handles."""
+
+    def __init__(self) -> None:
+        self.root = Node(fuse.ROOT, None, b"", stat.S_IFDIR | 0o555, fixed=True)
+        self.nodes = {fuse.ROOT: self.root}
+        self.handles: dict[int, Handle] = {}
+        self._last = fuse.ROOT
+        for place in PLACES:
+            self.add(self.root, top_name(place).encode(), stat.S_IFDIR | 0o1777, fixed=True)
+
+    def add(self, parent: Node, name: bytes, mode: int, fixed: bool = False) -> Node:
+        """Give a name a new node."""
+        self.remove(parent, name)
+        self._last += 1
+        node = self.nodes[self._last] = parent.children[name] = Node(self._last, parent, name, mode, fixed)
+        return node
+
+    def remove(self, parent: Node, name: bytes) -> Node | None:
+        """Take a name from its node, which lives until the kernel forgets it."""
+        if node := parent.children.pop(name, None):
+            node.parent = None
+        return node
+
+    def found(self, parent: Node, name: bytes, data: bytes) -> Node:
+        """The node of a name of which the deputy's stat() has said this."""
+        node = parent.children.get(name)
+        if node is None or node.identity != identity_of(data):
+            node = self.add(parent, name, 0)
+        node.note(data)
+        return node
+
+    def rename(self, node: Node | None, parent: Node, name: bytes) -> None:
+        """Give a node that was removed another name."""
+        self.remove(parent, name)
+        if node:
+            node.parent, node.name, parent.children[name] = parent, name, node
+
+    def forget(self, number: int, count: int) -> None:
+        """Drop a node that the kernel no longer knows."""
+        if (node := self.nodes.get(number)) and not node.fixed:
+            node.lookups -= count
+            if node.lookups <= 0 and not node.children:
+                del self.nodes[number]
+                if node.parent:
+                    self.remove(node.parent, node.name)
+
+    def expect(self, path: str) -> None:
+        """Know a directory before there is a deputy to ask."""
+        place = next(place for place in PLACES if f"{path}/".startswith(place + "/"))
+        node = self.root.children[top_name(place).encode()]
+        for name in filter(None, os.fsencode(path[len(place) :]).split(b"/")):
+            known = node.children.get(name)
+            node = known if known and stat.S_ISDIR(known.mode) else self.add(node, name, stat.S_IFDIR | 0o700)
+            node.identity = (stat.S_IFDIR,)
+
+    def open(self, fd: int, node: Node, flags: int) -> Handle:
+        """Note a new descriptor of the deputy."""
+        handle = self.handles[fd] = Handle(fd, node, flags)
+        return handle
+
+    def handle(self, number: int) -> Handle:
+        """Raises OSError for one that was never the deputy's."""
+        if number not in self.handles:
+            raise OSError(errno.EIO, "no such handle")
+        return self.handles[number]
+
+    def close(self, handle: Handle) -> None:
+        """Forget a descriptor of the deputy."""
+        del self.handles[handle.fd]
+        handle.node.handles.remove(handle)

@@ -1,0 +1,133 @@
+"""A job lends its /tmp, /var/tmp and /dev/shm to a worker on the same node, which mounts them over its server's.
+
+Both then use one kernel's files, so shared memory, futexes and sockets need no help.  The job must not move meanwhile.
+A socket tells it so: the worker's pod keeps one end until it has given the places back, or has ended.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+
+from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.shim.carried.memory.calls import Inside
+from omcore.pods.shim.forwarding import holdings
+from omcore.pods.shim.forwarding.memory import worker_memory
+from omcore.pods.shim.namespaces import allow_mount_copies
+from omcore.pods.shim.scratch.files import PLACES
+
+MOST_DESCRIPTORS = 1 + len(PLACES)
+
+
+def _places() -> list[str]:
+    return list(filter(os.path.isdir, PLACES))
+
+
+class Loans:
+    """The job's side."""
+
+    def __init__(self, userns: bool) -> None:
+        self._userns = userns
+        self._links: dict[int, bool] = {}  # whether that worker shares memory
+
+    def lend(self, stream: int) -> None:
+        """Send the end of a new link and a copy of each place's mounts on this socket; raises OSError."""
+        self.outstanding()
+        ours, theirs = syscalls.socketpair()
+        self._links[ours] = False
+        handed = [theirs]
+        try:
+            self._allow_copies(True)
+            for place in _places():
+                handed.append(syscalls.copy_mounts(place))
+            syscalls.send_fds(stream, handed)
+        finally:
+            self._allow_copies(False)
+            for fd in handed:
+                os.close(fd)
+
+    def _allow_copies(self, allowed: bool) -> None:
+        if self._userns:
+            allow_mount_copies(allowed)
+
+    def outstanding(self) -> bool:
+        """Whether a worker still has the places."""
+        poll = select.poll()
+        for fd in self._links:
+            poll.register(fd, 0)
+        for fd, _ in poll.poll(0):
+            del self._links[fd]
+            os.close(fd)
+        return bool(self._links)
+
+    def sharers(self) -> list[int]:
+        """The links to the workers that wait for their job's real shared memory.  Late answers on them are dropped."""
+        self.outstanding()
+        for link in self._links:
+            while worker_memory.hear(link, 0):
+                self._links[link] = True
+        return [link for link, shares in self._links.items() if shares]
+
+
+class Borrowed:
+    """The worker's side.  Its processes must be stopped for each change; the methods raise OSError or ValueError."""
+
+    def __init__(self) -> None:
+        self.lender = ""  # the job's id
+        self.link = -1
+        self.for_good = False  # the worker maps its job's real shared memory
+        self._mounted: list[str] = []
+
+    def take(self, lender: str, handed: list[int], pids: list[int]) -> None:
+        """Mount what `Loans.lend` has sent.  The caller closes the descriptors."""
+        link, *mounts = handed
+        directories = holdings.working_directories(pids)
+        try:
+            for place, mount in zip(_places(), mounts, strict=True):
+                syscalls.attach_mounts(mount, place)
+                self._mounted.append(place)
+            self.lender, self.link = lender, os.dup(link)
+        except (OSError, ValueError):
+            self.drop()
+            raise
+        for pid, path in directories.items():
+            try:
+                _change_directory(pid, path)
+            except ValueError:
+                continue  # the server goes on showing it
+
+    def give_back(self, pids: list[int]) -> None:
+        """Let the server show the places again, unless the processes hold something in them."""
+        if self.for_good:
+            raise ValueError("it has returned to its job for their shared memory")
+        for _, text in holdings.of_borrowed_places(pids):
+            raise ValueError(f"it {text}")
+        directories = holdings.working_directories(pids)
+        if any(path.endswith(procfs.DELETED) for path in directories.values()):
+            raise ValueError("it works in a deleted directory")
+        for pid, path in directories.items():  # what can fail, fails while nothing has changed
+            _change_directory(pid, path)
+        self._unmount()
+        for pid, path in directories.items():
+            _change_directory(pid, path)
+        self.drop()
+
+    def _unmount(self) -> None:
+        while self._mounted:
+            syscalls.unmount(self._mounted.pop())
+
+    def drop(self) -> None:
+        """End the loan, whatever the processes hold."""
+        self._unmount()
+        if self.link >= 0:
+            os.close(self.link)
+        self.lender, self.link = "", -1
+
+
+def _change_directory(pid: int, path: str) -> None:
+    try:
+        with Inside(pid) as agent:
+            agent.call("chdir", agent.argument(os.fsencode(path) + b"\0"))
+    except SeizeError as error:
+        raise ValueError(f"its working directory cannot be changed: {error}") from error

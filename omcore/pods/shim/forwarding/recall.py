@@ -1,0 +1,74 @@
+"""Holds back the calls that only the job's own kernel can make, until the worker is on its job's node.
+
+Those are: to bind or reach a socket, to make a named pipe, and to open a file for both reading and writing.  The last
+could be forwarded, but a shared mapping may follow, and FUSE does not ask before that fails.
+
+Such a call has no effect here, and the kernel starts it again every moment.  It cannot simply wait, because it holds
+the lock of its directory.  The engine asks what is needed, and moves the worker; `places.py` does the rest.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from omcore.pods.shim.forwarding.fuse import Request
+
+_AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
+_SENDING = (b"42", b"44", b"46", b"307", b"running")  # connect, sendto, sendmsg, sendmmsg; or not known
+
+
+class Held(Exception):
+    """The request is in `Recall.held`, and must not be answered yet."""
+
+
+class Recall:
+    """The requests that are held.  One is *vital* if its program would almost certainly fail on this node."""
+
+    def __init__(self) -> None:
+        self.held: list[tuple[float, Request]] = []
+        self.beside = False  # the worker has its job's places, so nothing more can be done for it
+        self._needs: dict[bool, tuple[float, bytes]] = {}
+        self._waived_until = {False: 0.0, True: 0.0}
+
+    def require(self, request: Request, path: bytes, vital: bool = True) -> None:
+        """Raise Held, unless the request is to be forwarded all the same."""
+        now = time.monotonic()
+        debugged = procfs.status_or_empty(request.thread).get("TracerPid") != "0"  # we could not restart its call
+        if not (self.beside or debugged or now < self._waived_until[vital]):
+            self._needs[vital] = now, path
+            self.held.append((now + _AGAIN_S, request))
+            raise Held
+
+    def opens(self, request: Request, path: bytes, flags: int) -> None:
+        """Call before a regular file is opened or created."""
+        if flags & os.O_ACCMODE == os.O_RDWR:
+            self.require(request, path, vital=os.path.dirname(path) == b"/dev/shm" or path.endswith(b"-shm"))
+
+    def finds_socket(self, request: Request, path: bytes) -> None:
+        """Call when a name has turned out to be a socket.  Merely to list it needs nothing."""
+        if procfs.read(request.thread, "syscall").split()[0] in _SENDING:
+            self.require(request, path)
+
+    def due(self) -> list[Request]:
+        """Take the requests whose calls are to be started again."""
+        now = time.monotonic()
+        due = [request for at, request in self.held if at <= now]
+        del self.held[: len(due)]
+        return due
+
+    def need(self) -> dict[str, object]:
+        """What the worker waits for; empty if nothing."""
+        for vital in (True, False):
+            at, path = self._needs.get(vital, (0.0, b""))
+            if path and not self.beside and self._waived_until[vital] < time.monotonic() < at + _RECENT_S:
+                return {"path": path[-200:].decode(errors="replace"), "vital": vital}
+        return {}
+
+    def waive(self, vital: bool) -> None:
+        """Forward such calls for a while: the worker cannot come to its job."""
+        self._waived_until[False] = self._waived_until[vital] = time.monotonic() + _WAIVED_S

@@ -1,0 +1,209 @@
+"""Joins a worker's sockets with those that its deputy keeps.
+
+Programs use too many calls on a socket for a file to stand for it.  So the worker has a real one, whose other end is
+the server's, and bytes are copied both ways.  That reads ahead, so nobody else in the job may have the same socket.
+"""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load much more into every pod
+import errno
+import fcntl
+import os
+import select
+import struct
+
+from omcore.host.linux.tcp_queues import unacknowledged
+from omcore.pods.shim import processes
+from omcore.pods.shim.forwarding import sockets
+from omcore.pods.shim.forwarding.line import OUT, RESULT, Call, Line
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+_PIECE, _MOST_CARRIED = 64 << 10, 6 << 20
+_AGAIN = (-errno.EINTR, -errno.EAGAIN)
+_OPEN, _ENDS, _OVER = range(3)  # of one direction: its source has ended, and then its target has been told
+
+
+class Relay:
+    """One connection.  `kept`: the deputy's descriptor; `inode`: of the worker's socket; `fd`: its other end."""
+
+    def __init__(self, line: Line, kept: int, inode: int, fd: int, incoming: bytes, outgoing: bytes) -> None:
+        self._line, self.kept, self._inode = line, kept, inode
+        self.sock = _socket.socket(fileno=fd)
+        self.sock.setblocking(False)
+        self.calls: dict[str, Call] = {}
+        self._incoming, self._outgoing, self._taken_back = bytearray(incoming), bytearray(outgoing), bytearray()
+        self._in = self._out = _OPEN
+        line.ask(Call("fcntl", kept, fcntl.F_SETFL, 0), lambda *_: None)
+
+    @property
+    def delivered(self) -> bool:
+        """Whether the job has all that the worker will ever write."""
+        return self._out == _OVER
+
+    @property
+    def over(self) -> bool:
+        """Whether nothing more can pass."""
+        return self._in == self._out == _OVER
+
+    def events(self) -> int:
+        """What to wait for on `sock`; 0 for nothing."""
+        events = select.POLLIN if self._out == _OPEN and len(self._outgoing) < _PIECE else 0
+        return events | select.POLLOUT * bool(self._incoming) | select.POLLHUP * (self.delivered and not self.over)
+
+    def advance(self, events: int = 0) -> None:
+        """Do all that needs no waiting; `events` have come on `sock`."""
+        if events and len(self._outgoing) < _PIECE:
+            self._receive()
+        if events & select.POLLHUP:
+            self._drop_incoming()
+        self._send()
+        if self._outgoing:
+            self._ask("out", self._written, "write", self.kept, data := bytes(self._outgoing[:_PIECE]), len(data))
+        elif self._out == _ENDS:
+            self._ask("out", self._shut, "shutdown", self.kept, _socket.SHUT_WR)
+        if self._in == _OPEN and not self._incoming:
+            self._ask("in", self._read, "read", self.kept, OUT, _PIECE)
+        elif self._in == _OVER and self._out == _OPEN:  # until the job closes its socket, it may still read
+            self._ask("in", self._shut, "poll", struct.pack("<i4x", self.kept), 1, -1)
+
+    def _ask(self, way: str, then: Callable[[int, bytes], None], name: str, *arguments: int | bytes) -> None:
+        def answered(result: int, data: bytes) -> None:
+            del self.calls[way]
+            if result not in _AGAIN:
+                then(result, data)
+
+        if way not in self.calls:
+            self.calls[way] = Call(name, *arguments, back=RESULT if name == "read" else 0, blocks=True)
+            self._line.ask(self.calls[way], answered)
+
+    def _read(self, result: int, data: bytes) -> None:
+        if self._in == _OPEN:
+            self._incoming += data
+            self._in = _OPEN if result > 0 else _ENDS
+
+    def _written(self, result: int, _: bytes) -> None:
+        if result < 0:
+            self._shut(result, b"")
+        del self._outgoing[: max(result, 0)]
+
+    def _shut(self, *_: object) -> None:
+        self._out = _OVER
+        self._outgoing.clear()
+        self._shut_local(_socket.SHUT_RD)
+
+    def _shut_local(self, how: int) -> None:
+        try:
+            self.sock.shutdown(how)
+        except OSError:
+            return  # the worker has reset the connection
+
+    def _drop_incoming(self) -> None:
+        self._in = _OVER
+        self._incoming.clear()
+
+    def _receive(self) -> bool:
+        if self._out != _OPEN:
+            return False
+        try:
+            data = self.sock.recv(_PIECE)
+        except BlockingIOError:
+            return False
+        except OSError:
+            data = b""
+        self._outgoing += data
+        self._out = _OPEN if data else _ENDS
+        return bool(data)
+
+    def _send(self) -> None:
+        self._incoming[:0], self._taken_back = self._taken_back, bytearray()
+        try:
+            while self._incoming:
+                del self._incoming[: self.sock.send(self._incoming, _socket.MSG_NOSIGNAL)]
+        except BlockingIOError:
+            return
+        except OSError:
+            self._drop_incoming()
+        if self._in == _ENDS:
+            self._in = _OVER
+            self._shut_local(_socket.SHUT_WR)
+
+    def empty(self) -> bool:
+        """Take all bytes out of the stopped worker's socket and ours; False while some are still between them."""
+        settled = True
+        for _, _, theirs in processes.borrow_sockets(sockets.find(processes.pids(), [self._inode]).values()):
+            if self._in != _OPEN or self._out != _OPEN:
+                break
+            settled = not unacknowledged(theirs.fileno()) and not unacknowledged(self.sock.fileno())
+            while self._receive():
+                continue
+            try:
+                while data := theirs.recv(_PIECE, _socket.MSG_DONTWAIT):
+                    self._taken_back += data
+            except OSError:
+                continue  # it is empty
+        return settled
+
+    def saved(self) -> list[Any] | None:
+        """The inode, the descriptor and the bytes of both directions, after `empty`; None if one has ended."""
+        if self._in != _OPEN or self._out != _OPEN:
+            return None
+        return [self._inode, self.kept, bytes(self._taken_back + self._incoming), bytes(self._outgoing)]
+
+
+class Relays:
+    """All of one worker.  `saved`: PID, descriptor, the deputy's descriptor and the bytes under way, for each."""
+
+    def __init__(self, line: Line, saved: list[list[Any]]) -> None:
+        self._line, self._coming = line, list(saved)
+        self._all: list[Relay] = []
+        self.running = False  # there are some, and the server is not to be still
+
+    def add(self, other_end: int) -> None:
+        """Begin the next one of those that were saved."""
+        pid, fd, kept, incoming, outgoing = self._coming.pop(0)
+        self._all.append(Relay(self._line, kept, os.stat(f"/proc/{pid}/fd/{fd}").st_ino, other_end, incoming, outgoing))
+
+    def resume(self) -> None:
+        """Call before the worker runs, which may have seen its unread bytes already."""
+        self.running = bool(self._all)
+        self.advance({})
+
+    def events(self) -> dict[int, int]:
+        """What to wait for, by descriptor."""
+        return {one.sock.fileno(): events for one in self._all if (events := one.events())}
+
+    def advance(self, events: dict[int, int]) -> bool:
+        """Serve the events that have come; True if there are `unwanted` calls."""
+        for one in tuple(self._all):
+            one.advance(events.get(one.sock.fileno(), 0))
+            if one.over and not one.calls:
+                self._all.remove(one)
+                one.sock.close()
+                self._line.ask(Call("close", one.kept), lambda *_: None)
+        return any(one.over for one in self._all)
+
+    def unwanted(self) -> list[Call]:
+        """The calls that are to be cancelled."""
+        return [call for one in self._all if one.over or not self.running for call in one.calls.values()]
+
+    def delivered(self) -> bool:
+        """Whether the job has all that the worker will ever write."""
+        return all(one.delivered for one in self._all)
+
+    def empty(self) -> bool:
+        """See `Relay.empty`."""
+        return not [one for one in self._all if not one.empty()]
+
+    def saved(self) -> dict[str, object]:
+        """What the next server begins with, or why there can be none."""
+        rows = [row for one in self._all if (row := one.saved())]
+        if len(rows) < len(self._all):
+            return {"unmovable": sockets.CLOSING}
+        if sum(len(incoming) + len(outgoing) for _, _, incoming, outgoing in rows) > _MOST_CARRIED:
+            return {"unmovable": "its connections with its job hold too much unread data"}
+        return {"sockets": rows}

@@ -1,0 +1,52 @@
+"""Lets the kernel restart a forwarded call after a signal, as it does for a real pipe or semaphore.
+
+FUSE can only say EINTR.  That is wrong after a stop and for a handler with SA_RESTART.  So the thread is traced from
+just before the reply until it is about to take its signal, and gets the kernel's own code for "may be restarted".
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from omcore.host.linux import ptrace, syscalls
+from omcore.pods.shim.forwarding.holdings import MACHINE
+
+_X86 = ptrace.MACHINES[MACHINE]
+_ALL = 0x40000000  # of waitpid(): threads too
+_INTERRUPTED = 2**64 - errno.EINTR
+RESTART, ALWAYS, UNLESS_HANDLED = 2**64 - 512, 2**64 - 513, 2**64 - 514  # ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND
+
+
+class Restarts:
+    """The threads that are on their way to that point."""
+
+    def __init__(self) -> None:
+        self.coming: dict[int, int] = {}
+
+    def begin(self, thread: int, code: int) -> None:
+        """Call before the reply.  A thread that a debugger traces gets EINTR."""
+        try:
+            ptrace.hold(thread)
+        except ptrace.SeizeError:
+            return
+        self.coming[thread] = code
+
+    def hear(self, children: int) -> None:
+        """Call when the descriptor of `syscalls.watch_children` is ready."""
+        syscalls.heard(children)
+        try:
+            while (seen := os.waitpid(-1, os.WNOHANG | _ALL))[0]:
+                self._finish(*seen)
+        except ChildProcessError:
+            return
+
+    def _finish(self, thread: int, status: int) -> None:
+        code = self.coming.pop(thread, RESTART)
+        try:
+            registers = ptrace.registers(thread, _X86)
+            if _X86.get(registers, "result") == _INTERRUPTED:
+                ptrace.set_registers(thread, _X86.put(registers, result=code))
+        except ptrace.SeizeError:
+            return  # it has ended
+        ptrace.let_go_with(thread, status)

@@ -1,0 +1,131 @@
+"""Leads a worker's calls on POSIX semaphores to its server, through the wrappers of `parts/wrappers.c`.
+
+Only pointers change: those that the loader has bound, and the values in libc's table of symbols for later lookups.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import time
+
+from omcore.host.linux import procfs, ptrace
+from omcore.pods.shim import elf, processes
+from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS
+from omcore.pods.shim.carried.memory.calls import Inside
+from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.forwarding.holdings import MACHINE, is_semaphore
+from omcore.pods.shim.forwarding.line import Call
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from omcore.pods.shim.forwarding.nodes import Steps
+
+FUNCTIONS = ("sem_trywait", "sem_post", "sem_getvalue", "sem_wait", "sem_timedwait", "sem_clockwait", "sem_close")
+MOST = 250
+"""Semaphores of one process: the wrappers' table has one page."""
+_WAIT, _TIMED_WAIT = 3, 4
+_PAGE, _ENTRY = 4096, 16
+_READ_WRITE, _READ_EXECUTE = 3, 5
+_NEAR_STACK = 256  # bytes in which a function that sem_wait() calls has saved its registers
+_X86 = ptrace.MACHINES[MACHINE]
+_SEM_WAIT = Call("sem_wait").number
+
+
+def forward(request: fuse.Request) -> Steps:
+    """Answer the getxattr() by which a wrapper makes its call."""
+    (name,) = request.names(8)
+    if len(name) != 53:
+        raise OSError(errno.ENODATA, "no call")
+    function, fd, deadline = struct.unpack(">3q", bytes.fromhex(name[5:].decode()))
+    if function < _WAIT:
+        value, _ = yield Call(FUNCTIONS[function], fd)
+    else:
+        left = max(deadline - time.time_ns(), 0) if function == _TIMED_WAIT else -1
+        value, _ = yield Call("sem_wait", fd, left, blocks=True)
+    return struct.pack("<i", value)
+
+
+def is_timed(call: Call) -> bool:
+    """Whether this is a wait with a deadline, which the kernel does not restart after a handler."""
+    return call.number == _SEM_WAIT and call.arguments[1] >= 0
+
+
+class _Libc:
+    """The C library of a stopped process; raises OSError, or ValueError if it is not one that we know."""
+
+    def __init__(self, pid: int) -> None:
+        self.mappings = [one for one in procfs.maps(pid) if "/libc.so.6" in one.path]
+        if not self.mappings or self.mappings[0].deleted:
+            raise ValueError("it uses semaphores, and its C library is unknown or was replaced by an update")
+        self.base = self.mappings[0].start
+        with open(self.mappings[0].path, "rb") as file:
+            self.symbols = elf.places(lambda offset, size: os.pread(file.fileno(), size, offset))
+        found = [self.symbols.get(name.encode(), [(0, 0)])[0][1] for name in (*FUNCTIONS, "__errno_location")]
+        if not all(found):
+            raise ValueError("it uses semaphores, and its C library is older than glibc 2.34")
+        *self.functions, self.errno_location = (self.base + address for address in found)
+
+
+def is_in_call(pid: int) -> bool:
+    """Whether a thread of a held process may be on its way through sem_*(), which the wrappers could not take over."""
+    mappings = procfs.maps(pid)
+    if not (pages := {one.start for one in mappings if is_semaphore(one)}):
+        return False
+    libc = _Libc(pid)
+    for thread in procfs.threads(pid):
+        registers = ptrace.registers(thread, _X86)
+        at, values = _X86.get(registers, "pc"), set(memoryview(registers).cast("Q"))
+        path = next((one.path for one in mappings if one.start <= at < one.end), "")
+        if "/ld-linux" in path or not values.isdisjoint(libc.functions):  # it may be about to jump there
+            return True
+        if "/libc.so.6" in path:
+            stack = processes.peek(pid, _X86.get(registers, "sp"), _NEAR_STACK)
+            if not pages.isdisjoint((*values, *memoryview(stack[: len(stack) & ~7]).cast("Q"))) and not _elsewhere(
+                registers, pages
+            ):
+                return True
+    return False
+
+
+def _elsewhere(registers: bytes, pages: set[int]) -> bool:
+    """Whether a thread is in a system call that is about something else; its registers may hold old values."""
+    return _X86.get(registers, "asked") >> 63 == 0 and _X86.get(registers, "first") not in pages
+
+
+def waits_for_one(pid: int) -> bool:
+    """Whether a thread of a running process sleeps on a semaphore; raises OSError."""
+    try:
+        pages = {b"%#x" % one.start for one in procfs.shared_for_writing(pid) if is_semaphore(one)}
+        calls = (procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid) if pages)
+        return any(pages.intersection(words[1:2]) for words in calls)
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
+    """Put the wrappers into a restored, stopped process; raises OSError, ValueError or SeizeError.
+
+    `far`: the address of each semaphore, and the deputy's descriptor for it.
+    """
+    libc = _Libc(pid)
+    table = [*libc.functions, libc.errno_location, len(far), *(number for row in far for number in row)]
+    if len(code) > _PAGE or len(far) > MOST:
+        raise ValueError(f"it has more than {MOST} semaphores")
+    loaded = [one for one in procfs.smaps(pid) if one.inode and not one.shared and one.amount("Anonymous")]
+    with Inside(pid) as agent:
+        start = agent.map(0, 2 * _PAGE, _READ_WRITE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
+        processes.poke(pid, start, code.ljust(_PAGE, b"\0") + struct.pack(f"<{len(table)}Q", *table))
+        agent.call("mprotect", start, _PAGE, _READ_EXECUTE)
+        agent.keep(start, 2 * _PAGE)
+    for mapping in (one for one in loaded if one.permissions in ("r--p", "rw-p")):
+        data = processes.peek(pid, mapping.start, mapping.size)
+        for index, function in enumerate(libc.functions):
+            at = -1
+            while (at := data.find(struct.pack("<Q", function), at + 1)) >= 0:
+                if at % 8 == 0:
+                    processes.poke(pid, mapping.start + at, struct.pack("<Q", start + _ENTRY * index))
+    for index, name in enumerate(FUNCTIONS):
+        for place, _ in libc.symbols[name.encode()]:
+            processes.poke(pid, libc.base + place, struct.pack("<q", start + _ENTRY * index - libc.base))

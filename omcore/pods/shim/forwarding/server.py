@@ -1,0 +1,365 @@
+"""The process in a worker's pod that turns the requests of FUSE into calls for the deputy.
+
+It is *still* while the worker is restored or dumped: then no call is open, and it answers from what it knows.  It
+always does that for the shim and the engine, so neither ever waits for another node.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import stat
+import struct
+import sys
+import time
+
+from omcore.cluster.protocol import frames
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+from omcore.pods.shim.forwarding import fuse, holdings, restarts, semaphores
+from omcore.pods.shim.forwarding.files import Files, open_reply
+from omcore.pods.shim.forwarding.line import Call, Line
+from omcore.pods.shim.forwarding.memory import direct_reads
+from omcore.pods.shim.forwarding.memory.guest import Guest
+from omcore.pods.shim.forwarding.names import Names, attributes_reply
+from omcore.pods.shim.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
+from omcore.pods.shim.forwarding.pipes import Pipes
+from omcore.pods.shim.forwarding.recall import Held, Recall
+from omcore.pods.shim.forwarding.relays import Relays
+from omcore.pods.shim.scratch.files import SEMAPHORES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.pods.shim.forwarding.nodes import Steps
+
+GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH, JOINED = (bytes([one]) for one in b"gbsconwafj")
+"""The shim's orders.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
+
+`BESIDE` is `GO` for a worker that has mounted its job's places.  `JOINED`: it has its real shared memory again.
+"""
+WHICH_HANDLE = 0x6F6D
+"""An ioctl() that returns the deputy's descriptor for an open file."""
+_AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
+_SETTLE_S = 3.0
+_KILLED = 1 << 8  # SIGKILL among the pending signals
+_READY = select.POLLIN | select.POLLOUT
+_OF_THE_KERNEL = (fuse.WRITE, fuse.FLUSH)  # these may come without a thread
+
+
+class Work:
+    """A request whose reply depends on calls."""
+
+    __slots__ = ("call", "interrupted", "replied", "request", "steps")
+    call: Call
+
+    def __init__(self, request: fuse.Request, steps: Steps) -> None:
+        self.request, self.steps = request, steps
+        self.interrupted = self.replied = False
+
+
+class Server:
+    """`saved`: what `departure.py` or the last server has written down; `root`: the worker's first process.
+
+    `paging`: the descriptors for a pager, if the worker shares memory.
+    """
+
+    def __init__(self, saved: dict[str, Any], root: int, device: int, orders: int, *paging: int) -> None:
+        self._device, self._orders, self._root = fuse.Device(device), orders, root
+        self._line, self._tree, self._restarts = Line(), Tree(), restarts.Restarts()
+        self._recall, self._relays, self._finishing = Recall(), Relays(self._line, saved.get("sockets", [])), False
+        self._memory = Guest(self._line, self._restarts, saved["memory"], *paging) if paging else None
+        self._files = Files(self._tree, self._recall)
+        self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
+        self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
+        self._of_pipes = self._pipes.handlers()
+        self._works: dict[int, Work] = {}
+        self._closing: set[Handle] = set()  # a poll() of the deputy may still keep these open
+        self._line.paused, self._settle_by, self._cancel_at = True, 0.0, 0.0
+        name = os.path.basename(SEMAPHORES).encode()
+        self._semaphores = self._tree.add(self._tree.root, name, stat.S_IFREG | 0o600, fixed=True)
+        for fd, flags, about in saved["files"]:
+            node = self._tree.add(self._tree.root, b"%d" % fd, stat.S_IFREG | 0o600, fixed=True)
+            node.about = about
+            self._tree.open(fd, node, flags)
+        for path in saved["directories"]:
+            self._tree.expect(path)
+
+    def serve(self) -> None:
+        """Serve until the shim hangs up, or until the job has the last bytes of a worker that has ended."""
+        line, relays, children = self._line, self._relays, syscalls.watch_children()
+        poll, watched = select.poll(), dict[int, int]()
+        for fd in (self._device.fd, self._orders, children):
+            poll.register(fd, select.POLLIN)
+        while not (self._finishing and self._delivered()):
+            pause_s = self._memory.advance() if self._memory else None
+            line.flush()
+            wanted = {line.fd: _READY if line.outgoing else select.POLLIN} if line.fd >= 0 else {}
+            if relays.running:
+                wanted |= relays.events()
+            if self._memory:
+                wanted |= dict.fromkeys(self._memory.descriptors, select.POLLIN)
+            if wanted != watched:
+                for fd in watched:
+                    poll.unregister(fd)
+                for fd, events in (watched := wanted).items():
+                    poll.register(fd, events)
+            ticks = self._cancel_at or self._recall.held or self._finishing
+            ready = poll.poll(min(1000 * (pause_s or 1), _AGAIN_MS) if ticks or pause_s else None)
+            if self._memory:
+                self._serve_memory(self._memory, dict(ready))
+            for fd, _ in ready:
+                if fd == self._device.fd:
+                    if (
+                        (request := self._device.take())
+                        and self._memory
+                        and request.thread > 1
+                        and request.reads_directly
+                    ):
+                        self._memory.reads.ask(request)
+                    elif request:
+                        self._take(request)
+                elif fd == children:
+                    self._restarts.hear(children)
+                elif fd == line.fd:
+                    line.receive()
+                elif fd == self._orders and not self._obey():
+                    return
+            if relays.running and relays.advance(dict(ready)):
+                self._cancel_at = self._cancel_at or time.monotonic()
+            if self._cancel_at or self._recall.held or self._finishing:
+                self._tick()
+
+    def _tick(self) -> None:
+        if self._cancel_at and time.monotonic() >= self._cancel_at:
+            self._cancel()
+        for request in self._recall.due():
+            self._restarts.begin(request.thread, restarts.ALWAYS)
+            self._device.reply(request.unique, error=errno.EINTR)
+        if self._finishing:
+            processes.kill_job()  # a child may still have the worker's sockets or memory
+        if self._memory and (self._settle_by or self._finishing) and not self._memory.pager.closed:
+            self._memory.pager.closed = processes.all_stopped()
+        if self._settle_by:
+            self._settle()
+
+    def _serve_memory(self, memory: Guest, ready: dict[int, int]) -> None:
+        memory.pager.serve(ready)
+        if memory.reads.fd in ready:
+            request, into_shared, interrupted = memory.reads.answer()
+            if into_shared:
+                memory.pager.hold(self._device, request, direct_reads.WHY)
+                return
+            self._take(request)
+            if interrupted:
+                self._interrupt(request.unique)
+
+    def _delivered(self) -> bool:
+        return self._relays.delivered() and (self._memory is None or self._memory.delivered)
+
+    # -- the shim
+
+    def _obey(self) -> bool:
+        order = os.read(self._orders, 1)
+        if order == CONNECT:
+            for fd in syscalls.receive_fds(self._orders, 1):
+                if self._line.paused:
+                    os.close(fd)
+                else:
+                    self._line.connect(fd)
+        elif order == SOCKET:
+            self._relays.add(*syscalls.receive_fds(self._orders, 1))
+        elif order == FINISH:
+            self._finishing = True
+            self._say({})
+        elif order == JOINED and self._memory:
+            self._memory.close()
+            self._memory = None
+            self._say({})
+        elif order == STILL:
+            self._relays.running = False
+            self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
+            self._cancel()
+        elif order in (GO, BESIDE):
+            self._recall.beside = order == BESIDE
+            self._go()
+            self._say({})
+        elif order == NEED:
+            why = self._memory.pager.gathers if self._memory else ""
+            self._say(self._recall.need() or {"path": why, "memory": True})
+        elif order in (WAIVE, WAIVE_ALL):
+            self._recall.waive(vital=order == WAIVE_ALL)
+            self._say({})
+        return bool(order)
+
+    def _say(self, answer: dict[str, object]) -> None:
+        os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(answer)))
+
+    def _go(self) -> None:
+        self._line.paused, self._pipes.watching = False, True
+        if self._memory:
+            self._memory.pager.closed = False
+        self._line.start()
+        self._relays.resume()
+        for handle in list(self._tree.handles.values()):
+            self._pipes.wake(handle)
+            if not handle.opened:
+                self._close(handle)
+
+    def _settle(self) -> None:
+        """Become still once the worker is stopped and its last calls are answered; say what it has open."""
+        line, memory, said = self._line, self._memory, dict[str, object]()
+        if memory and memory.pager.closed:  # giving back takes as long as there are blocks
+            self._settle_by = max(self._settle_by, memory.sent_at + _SETTLE_S)
+        quiet = line.idle and not self._restarts.coming and (memory is None or memory.delivered)
+        if self._files.lockers:
+            said["refused"] = "it has locked a file in its job's /tmp"
+        elif quiet and processes.all_stopped() and self._relays.empty():  # a running thread would get wrong answers
+            line.paused = True
+            line.hang_up()
+            for path in holdings.working_directories(processes.pids()).values():
+                self._tree.expect(path)
+            handles = self._tree.handles.values()
+            said |= self._relays.saved()
+            said["files"] = [[one.fd, one.flags, one.node.about] for one in handles]
+            said["inodes"] = [[one.node.inode, one.fd] for one in handles]
+        elif time.monotonic() > self._settle_by:
+            said["refused"] = "it waits for an answer from its job"
+        if said:
+            self._settle_by = 0.0
+            self._say(said)
+
+    # -- requests
+
+    def _take(self, request: fuse.Request) -> None:
+        operation, node = request.operation, self._tree.nodes.get(request.node, self._tree.root)
+        try:
+            if operation in (fuse.INIT, fuse.INTERRUPT, fuse.FORGET, fuse.BATCH_FORGET):
+                self._hear(request)
+            elif operation in (fuse.RELEASE, fuse.RELEASEDIR):
+                self._release(request)
+            elif (steps := self._steps(request, node)) is None:
+                self._device.reply(request.unique, self._at_once(request, node))
+            else:
+                work = self._works[request.unique] = Work(request, steps)
+                self._step(work, None, b"")
+        except OSError as error:
+            self._device.reply(request.unique, error=error.errno or errno.EIO)
+
+    def _hear(self, request: fuse.Request) -> None:
+        """Take a request that is about the mount or about another request."""
+        if request.operation == fuse.INIT:
+            self._device.greet(request)
+        elif request.operation == fuse.FORGET:
+            self._tree.forget(request.node, *struct.unpack("<Q", request.body))
+        elif request.operation == fuse.BATCH_FORGET:
+            for number, count in struct.iter_unpack("<QQ", request.body[8:]):
+                self._tree.forget(number, count)
+        else:
+            self._interrupt(*struct.unpack("<Q", request.body))
+
+    def _interrupt(self, unique: int) -> None:
+        if work := self._works.get(unique):
+            work.interrupted = True
+            self._cancel()
+        elif self._memory:
+            self._memory.reads.interrupt(unique)
+
+    def _steps(self, request: fuse.Request, node: Node) -> Steps | None:
+        """How a request is forwarded; None for one that is not."""
+        operation = request.operation
+        outsider = request.thread < 2 and operation not in _OF_THE_KERNEL
+        if outsider or self._line.paused or node is self._tree.root:
+            return None
+        if node is self._semaphores:
+            return semaphores.forward(request) if operation == fuse.GETXATTR else None
+        handler = (self._of_pipes.get(operation) if node.pipe else None) or self._handlers.get(operation)
+        return handler(request, node) if handler else None
+
+    def _at_once(self, request: fuse.Request, node: Node) -> bytes:
+        """The reply to a request that is not forwarded; raises OSError."""
+        operation = request.operation
+        if operation == fuse.LOOKUP and (child := node.children.get(request.names()[0])):
+            return child.entry()
+        if operation == fuse.GETATTR:
+            return attributes_reply(node)
+        if operation == fuse.OPEN and node.fixed and node.handles and self._line.paused:
+            return open_reply(node.handles[0])
+        if operation in (fuse.OPEN, fuse.OPENDIR):
+            return struct.pack("<QI4x", NO_HANDLE, fuse.KEEP_CACHE * (operation == fuse.OPEN))
+        if operation == fuse.POLL:
+            return struct.pack("<I4x", 0 if node.pipe and self._pipes.note_poller(request) else _READY)
+        if operation == fuse.IOCTL and struct.unpack_from("<12xI", request.body)[0] == WHICH_HANDLE:
+            return struct.pack("<i12x", self._tree.handle(struct.unpack_from("<Q", request.body)[0]).fd)
+        empty = {fuse.READDIR: 0, fuse.FLUSH: 0, fuse.ACCESS: 0, fuse.STATFS: 80}
+        if operation in empty:
+            return bytes(empty[operation])
+        errors = {fuse.LOOKUP: errno.ENOENT, fuse.IOCTL: errno.ENOTTY, fuse.GETXATTR: errno.ENODATA}
+        # After ENOSYS the kernel never asks again.
+        raise OSError(errors.get(operation, errno.EIO if operation in self._handlers else errno.ENOSYS), "")
+
+    def _step(self, work: Work, result: int | None, data: bytes) -> None:
+        """Go on with a request, after the answer to its last call if it has made one."""
+        request, body, number = work.request, b"", 0
+        try:
+            if result is None:
+                work.call = next(work.steps)
+            elif result < 0:
+                work.call = work.steps.throw(OSError(-result, ""))
+            else:
+                work.call = work.steps.send((result, data))
+            self._line.ask(work.call, lambda result, data: self._step(work, result, data))
+            return
+        except Held:
+            work.replied = True
+        except StopIteration as done:
+            body = done.value
+        except OSError as error:
+            number = error.errno or errno.EIO
+        except (LookupError, ValueError, struct.error) as error:
+            print(f"request {request.operation}: {error!r}", file=sys.stderr, flush=True)
+            number = errno.EIO
+        del self._works[request.unique]
+        if number == errno.EINTR and not work.replied:
+            self._restarts.begin(
+                request.thread, restarts.UNLESS_HANDLED if semaphores.is_timed(work.call) else restarts.RESTART
+            )
+        if not work.replied:
+            self._device.reply(request.unique, body, number)
+
+    def _cancel(self) -> None:
+        """Ask the deputy to end the calls that should wait no longer, and plan to ask again."""
+        interrupted = [work for work in self._works.values() if work.interrupted]
+        self._closing = {handle for handle in self._closing if handle.watched}
+        handles = [*self._closing, *(() if self._pipes.watching else self._tree.handles.values())]
+        calls = [call for handle in handles for call in handle.watched.values()] + self._relays.unwanted()
+        calls += self._memory.unwanted() if self._memory else []
+        for work in interrupted:
+            if not work.replied and int(procfs.status_or_empty(work.request.thread).get("SigPnd", "100"), 16) & _KILLED:
+                work.replied = True  # it must be able to die while the line is down
+                self._device.reply(work.request.unique, error=errno.EINTR)
+        for call in (*calls, *(work.call for work in interrupted if work.call.blocks)):
+            self._line.cancel(call)
+        self._cancel_at = time.monotonic() + _AGAIN_MS / 1000 if interrupted or calls or self._settle_by else 0.0
+
+    def _release(self, request: fuse.Request) -> None:
+        self._device.reply(request.unique)
+        if handle := self._tree.handles.get(struct.unpack_from("<Q", request.body)[0]):
+            handle.opened -= 1
+            # What the worker holds when it ends, its deputy closes by ending too, as its parent expects.
+            if not handle.opened and not self._line.paused and not self._root_ends():
+                self._close(handle)
+
+    def _root_ends(self) -> bool:
+        """/proc/PID/stat would wait for an execve(), which may wait for us."""
+        status = procfs.status_or_empty(self._root)
+        return "VmSize" not in status and status.get("Threads", "1") == "1"
+
+    def _close(self, handle: Handle) -> None:
+        self._tree.close(handle)
+        handle.pollers.clear()
+        self._closing.add(handle)
+        self._line.ask(Call("close", handle.fd), lambda *_: None)
+        self._cancel()

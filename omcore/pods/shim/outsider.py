@@ -1,0 +1,97 @@
+"""Images of processes that no pod had to itself, made into such as pods make.
+
+Three things differ: sessions and groups lead out of the tree, the terminal is another's, and no relay had its streams.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+import termios
+
+from omcore.host.linux import syscalls
+from omcore.pods.shim import images as podimages
+from omcore.pods.shim.terminal import pack_terminal
+
+_TREE = "pstree.img"
+_HEADER = 8  # two magic numbers
+_GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto
+_SHIM_SESSION = 1
+
+
+def join_pod(images: int, root: int, session: int, group: int) -> None:
+    """Give the processes of an image the session of a pod's shim, and their root a group of its own.
+
+    `session`, `group`: those of the root when it was saved.  Raises OSError, or ValueError for what is no image.
+    """
+    podimages.write(images, _TREE, own_session(podimages.read(images, _TREE), root, session, group))
+    podimages.free_terminal(images)
+
+
+def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
+    """The process tree of an image with the session of the shim and, where the root leads no group, one of its own.
+
+    What the tree made itself stays as it is.  Raises ValueError for what is no such image.
+    """
+    out = bytearray(tree[:_HEADER])
+    at = _HEADER
+
+    def own(field: int, value: int | bytes) -> int | bytes:
+        if field == _SESSION and value == session and session != root:
+            return _SHIM_SESSION
+        return root if field == _GROUP and value == group else value
+
+    while at < len(tree):
+        (length,) = struct.unpack_from("<I", tree, at)
+        entry = tree[at + 4 : at + 4 + length]
+        if len(entry) != length:
+            raise ValueError(f"{_TREE} is cut off")
+        changed = podimages.message((field, own(field, value)) for field, value in podimages.fields(entry))
+        out += struct.pack("<I", len(changed)) + changed
+        at += 4 + length
+    return bytes(out)
+
+
+def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:
+    """What a relay would have saved of standard streams of which nothing is under way: all of that stays at home.
+
+    `tty`: which of them are the terminal; `names`: what CRIU calls those for which pipes come, 0: it is none.
+    """
+    streams: dict[str, list[object]] = {
+        name: [0, b"", not names[fd]] for fd, name in ((1, "out"), (2, "err")) if fd not in tty
+    }
+    if tty:
+        streams["tty"] = [0, b"", False]
+    return {
+        "tty": list(tty),
+        "inodes": names,
+        "capacity": [0, 0, 0],
+        "streams": streams,
+        "taken": 0,
+        "queue": b"",
+        "unread": b"",
+        "eof_at": -1 if 0 in tty or names[0] else 0,
+        "signals": 0,
+        "pty": pty,
+    }
+
+
+def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> list[object]:
+    """Name, settings, size and foreground group of the terminal that is a process's descriptor `number`.
+
+    `raw`: what it prints is not changed on its way, since it comes to the old terminal, which does that.
+    """
+    process = os.pidfd_open(pid)
+    try:
+        fd = syscalls.pidfd_getfd(process, number)  # after `su` its owner may not open the terminal any more
+    finally:
+        os.close(process)
+    try:
+        packed = pack_terminal(fd, raw)
+        rows, cols = struct.unpack_from("HH", fcntl.ioctl(fd, termios.TIOCGWINSZ, bytes(8)))
+    except termios.error as error:
+        raise OSError(*error.args) from error
+    finally:
+        os.close(fd)
+    return [key, packed, rows or 24, cols or 80, front]

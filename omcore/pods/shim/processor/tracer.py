@@ -1,0 +1,367 @@
+"""The pod's PID 1 as the tracer of a running job.  It does two things.
+
+On a processor that lacks instructions which the job has met elsewhere, it keeps a thread in front of an instruction
+that faults, until the engine has moved the job.  Under `--processor common` it answers CPUID.
+
+Either fault would kill an untraced thread.  So the job passes from the tracer to CRIU and back only while it is
+stopped: by `hand_over` and `take_over`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+from omcore.host.linux import procfs, ptrace, syscalls
+from omcore.host.linux.ptrace import SeizeError
+from omcore.host.linux.thread_hold import STOPS_S, ThreadHold, has_signal_to_take, release_process
+from omcore.host.processor import cpuid
+from omcore.host.processor.history import History
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried.agent import Agent
+from omcore.pods.shim.processor import debuggers, instructions, loader
+from omcore.pods.shim.processor.actions import Actions
+from omcore.pods.shim.processor.woken_calls import WokenCalls
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+_X86 = ptrace.MACHINES["x86_64"]
+_OPTIONS = 0x3F  # PTRACE_O_TRACESYSGOOD, FORK, VFORK, CLONE, EXEC and VFORKDONE
+_VFORK, _EXEC, _VFORK_DONE, _STOP = 2, 4, 5, 128
+_SIGTRAP, _SYSTEM_CALL = 5, 0x85
+_PAUSE_S, _RETRY_S = 0.0001, 0.25
+_BORN, _EXECUTED, _ARRIVED = "born", "executed", "arrived"
+
+
+class Tracer:
+    """`reap` must pass all wait statuses to `hears`.  It can stand in for a `ThreadHold` of the whole job."""
+
+    def __init__(self, reap: Callable[[], None]) -> None:
+        self.history: History | None = None
+        self.catches = False  # instructions that this processor lacks
+        self.traced: set[int] = set()
+        self.threads: dict[int, int] = {}  # the process of each held thread
+        self.stopped: dict[int, int] = {}  # the signal that has stopped a thread
+        self._reap = reap
+        self._answers: instructions.Answers | None = None
+        self._actions, self._calls = Actions(), WokenCalls()
+        self._new: dict[int, str] = {}  # threads that `_welcome` has yet to see
+        self._vforks: dict[int, int] = {}  # the child for whose exec() a thread waits
+        self._stranded: set[int] = set()
+        self._retry_at = 0.0
+        self._holding = False
+
+    def begin(self, history: History) -> None:
+        """Take the history of a job that is about to run here."""
+        self.history, self.catches = history, bool(history.lacking(history.last))
+        hidden = history.hidden(history.last)
+        self._answers = instructions.Answers(hidden) if hidden and cpuid.can_fault() else None
+
+    @property
+    def wanted(self) -> bool:
+        """Whether the job is to be traced here."""
+        return self.catches or self._answers is not None
+
+    def as_untraced(self, found: list[procfs.Stat]) -> list[procfs.Stat]:
+        """Give these processes the states that /proc would show without us."""
+        for task in found:
+            if task.state == "t" and task.pid in self.traced:
+                task.state = "T" if task.pid in self.stopped else "R"
+        return found
+
+    # -- beginning and ending
+
+    def take_over(self, pid: int, threads: list[int]) -> None:
+        """Trace a process whose threads we hold, and let it go on; as `release_process`, the main thread first."""
+        if debuggers.why_untraceable(pid):
+            for thread in threads if self._answers else ():  # we may have traced it until a dump that has failed
+                try:
+                    _allow_cpuid(thread, True)
+                except (SeizeError, OSError) as error:
+                    _log(error)
+            release_process(pid, threads)
+            return
+        for thread in threads:
+            try:
+                self._welcome(thread, _ARRIVED)
+                ptrace.set_options(thread, _OPTIONS)
+                self.traced.add(thread)
+            except SeizeError:
+                continue  # it was killed
+        self._release(pid, threads)
+
+    def take_rest(self) -> None:
+        """Trace the running processes that nobody traces, except debuggers and their children."""
+        hold = ThreadHold()
+        try:
+            hold.take(lambda: self._free(hold))
+        except SeizeError as error:
+            _log(error)
+        for pid, threads in _by_process(hold.threads).items():
+            self.take_over(pid, [thread for thread in threads if procfs.state(thread) == "t"])
+
+    def _free(self, hold: ThreadHold) -> list[int]:
+        free, left_out = [], set()
+        for task in reversed(processes.leaves_first(processes.tasks())):
+            if task.pid in self.traced or task.ended:
+                continue
+            if task.ppid in left_out or debuggers.why_untraceable(task.pid):
+                left_out.add(task.pid)
+            elif task.pid in hold.threads or procfs.status_or_empty(task.pid).get("TracerPid") == "0":
+                free.append(task.pid)
+        return free
+
+    def hand_over(self) -> None:
+        """Stop the held job by SIGSTOP, parents first, and trace it no more; none of it runs in between."""
+        held, until = _by_process(self.threads), time.monotonic() + STOPS_S
+        for task in reversed(processes.leaves_first(procfs.stats(held))):
+            first, *others = held[task.pid]
+            try:
+                if first not in self.stopped:
+                    syscalls.signal_thread(task.pid, first, processes.SIGSTOP)
+            except ProcessLookupError:
+                continue
+            ptrace.let_go(first)
+            while procfs.state(first) not in "TZX" and time.monotonic() < until:
+                time.sleep(_PAUSE_S)
+            for thread in others:
+                ptrace.let_go(thread)
+            stops.stands(task.pid)
+        self._forget_all()
+
+    def pause(self) -> None:
+        """Let the held job run untraced, and with the true CPUID, until `take_rest`.  Not while `catches`."""
+        for thread in self.threads:
+            try:
+                _allow_cpuid(thread, True)
+            except (SeizeError, OSError) as error:
+                if procfs.state(thread) not in "ZX":
+                    raise SeizeError(str(error)) from error
+        for pid, threads in _by_process(self.threads).items():
+            release_process(pid, threads)
+        self._forget_all()
+
+    def _forget_all(self) -> None:
+        for thread in list(self.traced):
+            self._forget(thread)
+        self._holding = False
+
+    def _forget(self, thread: int) -> None:
+        self.traced.discard(thread)
+        self._stranded.discard(thread)
+        for table in (self.threads, self.stopped, self._new, self._vforks):
+            table.pop(thread, None)
+        self._actions.forget(thread)
+        self._calls.forget(thread)
+
+    # -- holding
+
+    def take(self, pids: Callable[[], Iterable[int]]) -> None:
+        """Hold all traced threads; raises SeizeError, after which `release` is due as well."""
+        self._holding, until = True, time.monotonic() + STOPS_S
+        self._retry()
+        while True:
+            for child in self.threads.keys() & self._vforks.values():  # its parent cannot stop before its exec()
+                del self.threads[child]
+                self._go_on(child)
+            running = [one for one in self.traced - self.threads.keys() if self._ask_to_stop(one)]
+            if not running and not (running := self._unborn(pids())):
+                return
+            if time.monotonic() > until:
+                raise SeizeError(f"thread {running[0]} does not stop")
+            time.sleep(_PAUSE_S)
+            self._reap()
+
+    def _ask_to_stop(self, thread: int) -> bool:
+        if thread not in self._vforks.values():
+            _interrupt(thread)
+        return procfs.state(thread) not in "ZX"
+
+    def _unborn(self, pids: Iterable[int]) -> list[int]:
+        """New threads whose first stop we have yet to hear of."""
+        unknown = (thread for pid in pids for thread in procfs.threads(pid) if thread not in self.traced)
+        return [thread for thread in unknown if procfs.status_or_empty(thread).get("TracerPid") == "1"]
+
+    def release(self) -> None:
+        """Let the held threads go on."""
+        held, self.threads, self._holding = self.threads, {}, False
+        for pid, threads in _by_process(held).items():
+            self._release(pid, threads)
+
+    def _release(self, pid: int, threads: list[int]) -> None:
+        for thread in sorted(threads, key=pid.__ne__):
+            _interrupt(thread)  # the next stop tells whether a signal has stopped its process
+            self._go_on(thread)
+            until = time.monotonic() + STOPS_S
+            while thread == pid and len(threads) > 1 and has_signal_to_take(pid) and time.monotonic() < until:
+                try:
+                    if (status := ptrace.stop_of(pid, wait=False)) is None:
+                        time.sleep(_PAUSE_S)
+                    elif self.hears(pid, status) and pid in self.stopped:
+                        break
+                except (SeizeError, OSError):
+                    break  # it was killed
+
+    # -- serving
+
+    def hears(self, thread: int, status: int) -> bool:
+        """Serve a wait status; True if it was a stop that concerns nobody else."""
+        if not os.WIFSTOPPED(status):
+            self._forget(thread)
+            return False
+        if thread not in self.traced:
+            if not ptrace.newborn(status):
+                return False
+            self.traced.add(thread)
+            self._new[thread] = _BORN
+        event, number = status >> 16, os.WSTOPSIG(status)
+        try:
+            if event == _STOP:
+                self._paused(thread, status)
+            elif event:
+                self._event(thread, event)
+            elif number != _SYSTEM_CALL:
+                self._signal(thread, number)
+            elif self._holding or loader.has_asked_processor(thread):
+                self._go_on(thread)
+            else:
+                ptrace.to_next_call(thread)
+        except (SeizeError, OSError) as error:  # as a rule it was killed
+            if procfs.state(thread) == "t":
+                _log(error)
+                _reset_options(thread)
+                ptrace.let_on(thread, status)
+        return True
+
+    def _go_on(self, thread: int, signal: int = 0) -> None:
+        if thread in self._new or (self._holding and thread not in self._vforks.values()):
+            _interrupt(thread)
+        _reset_options(thread)
+        ptrace.go_on(thread, signal)
+
+    def _event(self, thread: int, event: int) -> None:
+        if event == _VFORK:
+            self._vforks[thread] = ptrace.message(thread)
+        elif event == _VFORK_DONE:
+            self._vforks.pop(thread, None)
+        elif event == _EXEC:
+            for old in (thread, ptrace.message(thread)):  # the thread takes the ID of its process
+                self._forget(old)
+            if debuggers.why_untraceable(thread):
+                ptrace.let_go(thread)
+                return
+            self.traced.add(thread)
+            self._new[thread] = _EXECUTED
+            if self._answers and self._answers.spare_loader(thread):
+                ptrace.to_next_call(thread)
+                return
+        self._go_on(thread)
+
+    def _paused(self, thread: int, status: int) -> None:
+        was_stopped, number = self.stopped.pop(thread, 0), os.WSTOPSIG(status)
+        if number != _SIGTRAP:
+            self.stopped[thread] = number
+        if how := self._new.pop(thread, ""):
+            if self._welcome(thread, how):  # its calls for us may have hidden a stop, or the end of one
+                _interrupt(thread)
+                self._go_on(thread)
+                return
+        elif not (self._holding or was_stopped or thread in self.stopped):
+            self._calls.mend(thread)
+            _reset_options(thread)
+        if not self._holding:
+            ptrace.let_on(thread, status)
+        elif any(map(instructions.is_refusal, ptrace.waiting(thread, own=True))):  # it must not stay for CRIU
+            ptrace.go_on(thread)
+            self.hears(thread, stops.arrive(thread))
+        else:
+            self.threads[thread] = int(procfs.status(thread)["Tgid"])
+
+    def _welcome(self, thread: int, how: str) -> bool:
+        """Prepare a thread that is new to us; True if it has made calls for that."""
+        arms = self._answers is not None and how != _BORN  # CRIU and exec() clear the flag, a new thread inherits it
+        try:
+            if arms:
+                _allow_cpuid(thread, False)
+            return self._actions.note(thread, how == _ARRIVED) or arms
+        except (SeizeError, OSError):  # it was killed, or seccomp forbids our calls
+            return True
+
+    def _signal(self, thread: int, number: int) -> None:
+        if number in (instructions.SIGILL, instructions.SIGSEGV) and instructions.is_refusal(ptrace.signal_of(thread)):
+            self._fault(thread, number)
+        else:
+            self._go_on(thread, 0 if self._calls.mend(thread, number) else number)
+
+    def _fault(self, thread: int, number: int) -> None:
+        registers, history = ptrace.registers(thread, _X86), self.history
+        address = _X86.get(registers, "pc")
+        opcode, opcode_address = instructions.opcode_at(thread, address)
+        if self._answers and number == instructions.SIGSEGV and opcode.startswith(instructions.CPUID):
+            self._answers.give(thread, registers, opcode_address)
+        elif history and self.catches and instructions.may_run_elsewhere(number, opcode) and history.fail(address):
+            history.waits_at, self._retry_at = address, self._retry_at or time.monotonic() + _RETRY_S
+            self._stranded.update(() if self._holding else (thread,))
+        else:
+            self._go_on(thread, number)
+            return
+        try:
+            self._actions.repair(thread, number)
+        except (SeizeError, OSError) as error:
+            _log(error)
+        if thread not in self._stranded:
+            self._go_on(thread)
+
+    def tick(self) -> int | None:
+        """Let stranded threads try again, so that they get their signals; returns the milliseconds until next time."""
+        if not (self._retry_at and self.history):
+            return None
+        if (now := time.monotonic()) >= self._retry_at:
+            if not self._stranded:
+                self.history.waits_at, self._retry_at = 0, 0.0
+                return None
+            self._retry_at = now + _RETRY_S
+            self._retry()
+        return int((self._retry_at - now) * 1000) + 1
+
+    def _retry(self) -> None:
+        while self._stranded:
+            self._go_on(self._stranded.pop())
+
+
+def _by_process(threads: dict[int, int]) -> dict[int, list[int]]:
+    found: dict[int, list[int]] = {}
+    for thread, pid in threads.items():
+        found.setdefault(pid, []).append(thread)
+    return found
+
+
+def _interrupt(thread: int) -> None:
+    try:
+        ptrace.interrupt(thread)
+    except SeizeError:
+        return  # it has ended
+
+
+def _reset_options(thread: int) -> None:
+    """An `Agent` may have replaced them, to suspend the thread's seccomp filter."""
+    try:
+        ptrace.set_options(thread, _OPTIONS)
+    except SeizeError:
+        return  # it has ended
+
+
+def _allow_cpuid(thread: int, allowed: bool) -> None:
+    agent = Agent(thread, thread)
+    try:
+        agent.call("arch_prctl", cpuid.ARCH_SET_CPUID, int(allowed))
+    finally:
+        agent.leave()
+
+
+def _log(error: Exception) -> None:
+    print(f"tracer: {error}", file=sys.stderr, flush=True)

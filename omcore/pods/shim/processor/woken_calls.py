@@ -1,0 +1,64 @@
+"""Continues the system calls that were interrupted only because their thread is traced.
+
+The kernel discards an ignored signal at once, unless a tracer may want to see it.  Then the end of a child or a new
+window size makes epoll_wait() fail with EINTR, and cuts a large write short.
+"""
+
+from __future__ import annotations
+
+import time
+
+from omcore.host.linux import ptrace
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import interrupted_calls, short_calls
+
+_X86 = ptrace.MACHINES["x86_64"]
+_ARGUMENTS = "first", "second", "third", "fourth"
+_EINTR, _NO_CALL, _MILLISECOND = 2**64 - 4, 2**64 - 1, 10**6
+
+
+class WokenCalls:
+    """Nobody knows when a call began, so its timeout starts again at the first interruption, but at no later one."""
+
+    def __init__(self) -> None:
+        self._waits: dict[int, tuple[interrupted_calls.Call, interrupted_calls.Call, int]] = {}  # ours, its own, end
+
+    def forget(self, thread: int) -> None:
+        """Call when a thread has ended."""
+        self._waits.pop(thread, None)
+
+    def mend(self, thread: int, signal: int = 0) -> bool:
+        """Continue the call of a thread that has stopped for nothing, or for a signal that turns out to be ignored.
+
+        True if it did; the signal must then be dropped.  Raises SeizeError or OSError.
+        """
+        now = ptrace.registers(thread, _X86)
+        if (number := _X86.get(now, "asked")) == _NO_CALL:
+            return False
+        result, pc, rcx, *arguments = (_X86.get(now, name) for name in ("result", "pc", "rcx", *_ARGUMENTS))
+        failed = result == _EINTR and interrupted_calls.fails_after_stop(number, arguments)
+        if not (failed or short_calls.is_short(thread, number, arguments, result, pc, rcx)):
+            return False
+        if signal and not processes.ignores(thread, signal):
+            return False
+        if failed:
+            number, arguments = self._again(thread, (number, arguments))
+            changed = dict(zip(_ARGUMENTS, arguments, strict=True))
+            ptrace.set_registers(thread, _X86.put(now, asked=number, result=short_calls.RESTARTS, **changed))
+        else:
+            short_calls.finish(thread, number, arguments, now)
+        return True
+
+    def _again(self, thread: int, call: interrupted_calls.Call) -> interrupted_calls.Call:
+        now = time.monotonic_ns()
+        if thread in self._waits and self._waits[thread][0] == call:
+            _, call, end = self._waits[thread]
+        elif (length := interrupted_calls.timeout_of(thread, *call)) is None:
+            return call
+        else:
+            end = now + length
+        ours = interrupted_calls.shortened(thread, *call, max(0, end - now))
+        if ours == call:  # it must differ from the program's next call
+            ours = interrupted_calls.shortened(thread, *call, max(0, end - now) + _MILLISECOND)
+        self._waits[thread] = ours, call, end
+        return ours

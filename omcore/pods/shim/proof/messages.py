@@ -1,0 +1,51 @@
+"""Peeks at the unread messages of a unix socket, as CRIU does: who sent them, and which descriptors they bring."""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load much more into every pod
+import os
+import struct
+
+from omcore.host.linux import procfs
+
+_PEEK_OFFSET = _socket.SOL_SOCKET, 42
+_PEEK = _socket.MSG_PEEK | _socket.MSG_DONTWAIT | _socket.MSG_CMSG_CLOEXEC
+_AT_ONCE, _CONTROL_BYTES = 1 << 16, 2048
+_DESCRIPTORS = (_socket.SCM_RIGHTS, 4)  # and SCM_PIDFD
+
+
+class Unread:
+    """What waits in a socket that has no pending error, which a peek would take; raises OSError.
+
+    `size`: what FIONREAD says.  For datagrams that is only the first one.
+    """
+
+    def __init__(self, fd: int, size: int) -> None:
+        self.size = 0
+        self.senders: list[str] = []  # the addresses of datagrams, where they have one
+        self.descriptors: list[list[tuple[str, str]]] = []  # the fdinfo of each
+        sock = _socket.socket(fileno=fd)
+        offset = sock.getsockopt(*_PEEK_OFFSET)
+        try:
+            sock.setsockopt(*_PEEK_OFFSET, 0)
+            self._peek(sock, size)
+        except BlockingIOError:
+            return
+        finally:
+            sock.setsockopt(*_PEEK_OFFSET, offset)
+            sock.detach()
+
+    def _peek(self, sock: _socket.socket, size: int) -> None:
+        datagrams = sock.type == _socket.SOCK_DGRAM
+        while datagrams or self.size < size:
+            data, notes, _, sender = sock.recvmsg(max(size, _AT_ONCE), _CONTROL_BYTES, _PEEK)
+            for ours in (
+                fd for _, kind, note in notes if kind in _DESCRIPTORS for (fd,) in struct.iter_unpack("i", note)
+            ):
+                self.descriptors.append(procfs.fdinfo_rows("self", ours))
+                os.close(ours)
+            if not (data or datagrams):
+                return
+            self.size += len(data)
+            if sender and datagrams:
+                self.senders.append(ascii(os.fsdecode(sender)))

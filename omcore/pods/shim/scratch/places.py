@@ -1,0 +1,254 @@
+"""What a job keeps in /tmp and its like goes along with it.
+
+Where a job's home is it shares these places with everybody.  A node whose places are others gives each guest its own,
+which begin with what the guest brought, and end with its pod.  When the job comes back, or has ended elsewhere, its
+files take their places at home again.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim.scratch.files import PLACES, RUN, Entry, Wanted, place_of, survey
+from omcore.pods.shim.scratch.image import FILE, History, add, read, write_list
+from omcore.pods.shim.scratch.merge import Merge
+from omcore.pods.shim.scratch.spot import Maker, Misplaced, Spot, attempt, difference
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from omcore.pods.shim.scratch.state import State
+
+MOST_ENTRIES = 200_000
+"""Of a job that moves.  One that has ended is not frozen, and brings all of its files home."""
+KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
+"""Where files are kept that cannot be placed, best first."""
+UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
+_MOST_STATES = 32
+
+
+def give(apart: list[str], kept: list[str]) -> None:
+    """Mount an empty memory file system on each of these places of the pod.
+
+    What is mounted below them stays, and directories that are `kept`.
+    """
+    mounts = [mount.point for mount in procfs.mounts() if mount.source != "omview-mask"]
+    for place in apart:
+        inner = [path for path in (*mounts, *kept) if path.startswith(place + "/")]
+        inner = [path for path in inner if not any(path.startswith(other + "/") for other in inner)]
+        held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in dict.fromkeys(inner) if _may_see(path)]
+        syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
+        before = os.umask(0o022)
+        for path, fd in held:
+            _show(path, fd)
+            os.close(fd)
+        os.umask(before)
+
+
+def _may_see(path: str) -> bool:
+    try:
+        os.stat(path)
+    except OSError:
+        return False
+    return True
+
+
+def _show(path: str, fd: int) -> None:
+    try:
+        if stat.S_ISDIR(os.fstat(fd).st_mode):
+            os.makedirs(path, exist_ok=True)
+        else:
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+        syscalls.mount(f"/proc/self/fd/{fd}", path, flags=syscalls.MS_BIND | syscalls.MS_REC)
+    except OSError:
+        return  # somebody's own, as AppImages mount theirs: nobody else may look into it
+
+
+class Scratch:
+    """The job's scratch files; remembers which states of them its home has seen."""
+
+    def __init__(self, apart: list[str]) -> None:
+        self.apart = apart
+        self._history: History = {}
+
+    @property
+    def is_empty(self) -> bool:
+        """After the last `save`: the job has no files for its home, and has deleted none."""
+        return not self._history
+
+    def save(self, images: int, wanted: Wanted, ended: bool = False) -> int:
+        """Write all of it into the image; returns its bytes.  Raises OSError."""
+        self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}
+        entries: list[Entry] = []
+        names: dict[tuple[int, int], Entry] = {}
+        fd = os.open(FILE, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=images)
+        try:
+            for entry in survey(self.apart, wanted):
+                if len(entries) >= MOST_ENTRIES and not ended:
+                    raise OSError(errno.E2BIG, f"it has more than {MOST_ENTRIES} files in", place_of(entry.path))
+                if place_of(entry.path) not in (*self.apart, RUN) and wanted.is_leased_by_others(entry):
+                    if entry.path in wanted.named:
+                        raise OSError(errno.EBUSY, "a copy would break another program's lease on", entry.path)
+                    continue
+                if add(entry, fd, names, wanted.leased.get(entry.inode)):
+                    entries.append(entry)
+            now = {entry.path: entry.state() for entry in entries if place_of(entry.path) in PLACES}
+            for path in now.keys() | self._history.keys():
+                self._note(path, now.get(path), wanted)
+            return write_list(fd, entries, self._history)
+        finally:
+            os.close(fd)
+
+    def _note(self, path: str, state: State | None, wanted: Wanted) -> None:
+        """Remember a state that home has, or will have even if this move is rolled back."""
+        if place_of(path) not in self.apart:
+            self._history[path] = [state]
+        elif place_of(path) not in wanted.elsewhere:
+            seen = self._history.setdefault(path, [None])
+            if not (any(map(state.same, seen)) if state else None in seen):
+                seen[1:] = [*seen[1:], state][-_MOST_STATES:]
+
+    def load(self, images: int) -> list[str]:
+        """Put what an image brought in its place, and read it back; returns what the user must hear.
+
+        Raises OSError, also where a file differs from the original, or ValueError.
+        """
+        try:
+            fd = _open(images)
+        except FileNotFoundError:
+            return []  # it comes from a node that saves none
+        try:
+            entries, self._history = read(fd)
+            own = [entry for entry in entries if place_of(entry.path) in (*self.apart, RUN)]
+            for problem in _lay_out(fd, own) or _compare(own):
+                raise problem
+            merge = _merge(fd, entries, self._history, [place for place in PLACES if place not in self.apart])
+            for _, problem in merge.failed:
+                raise problem
+            return merge.told
+        finally:
+            os.close(fd)
+
+
+def _open(images: int) -> int:
+    return os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+
+
+def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]:
+    """Make the entries where nobody else has files: in the pod's own places, or below `top`.  Returns a failure."""
+    maker = Maker(image, top)
+
+    def make(entry: Entry) -> None:
+        with Spot(top + entry.path, make=True, top=top) as spot:
+            if (info := spot.info()) is not None and stat.S_ISDIR(info.st_mode) and stat.S_ISDIR(entry.mode):
+                return  # every pod has it
+            if info is not None:
+                spot.remove()  # of a restore that came to nothing
+            maker.note(entry, spot.path, maker.make(entry, entry.state(), spot, spot.name))
+
+    def finish(entry: Entry) -> None:
+        with Spot(top + entry.path, top=top) as spot, spot.open() as handle:
+            handle.apply(entry.state(), entry.atime)
+
+    directories = [entry for entry in reversed(entries) if stat.S_ISDIR(entry.mode)]
+    for step, these in ((make, entries), (finish, directories)):
+        for entry in these:
+            if problem := attempt(entry.path, lambda: step(entry)):  # noqa: B023  # called at once
+                return [problem]
+    return []
+
+
+def _compare(entries: list[Entry]) -> list[Misplaced]:
+    """Return a file that does not read back as the source read it."""
+
+    def differs(entry: Entry) -> str:
+        with Spot(entry.path) as spot:
+            return difference(spot, entry.state())
+
+    for entry in reversed(entries):
+        if problem := attempt(entry.path, lambda: differs(entry)):  # noqa: B023  # called at once
+            return [problem]
+    return []
+
+
+def _merge(image: int, entries: list[Entry], history: History, shared: Iterable[str]) -> Merge:
+    merge = Merge(
+        image,
+        [entry for entry in entries if place_of(entry.path) in shared],
+        {path: seen for path, seen in history.items() if place_of(path) in shared},
+    )
+    merge.run()
+    return merge
+
+
+# -- after its end
+
+
+def bring(images: int) -> list[str]:
+    """Put the files of a job that ended elsewhere into their places here; returns what the user must hear.
+
+    Those that cannot be placed are kept in a new directory.  Raises OSError where even that fails, or ValueError.
+    """
+    fd = _open(images)
+    try:
+        merge = _merge(fd, *read(fd), PLACES)
+        if not merge.failed:
+            return merge.told
+        kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)
+        problems = dict.fromkeys(problem for _, problem in merge.failed)
+        return [f"{UNPLACED} {kept}", *(f"{one.path}: {one.why}" for one in problems), *merge.told]
+    finally:
+        os.close(fd)
+
+
+def keep(images: int, places: Iterable[str]) -> str:
+    """Keep the files of an ended job that cannot go home in a new directory in one of these.
+
+    Returns its path, or "" if the job has no files.  Raises OSError, ValueError.
+    """
+    fd = _open(images)
+    try:
+        entries = [entry for entry in read(fd)[0] if place_of(entry.path) in PLACES]
+        return _keep(fd, entries, places) if entries else ""
+    finally:
+        os.close(fd)
+
+
+def _keep(image: int, entries: list[Entry], places: Iterable[str]) -> str:
+    problems: list[OSError] = []
+    for place in places:
+        try:
+            top = new_directory(place)
+        except OSError as error:
+            problems.append(error)
+            continue
+        if not (failed := _lay_out(image, entries, top)):
+            return top
+        problems.append(OSError(errno.EIO, failed[0].why, place))
+        for entry in reversed(entries):
+            _take_away(top, top + entry.path)
+    raise problems[0]
+
+
+def new_directory(place: str) -> str:
+    """Make a private directory for kept files, and return its path.  Its name keeps later jobs from taking it along."""
+    os.mkdir(path := f"{place}/omview-kept-{os.urandom(4).hex()}", 0o700)
+    return path
+
+
+def _take_away(top: str, path: str) -> None:
+    """Remove one name of a copy that failed, and the directories that this leaves empty."""
+    while path.startswith(top):
+        try:
+            with Spot(path, write=True, top=os.path.dirname(top)) as spot:
+                spot.remove()
+        except FileNotFoundError:
+            pass
+        except OSError:
+            return
+        path = os.path.dirname(path)

@@ -1,0 +1,36 @@
+"""Which job should move where and when, with the reasons: load figures, decisions and reservations.  Pure.
+
+The engine uses `Balancer`; the other modules are its parts.
+
+    exported = balancer.measure(load, parts)                 # once a second: the figure to gossip
+    for output in balancer.tick(here, seen, jobs, now): ...  # right after
+    answer = balancer.offered(offer, here, now)              # another node asks this one
+    for output in balancer.answered(answer, now): ...        # another node answers this one
+
+The sources of the rules stand beside them: MOSIX's load figures and margin, Harchol-Balter's and Downey's age rule,
+memory ushering after Barak and Braverman, opportunity cost after Amir and others.
+"""
+
+from omcore.scheduling.decisions.balancer import Balancer
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate, Here, Seen
+from omcore.scheduling.decisions.load import LoadFilters
+from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
+from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
+
+__all__ = [
+    "Answer",
+    "Ask",
+    "BalanceConfig",
+    "Balancer",
+    "Cancel",
+    "Candidate",
+    "Decision",
+    "Here",
+    "LoadFilters",
+    "Move",
+    "Offer",
+    "Output",
+    "Refusal",
+    "Seen",
+]

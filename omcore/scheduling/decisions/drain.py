@@ -1,0 +1,70 @@
+"""Choosing destinations for all jobs of a node that must become empty, so that not all take the same one.  Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Seen
+from omcore.scheduling.decisions.rules import has_room
+from omcore.types import JobId, replace
+
+WORTH = 0.25  # of a load that a node may be fuller than another one, and is preferred for being home
+AT_ONCE = 8  # moves from one node at the same time
+TO_ONE = 4  # of these to the same node: more it refuses
+ROOM = 2  # times its size that a move needs at its destination, while images and copy are both there
+
+
+class Leaver(msgspec.Struct, frozen=True):
+    """A job that must go.  `goals` are the nodes that could take it, as far as is known."""
+
+    job: JobId
+    load: float
+    rss_bytes: int
+    home: int
+    goals: frozenset[int]
+    priority: int = 0
+    total_s: float = 0.0  # expected
+
+
+def spread(leavers: Iterable[Leaver], nodes: Sequence[Seen], config: BalanceConfig) -> dict[JobId, int]:
+    """Choose a node for each job; a job missing in the result has nowhere to go.
+
+    The most important and the largest jobs choose first.  Each takes the node that will be least loaded with it, or its
+    home if that is about as good.
+    """
+    room = {node.number: node for node in nodes}
+    found: dict[JobId, int] = {}
+    for one in sorted(leavers, key=lambda one: (-one.priority, -one.rss_bytes, one.job)):
+        able = [room[number] for number in sorted(one.goals) if number in room and _fits(room[number], one, config)]
+        if not able:
+            continue
+        best = min(
+            able, key=lambda node: (_load_with(node, one) - (WORTH if node.number == one.home else 0), node.number)
+        )
+        found[one.job] = best.number
+        room[best.number] = replace(
+            best, load=_load_with(best, one), mem_free_bytes=max(0, best.mem_free_bytes - one.rss_bytes)
+        )
+    return found
+
+
+def takes_s(total_s: Mapping[JobId, float], goals: Mapping[JobId, int]) -> float:
+    """Estimate how long all moves take: several run at once, but only a few to one node."""
+    times = [total_s[job] for job in goals]
+    to_each = [
+        sum(total_s[job] for job, number in goals.items() if number == dest) / TO_ONE for dest in set(goals.values())
+    ]
+    return max([sum(times) / AT_ONCE, *to_each, *times], default=0.0)
+
+
+def _load_with(node: Seen, one: Leaver) -> float:
+    return node.load + one.load / node.capacity
+
+
+def _fits(node: Seen, one: Leaver, config: BalanceConfig) -> bool:
+    if node.mem_total_bytes > 0 and node.mem_free_bytes < ROOM * one.rss_bytes:
+        return False
+    return has_room(node, one.rss_bytes, config)

@@ -1,0 +1,55 @@
+"""Whether the jobs that left a node run where they went: only then may it be called safe to reboot.
+
+A move that its home calls done says that the copy was let go on, not that the program does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from omcore.engine.runtime.context import Context
+from omcore.monitor.overview import Overview
+from omcore.scheduling.driver.leaving_job import Going
+from omcore.types import JobState, JobView, Leaving
+
+SEEN_S = 5.0
+LOOK_S = 0.3  # also before the first look: what ends or stops of its move does so at once
+
+
+async def look(context: Context, overview: Overview, going: Iterable[Going]) -> None:
+    """Ask their homes, for a while, until all are seen running elsewhere; `unseen` says of the others how they are."""
+    left = [one for one in going if one.state is Leaving.LEFT or (one.state is Leaving.ENDED and one.began)]
+    until = context.now() + SEEN_S
+    while left:
+        await asyncio.sleep(LOOK_S)
+        await asyncio.gather(*(overview.ask(home) for home in {one.home for one in left} - {context.me}))
+        views = {view.id: view for view in overview.jobs()}
+        for one in left:
+            one.unseen = _unseen(context, one, views.get(one.job))
+        left = [one for one in left if one.unseen and not _over(views.get(one.job))]
+        if context.now() >= until:
+            return
+
+
+def _over(view: JobView | None) -> bool:
+    return view is not None and view.state in (JobState.ENDED, JobState.LOST)
+
+
+def _unseen(context: Context, one: Going, view: JobView | None) -> str:
+    """How a job is that does not run elsewhere; "": it does, or has ended well."""
+    if view is None:
+        return "its home does not tell of it"
+    if view.state is JobState.ENDED:
+        how = (
+            f"ended with status {view.status}"
+            if (view.status or 0) > 0
+            else f"was ended by signal {-(view.status or 0)}"
+        )
+        return f"it {how} as it was moved" if view.status else ""
+    if view.node == context.info.number:
+        return "its home says that it is still here"
+    where = context.cluster.name(context.cluster.numbers[view.node]) if view.node in context.cluster.numbers else "?"
+    if view.state is JobState.STOPPED:
+        return "" if one.stood else f"it is stopped on {where}"
+    return "" if view.state is JobState.RUNNING else f"its home calls it {view.state.value} on {where}"

@@ -1,0 +1,395 @@
+"""The balancer in the engine: facts come from sensors, board and jobs; asks, moves and reasons go out.
+
+The node that runs a job decides that it should go, asks the destination for room, and then asks the job's home to move
+it: home alone moves a job, and may refuse.  Reservations come before any freeze.  Off unless somebody turns it on
+(`omview node all balance on`); other nodes' questions for room are answered all the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections import deque
+from collections.abc import Callable
+from random import Random
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from omcore.adoption.adopt import Adoptions
+from omcore.cluster.protocol import messages
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import OmError, Refused
+from omcore.jobs import processors
+from omcore.jobs.guests import guests_most
+from omcore.jobs.ownership import account_for
+from omcore.jobs.registry import Jobs
+from omcore.monitor.overview import Overview
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.parts.home import Parts
+from omcore.moves.parts.runner import PartRunner
+from omcore.moves.preflight.obstacles import STAYS
+from omcore.moves.state_machine.records import CopyState
+from omcore.scheduling.decisions import (
+    Answer,
+    Ask,
+    BalanceConfig,
+    Balancer,
+    Cancel,
+    Candidate,
+    Decision,
+    Here,
+    Move,
+    Offer,
+    Output,
+    Refusal,
+)
+from omcore.scheduling.driver.busy_processes import BusyProcesses, Process
+from omcore.scheduling.driver.node_settings import NodeSettingsStore
+from omcore.scheduling.driver.recalled_workers import RecalledWorkers
+from omcore.scheduling.driver.seen_nodes import seen_nodes
+from omcore.scheduling.driver.talking_workers import TalkingWorkers
+from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
+
+log = logging.getLogger(__name__)
+
+KEPT = 200
+TOLD = 50  # of those to other nodes: an answer must fit a message
+CONSIDERED_TOLD = 12
+LOOKED_AT = 64  # nodes, each second: what a decision costs does not grow with the cluster
+MOVE_S = 600.0
+CANCEL_S = 5.0
+LEAST_AT_ONCE = 3
+REFUSALS = {refusal.value: refusal for refusal in Refusal}
+BESIDES = ("drain", "expel", "isolate")
+"""For what else a node asks to have its jobs moved."""
+
+
+class Kept(msgspec.Struct):
+    """A decision, and how it went."""
+
+    decision: Decision
+    name: str
+    outcome: str = ""
+
+
+class Balancing:
+    """Once a second: measure, decide, ask.  Also answers what others ask."""
+
+    def __init__(
+        self,
+        context: Context,
+        rng: Random,
+        jobs: Jobs,
+        moving: Migrator,
+        parts: Parts,
+        runner: PartRunner,
+        adoptions: Adoptions,
+        overview: Overview,
+        settings: NodeSettingsStore,
+        settled: Callable[[DecisionView], None],
+    ) -> None:
+        """`settled` gets each decision, with what came of it."""
+        self._settled = settled
+        self._context, self._rng = context, rng
+        self._jobs = jobs
+        self._moving = moving
+        self._overview = overview
+        self._settings = settings
+        self._balancer = Balancer(context.info.number, BalanceConfig(), rng)
+        self._since: dict[JobId, float] = {}  # when each job here was first seen here
+        self._parts = parts
+        self._turns: WeakValueDictionary[JobId, asyncio.Semaphore] = WeakValueDictionary()
+        self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
+        self._workers = TalkingWorkers(jobs, runner.doors.calls)
+        self._recalled = RecalledWorkers(jobs, runner, moving)
+        self._kept: deque[Kept] = deque(maxlen=KEPT)
+        self._free_bytes = 0
+        self._falling_bps = 0.0
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={
+                messages.AskRoom: self._room,
+                messages.CancelRoom: lambda _, question: self._balancer.cancelled(question.job),
+                messages.AskMove: self._move_from_here,
+                messages.AskDecisions: self._decided,
+                messages.Recall: self._recalled.answer,
+            }
+        )
+
+    def tick(self, now: float) -> None:
+        """After the sensors were read."""
+        sample = self._context.sample
+        free = max(0, sample.mem_total_bytes - sample.mem_used_bytes)
+        self._falling_bps = (self._falling_bps + max(0, self._free_bytes - free)) / 2
+        self._free_bytes = free
+        self._recalled.tick(now)
+        if self._settings.balances:
+            self._workers.tick(now)
+        candidates = self._candidates(now)
+        capacity = sample.cores * sample.speed
+        parts = {candidate.id: candidate.load / capacity for candidate in candidates}
+        self._balancer.measure(self._jobs.host.raw_load / sample.speed, parts)
+        if self._settings.balances and candidates and self._context.settings.takes_part:
+            others = seen_nodes(self._context, LOOKED_AT, self._rng)
+            self._perform(self._balancer.tick(self._here(), others, candidates, now))
+
+    def decisions(self, most: int = KEPT) -> tuple[DecisionView, ...]:
+        """What was decided lately, newest first."""
+        now, number = self._context.now(), self._context.info.number
+        return tuple(_view(kept, number, now) for kept in list(reversed(self._kept))[:most])
+
+    # -- what others ask
+
+    def _room(self, sender: NodeId, question: messages.AskRoom) -> messages.Room:
+        if question.home is not None and not self._takes(question.home, question.user):
+            return messages.Room(self._balancer.filters.export, Refusal.USER.value)
+        offer = Offer(
+            job=question.job,
+            source=self._context.cluster.number(sender),
+            dest=self._context.info.number,
+            load=question.load,
+            rss_bytes=question.rss_bytes,
+            left_load=question.left_load,
+            usher=question.usher,
+            expected_s=question.expected_s,
+        )
+        answer = self._balancer.offered(offer, self._here(), self._context.now())
+        if answer.refusal is None:
+            self._context.spawn(self._jobs.fork_server.warm_up())
+        return messages.Room(answer.load, "" if answer.refusal is None else answer.refusal.value)
+
+    def _decided(self, _: NodeId, __: messages.AskDecisions) -> messages.Decisions:
+        told = (replace(view, considered=view.considered[:CONSIDERED_TOLD]) for view in self.decisions(TOLD))
+        return messages.Decisions(tuple(told))
+
+    def _takes(self, home: NodeId, user: Actor | None) -> bool:
+        """Whether jobs of this user, whose home is that node, are taken here: else a move would only fail."""
+        try:
+            account_for(self._jobs, home, user)
+        except Refused:
+            return False
+        return True
+
+    async def _move_from_here(self, sender: NodeId, question: messages.AskMove) -> None:
+        """Home's part: the node that runs a job asks to have it moved.  Raises `OmError` where it is not to be."""
+        home = self._jobs.home_of(question.job)
+        if home.owner != sender:
+            raise Refused(f"{home.meta.name} does not run on {self._context.cluster.name(sender)}.")
+        by = question.why if question.why in BESIDES else "balancer"
+        if question.part is not None:
+            name, pid = question.part
+            await self._parts.part(question.job, pid, question.dest, by=by, name=name)
+            return
+        choice = question.choice
+        await self._moving.migrate(
+            question.job,
+            question.dest,
+            by=by,
+            tcp=choice.tcp,
+            files=choice.files,
+            lazy=choice.lazy,
+            max_freeze_s=question.max_freeze_s,
+        )
+        if by in BESIDES:
+            home.write_down(replace(home.meta, lent=(sender, home.meta.moves)))
+
+    # -- facts
+
+    def _here(self) -> Here:
+        context, sample = self._context, self._context.sample
+        settings, room = context.settings, guests_most(context)
+        return Here(
+            number=context.info.number,
+            cores=sample.cores,
+            speed=sample.speed,
+            mem_total_bytes=sample.mem_total_bytes,
+            mem_free_bytes=self._free_bytes,
+            mem_falling_bps=self._falling_bps,
+            image_room_bytes=self._free_bytes + self._jobs.host.swap_free(),
+            mem_wait_percent=self._jobs.host.memory_wait(),
+            stay=settings.stay,
+            lstay=settings.lstay,
+            block=self._jobs.criu is None or bool(settings.guests_why_not) or not settings.takes_part or room == 0,
+            guests=sample.jobs_guest,
+            guests_most=room,
+        )
+
+    def _candidates(self, now: float) -> list[Candidate]:
+        jobs = self._jobs
+        found: list[Candidate] = []
+        weighs, speed = self._settings.balances and self._context.sample.load > 1, self._balancer.config.bandwidth
+        resting = () if self._settings.balances else jobs.measuring.resting  # else only their load is wanted
+        kinds = processors.kinds(self._context) if self._settings.balances else {}
+        for job, held in jobs.held.items():
+            if job in resting and jobs.settings.of(job).hint != "cpu":
+                continue
+            record, figures = held.record, jobs.measuring.of(job)
+            if record is None or record.state is not CopyState.RUNNING or figures is None or figures.stopped:
+                continue
+            if held.part is not None:
+                continue  # it counts as a process of its job
+            since = self._since.setdefault(job, now)
+            pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else self._workers.why_stays(job)
+            load, known = self._jobs.host.runnable(figures.pid), jobs.settings.of(job)
+            found.append(
+                Candidate(
+                    id=job,
+                    load=max(1.0, load) if known.hint == "cpu" else self._workers.load(job, load),
+                    cpu_s=jobs.measuring.cpu_time_s(job),
+                    rss_bytes=figures.rss_bytes or 0,
+                    guest=record.authority != self._context.me,
+                    pinned=pinned or self._recalled.why_stays(job),
+                    moved_s=None if record.epoch.number < 2 else now - since,
+                    allowed=known.allowed,
+                    forbidden=known.forbidden,
+                    unfit=processors.closed_to(held.pod.history if held.pod else "", kinds),
+                    moves_left=known.moves_left,
+                    priority=known.priority,
+                    near_files=known.hint == "io",
+                    spared_bytes=held.source.ahead.spared(figures.rss_bytes or 0, speed) if weighs else 0,
+                )
+            )
+        for candidate in found:
+            self._balancer.arrived(candidate.id)  # a guest that was promised room is here
+        for job in [job for job in self._since if job not in jobs.held]:
+            del self._since[job]
+            self._balancer.forget(job)
+        return self._processes.beside(found, now) if self._settings.balances else found
+
+    # -- deeds
+
+    def _perform(self, outputs: list[Output]) -> None:
+        for output in outputs:
+            match output:
+                case Ask(offer):
+                    self._context.spawn(self._ask(offer))
+                case Move(job, dest):
+                    self._context.spawn(self._move(job, dest))
+                case Cancel(job, dest):
+                    self._context.spawn(self._cancel(job, dest))
+                case Decision():
+                    self._keep(output)
+
+    def _keep(self, decision: Decision) -> None:
+        names = {view.id: view.name for view in self._overview.jobs()}
+        about = self._jobs.records.about  # of a guest its home may not have told us lately
+
+        def name_of(job: JobId) -> str:
+            if (process := self._processes.get(job)) is not None:
+                own = process.name or str(process.unit.pid)
+                return f"{name_of(process.job)}/{own}" if process.job else own
+            return names.get(job) or about(job).name or job[:8]
+
+        weighed = tuple(replace(one, name=name_of(one.job)) for one in decision.weighed)
+        name = name_of(decision.job) if decision.job else ""
+        self._kept.append(Kept(replace(decision, weighed=weighed), name))
+        if decision.dest is None:
+            self._settle(self._kept[-1])
+        log.info("decision rule=%s job=%s dest=%s why=%s", decision.rule.value, name, decision.dest, decision.why)
+
+    def _settle(self, kept: Kept) -> None:
+        self._settled(_view(kept, self._context.info.number, self._context.now()))
+
+    async def _ask(self, offer: Offer) -> None:
+        key = self._context.cluster.numbers.get(offer.dest)
+        answer = Answer(offer.job, offer.dest, 0.0, Refusal.SILENT)
+        if key is not None:
+            question = messages.AskRoom(
+                offer.job,
+                offer.load,
+                offer.rss_bytes,
+                offer.left_load,
+                offer.usher,
+                offer.expected_s,
+                *self._whose(offer.job),
+            )
+            try:
+                room = await self._context.ask(key, question, messages.Room, self._balancer.config.answer_s)
+                refusal = REFUSALS.get(room.refusal, Refusal.BLOCKED) if room.refusal else None
+                answer = Answer(offer.job, offer.dest, max(0.0, room.load), refusal)
+            except OmError as error:
+                log.info("no room told by=%d error=%s", offer.dest, error)
+        self._perform(self._balancer.answered(answer, self._context.now()))
+
+    def _whose(self, job: JobId) -> tuple[NodeId | None, Actor | None]:
+        """Home and owner of a job that runs here."""
+        if (process := self._processes.get(job)) is not None:
+            if process.job is None:
+                return self._context.me, self._jobs.permissions.actor(process.uid)
+            job = process.job
+        jobs, held = self._jobs, self._jobs.held.get(job)
+        if held is None or held.record is None:
+            return None, None
+        account = jobs.records.owner(job)
+        return held.record.authority, self._jobs.permissions.actor(os.getuid() if account is None else account.uid)
+
+    async def _move(self, job: JobId, dest: int) -> None:
+        key = self._context.cluster.numbers.get(dest)
+        process, outcome = self._processes.get(job), Step.DONE.value
+        home, _ = self._whose(job)
+        try:
+            if home is None or key is None:
+                outcome = "the job has ended"
+            elif process is None:
+                await self._context.ask(home, messages.AskMove(job, key), messages.Nothing, MOVE_S)
+            else:
+                await self._move_process(process, home, key)
+        except OmError as error:
+            outcome = error.text
+        self._ended(job, dest, outcome)
+        if process is not None:
+            self._processes.ended(process, outcome)
+
+    async def _move_process(self, process: Process, home: NodeId, dest: NodeId) -> None:
+        process.leaving = True
+        if process.job is None:
+            await self._processes.adopt(process, dest)
+        else:
+            question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid))
+            async with self._turns.setdefault(process.job, asyncio.Semaphore(self._at_once())):
+                await self._context.ask(home, question, messages.Nothing, MOVE_S)
+
+    def _at_once(self) -> int:
+        """How many processes leave one job together.  More would share the cores, and all of them arrive late."""
+        return max(LEAST_AT_ONCE, round(self._context.sample.cores))
+
+    def _ended(self, job: JobId, dest: int, outcome: str) -> None:
+        moved = outcome == Step.DONE.value
+        for kept in reversed(self._kept):
+            if kept.decision.job == job and kept.decision.dest == dest and not kept.outcome:
+                kept.outcome = outcome
+                self._settle(kept)
+                break
+        self._balancer.ended(job, moved, self._context.now())
+        if not moved:
+            log.info("balancing move failed job=%s error=%s", job[:8], outcome)
+            self._context.spawn(self._cancel(job, dest))
+
+    async def _cancel(self, job: JobId, dest: int) -> None:
+        key = self._context.cluster.numbers.get(dest)
+        if key is not None:
+            with contextlib.suppress(OmError):  # its reservation ends by itself
+                await self._context.ask(key, messages.CancelRoom(job), messages.Nothing, CANCEL_S)
+
+
+def _view(kept: Kept, number: int, now: float) -> DecisionView:
+    decision = kept.decision
+    return DecisionView(
+        node=number,
+        age_s=max(0.0, now - decision.at),
+        rule=decision.rule,
+        load=decision.load,
+        why=decision.why,
+        job=decision.job,
+        name=kept.name,
+        dest=decision.dest,
+        gain_s=decision.gain_s,
+        considered=decision.considered,
+        outcome=kept.outcome,
+        weighed=decision.weighed,
+    )

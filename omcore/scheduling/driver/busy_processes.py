@@ -1,0 +1,212 @@
+"""Single processes as candidates of the balancer: busy children of jobs and, with `adopt = "auto"`, other programs.
+
+Each has from the beginning the id that it gets as a job, so the room that is promised to it is its own.  It is looked
+at before it is offered to anybody.  A job whose busy processes cannot leave it stays a candidate as a whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+
+import msgspec
+
+from omcore.adoption import unasked
+from omcore.adoption.adopt import Adoptions
+from omcore.common.text import clean
+from omcore.errors import OmError, Refused
+from omcore.host.linux.proc import tree
+from omcore.host.linux.user_name import user_name
+from omcore.host.sensors.busy_processes import Unit
+from omcore.host.sensors.long_runners import LongRunners
+from omcore.host.users.accounts import is_ordinary
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import new_job_id
+from omcore.moves.parts.runner import PartRunner
+from omcore.moves.preflight.surroundings import Standing, identify
+from omcore.pods.control.part import inner_pid
+from omcore.scheduling.decisions import Candidate
+from omcore.types import JobId, NodeId, replace
+
+LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
+"""A younger child ends soon, as most of `make` and `xargs` do.  The CPU time is three times a move's cost."""
+CROWDED_BUSY_S, CROWDED_CPU_S = 4.0, 0.15
+"""One that has waited so long for so little CPU gains even if it ends soon."""
+ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
+NEW_S = 3.0  # until the meters tell a new job's children apart
+START_CPU_S = 0.1  # a script may need so much before it has its first child
+SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
+AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
+COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
+UNKNOWN = "it has not been looked at yet"
+
+
+class Process(msgspec.Struct):
+    """One such candidate."""
+
+    id: JobId
+    unit: Unit
+    job: JobId | None  # that it is a process of
+    name: str = ""  # of one in a job: its number there
+    uid: int = 0
+    why_stays: str = UNKNOWN
+    look_at: float = 0.0
+    pause_s: float = 0.0
+    leaving: bool = False
+    counted: tuple[int, int, float] | None = None  # of a worker at the last look: reads and writes, bytes, CPU time
+    soon: bool = False  # those say too little yet
+
+
+class BusyProcesses:
+    """The processes of this node that could go alone."""
+
+    def __init__(self, jobs: Jobs, runner: PartRunner, adoptions: Adoptions, forget: Callable[[JobId], None]) -> None:
+        """`forget` tells the balancer that a candidate is gone."""
+        self._jobs = jobs
+        self._context = jobs.context
+        self._runner = runner
+        self._adoptions = adoptions
+        self._forget = forget
+        self._known: dict[tuple[int, int], Process] = {}  # by PID and start
+        self._seen: dict[JobId, float] = {}  # when each job was first seen
+        self._one_look = asyncio.Lock()
+        self._long_runners = LongRunners()
+        self._outside: list[Unit] = []
+        self._search_at = 0.0
+
+    def get(self, candidate: JobId) -> Process | None:
+        """Return the process that has this id, while it is no job of its own."""
+        return next((one for one in self._known.values() if one.id == candidate), None)
+
+    def beside(self, jobs: list[Candidate], now: float) -> list[Candidate]:
+        """Return the jobs and the single processes.  The load of one that can leave does not count in its job."""
+        before, self._known = self._known, {key: one for key, one in self._known.items() if one.leaving}
+
+        def candidate(unit: Unit, job: Candidate | None) -> Candidate:
+            key = unit.pid, unit.start
+            one = self._known[key] = before.get(key) or Process(new_job_id(), unit, job.id if job else None)
+            one.unit = unit
+            if now >= one.look_at and not one.leaving:
+                one.look_at = math.inf
+                self._context.spawn(self._look(one))
+            found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
+            return replace(found, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
+
+        self._seen = {job.id: self._seen.get(job.id, now) for job in jobs}
+        leaving = {one.id for one in self._known.values()}
+        found = [candidate(unit, None) for unit in self._programs(now)]
+        for job in (job for job in jobs if job.id not in leaving):
+            units = self._units(job)
+            old = [candidate(unit, job) for unit in old_enough(units)]
+            able = [one for one in old if one.pinned in ("", UNKNOWN)]
+            # Children that are all the job has done so far may yet grow old; a job of many short ones goes whole.
+            growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
+            rest = max(0.0, job.load - sum(one.load for one in able))
+            found += [one if one in able else replace(one, load=0.0) for one in old]
+            whole = replace(job, load=rest, scattered=bool(able) or growing)
+            found.append(self._new(whole) if now - self._seen[job.id] < NEW_S * self._context.patience() else whole)
+        for key in before.keys() - self._known.keys():
+            self._forget(before[key].id)
+        return found
+
+    def _new(self, job: Candidate) -> Candidate:
+        """Hold a new job back while it is not known whether it will have busy children."""
+        if len(tree(self._jobs.held[job.id].root_pid())) > 1:
+            return replace(job, scattered=True)
+        if job.load > 0 and job.cpu_s < START_CPU_S * self._context.patience():
+            return replace(job, pinned=job.pinned or "it has only just started")
+        return job
+
+    def _units(self, job: Candidate) -> tuple[Unit, ...]:
+        if self._context.settings.together or job.load < 1.0 or not self._jobs.settings.of(job.id).spreads:
+            return ()
+        return self._jobs.host.units(self._jobs.held[job.id].root_pid())
+
+    def _programs(self, now: float) -> list[Unit]:
+        """Return the programs outside of jobs that are old enough."""
+        if self._context.config.adopt == "auto" and now >= self._search_at:
+            self._search_at = math.inf
+            self._context.spawn(self._search(now))
+        return [unit for unit in self._outside if unit.busy_s >= ADOPT_BUSY_S and unit.cpu_s >= ADOPT_CPU_S]
+
+    async def _search(self, now: float) -> None:
+        try:
+            self._outside = await asyncio.to_thread(self._long_runners.look, self._jobs.roots(), now)
+        finally:
+            self._search_at = now + SEARCH_S
+
+    async def _look(self, one: Process) -> None:
+        async with self._one_look:
+            try:
+                one.why_stays = await self._why_stays(one)
+            except OmError as error:
+                one.why_stays = error.text.rstrip(".")
+            except OSError:
+                one.why_stays = "it changed while it was checked"
+            one.look_at = self._context.now() + (LEAST_BUSY_S if one.soon else LOOK_AGAIN_S)
+
+    async def _why_stays(self, one: Process) -> str:
+        pid = one.unit.pid
+        if one.job is not None:
+            one.name, one.soon = str(inner_pid(pid)), False
+            stood = await self._runner.look(one.job, pid, unasked=True)
+            why = unasked.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
+            return why or (self._why_worker_stays(one, stood.standing) if stood.standing.worker else "")
+        # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
+        if why := await asyncio.to_thread(self._why_excluded, one):
+            return why
+        look = await self._adoptions.look(pid)
+        one.name, one.uid = clean(f"{look.standing.name} {pid}", 60), look.standing.uids[0]
+        why = unasked.why_not_adopted(look.standing, self._context.config, user_name(one.uid), is_ordinary(one.uid))
+        return why or unasked.why_stays(look.standing, look.checks, one.unit.cpu_s)
+
+    def _why_worker_stays(self, one: Process, standing: Standing) -> str:
+        """A new interpreter reads hundreds of files, so a worker's first figures may say nothing of its tasks."""
+        (transfers, size), cpu_s, first = standing.io, one.unit.cpu_s, one.counted is None
+        before = one.counted or (0, 0, 0.0)
+        one.counted = transfers, size, cpu_s
+        why = unasked.why_worker_stays(transfers - before[0], size - before[1], cpu_s - before[2], standing.unrest)
+        if why and (first or cpu_s - before[2] < COUNTED_CPU_S):
+            one.counted, one.soon = one.counted if first else before, True
+            return UNKNOWN if first else why
+        return why
+
+    def _why_excluded(self, one: Process) -> str:
+        """Return "" also where the process cannot be read: the inspection then gives the reason."""
+        try:
+            found = identify(one.unit.pid)
+        except OSError:
+            return ""
+        if not found.uids:
+            return ""
+        one.name, one.uid = clean(f"{found.name} {found.pid}", 60), found.uids[0]
+        return unasked.why_excluded(found, self._context.config, user_name(one.uid), is_ordinary(one.uid))
+
+    async def adopt(self, one: Process, dest: NodeId) -> None:
+        """Make a program a job and move it, if it still passes all guards; raises OmError."""
+        if why := await self._why_stays(one):
+            raise Refused(f"{one.name} stays: {why}.")
+        await self._adoptions.adopt(one.unit.pid, dest, start=one.unit.start, unasked=one.id)
+        self._outside = [unit for unit in self._outside if unit.pid != one.unit.pid]
+
+    def ended(self, one: Process, outcome: str) -> None:
+        """Note that its move is over.  If it is still here it rests, and gets a new id: the old one is used up."""
+        self._forget(one.id)
+        one.id, one.leaving, one.why_stays = new_job_id(), False, outcome.rstrip(".")
+        one.pause_s = min(AGAIN_MOST_S, 2 * one.pause_s or AGAIN_S)
+        one.look_at = self._context.now() + one.pause_s
+
+
+def old_enough(units: tuple[Unit, ...]) -> list[Unit]:
+    """The busy processes of a job that are worth a move.
+
+    A crowded node serves them unevenly, so one that has waited as long as a luckier one counts as old as that.
+    """
+    crowded = any(one.busy_s >= CROWDED_BUSY_S and one.cpu_s >= CROWDED_CPU_S for one in units)
+    return [
+        one
+        for one in units
+        if (one.busy_s >= LEAST_BUSY_S and one.cpu_s >= LEAST_CPU_S)
+        or (crowded and one.busy_s >= CROWDED_BUSY_S and one.cpu_s >= CROWDED_CPU_S / 3)
+    ]

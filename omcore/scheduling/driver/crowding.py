@@ -1,0 +1,59 @@
+"""Keeps the jobs of a crowded node from starving the engine that is to send them away.
+
+Beside thirty busy processes an engine gets a thirtieth of a core, and a move takes thirty times as long.  A user can
+neither raise the engine's priority nor undo a job's lower one, so the jobs share one control group for that time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
+from omcore.jobs.registry import Jobs
+from omcore.pods.control import crowd_group
+from omcore.pods.shim.scratch.files import DEPUTY
+
+log = logging.getLogger(__name__)
+
+CROWDED, CALM_S = 2.0, 10.0  # runnable tasks of jobs for each core; how long there must be fewer
+
+
+class Crowding:
+    """Decides when there is such a group, and who is in it."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._until: float | None = None
+        self._made = False
+
+    async def tick(self, balances: bool, now: float) -> None:
+        """Once a second, after the sensors were read."""
+        jobs, cores = self._jobs, self._jobs.host.limits.cores
+        # An engine for all users divides the cores by users instead.
+        wanted = balances and not jobs.permissions.system and jobs.host.raw_load > CROWDED
+        if wanted and sum(map(jobs.host.runnable, jobs.roots())) > CROWDED * cores:
+            if self._until is None:
+                self._made = crowd_group.make(cores)
+                log.info("crowded grouped=%s", self._made)
+                jobs.context.spawn(jobs.fork_server.warm_up())
+            self._until = now + CALM_S
+        if self._until is not None and now > self._until:
+            self._until, self._made = None, False
+            await asyncio.to_thread(crowd_group.remove)
+        if self._made:
+            await asyncio.to_thread(crowd_group.sort, *self._sorted())
+
+    def _sorted(self) -> tuple[set[int], set[int]]:
+        """The processes of jobs, and those for which others wait: deputies, and parts that are leaving."""
+        every, urgent = set[int](), set[int]()
+        for held in self._jobs.held.values():
+            pids = self._jobs.host.trees.processes(held.root_pid())
+            every.update(pids)
+            if held.part:
+                urgent.update(tree(held.part.pid))
+            if held.pod and held.pod.has_deputies:
+                urgent.update(one.pid for one in procfs.stats(pids) if one.name == os.path.basename(DEPUTY))
+        return every - urgent, urgent

@@ -1,0 +1,422 @@
+"""Emptying this node, and filling it again: who goes where, the moves, and what is said of them.
+
+The node itself drives it: it knows what runs here.  Each job's home says where that job could go and carries its move
+out, as always; so a lock, or whatever else a home has against a move, holds here too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import signal
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from typing import Any
+
+from omcore.cluster.protocol import messages, requests
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
+from omcore.jobs.end_all import end_all
+from omcore.jobs.registry import Jobs
+from omcore.monitor.overview import Overview
+from omcore.moves.driver.at_home import AtHome
+from omcore.moves.driver.home_files import HomeFiles
+from omcore.moves.driver.takeover import Takeovers
+from omcore.scheduling.decisions.before_shutdown import WAYS
+from omcore.scheduling.decisions.drain import AT_ONCE, TO_ONE, takes_s
+from omcore.scheduling.driver import arrived, job_fates
+from omcore.scheduling.driver.departed_jobs import Departed, Gone, Stayed
+from omcore.scheduling.driver.drain_plan import EMPTIES, MOVED_SINCE, DrainPlan
+from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.node_settings import NodeSettingsStore
+from omcore.scheduling.driver.seen_nodes import seen_nodes
+from omcore.scheduling.driver.shutdown import GoingDown
+from omcore.types import DrainRow, DrainView, JobId, Leaving, NodeId, NodeSettings, replace
+
+log = logging.getLogger(__name__)
+
+MOVE_S = 600.0
+ASK_S = 60.0
+LOOK_S = 0.3
+CANCEL_S = 10.0
+ROUNDS = 3  # a job whose move fails is sent elsewhere, so often
+LONGEST_S = 7 * 86400.0
+MOST_ROWS = 400  # told to another node: an answer must fit a message
+BEGINS = ("drain", "shutdown", "expel", "bring", "isolate", "undrain", "rejoin")
+WITH_LOGIN = "its engine belonged to a login, and systemd ends all of that at once"
+OTHERS = 100  # a drain that was cut off waits so many looks for another node to be heard of
+
+
+class Draining:
+    """What people wish of all jobs of this node at once."""
+
+    def __init__(
+        self,
+        context: Context,
+        jobs: Jobs,
+        home_files: HomeFiles,
+        heirs: Takeovers,
+        at_home: AtHome,
+        overview: Overview,
+        settings: NodeSettingsStore,
+    ) -> None:
+        self._context = context
+        self._jobs = jobs
+        self._heirs = heirs
+        self._overview = overview
+        self._settings = settings
+        self._what = ""
+        self._going: dict[JobId, Going] = {}
+        self._began = 0.0
+        self._late = False
+        self._task: asyncio.Task[None] | None = None
+        self._limit: asyncio.Timeout | None = None
+        self._departed = Departed(context.paths.state)
+        self._departed.load()
+        self._plan = DrainPlan(context, jobs, home_files, at_home, overview, self._departed)
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={messages.AskDrain: self._answer},
+            front_ends={requests.Drain: lambda caller, request: self.follow(request, caller.actor.uid)},
+        )
+
+    async def take_up(self) -> None:
+        """Go on with what the end of the last engine cut off; where its time is over, say so.
+
+        A machine that was shut down is up again: that is over, and only `undrain` brings back who left.
+        """
+        context, what, until = self._context, self._departed.what, self._departed.until
+        if not what:
+            return
+        if what == "shutdown":
+            self._departed.end()
+            job_fates.tell(context, self._departed)
+            return
+        for _ in range(OTHERS):
+            if any(seen.open for seen in seen_nodes(context)):
+                break
+            await asyncio.sleep(LOOK_S)
+        if self._what:  # somebody wished for something else meanwhile
+            return
+        rest_s = until - time.time() if until else 0.0
+        if until and rest_s <= 0:
+            self._departed.end()
+            text = f"{what}: the engine stopped, and the deadline has passed; run it again"
+            context.cluster.event("error", context.info.name, text)
+            return
+        context.cluster.event("set", context.info.name, f"{what}: continues after a restart of the engine")
+        await self.do(what, rest_s)
+
+    @property
+    def running(self) -> bool:
+        """Whether jobs are being moved."""
+        return self._task is not None and not self._task.done()
+
+    # -- who asks
+
+    async def follow(self, message: requests.Drain, uid: int) -> AsyncIterator[DrainView]:
+        """A face's wish for a node, and how it goes until it is over."""
+        context = self._context
+        key = context.cluster.find(message.node)
+        if key == context.me:
+            self._settings.check_local(uid)
+        view = await self._ask(key, message.what, message.deadline_s)
+        yield view
+        while view.running and message.what != "plan":
+            await asyncio.sleep(LOOK_S)
+            view = await self._ask(key, "look", 0.0)
+            yield view
+
+    async def _ask(self, key: NodeId, what: str, deadline_s: float) -> DrainView:
+        context = self._context
+        if key == context.me:
+            return await self.do(what, deadline_s)
+        question = messages.AskDrain(what, deadline_s)
+        return (await context.ask(key, question, messages.Drained, ASK_S)).view
+
+    async def _answer(self, sender: NodeId, question: messages.AskDrain) -> messages.Drained:
+        """The wish of somebody at another node."""
+        if question.what != "look":
+            self._settings.check_sender(sender)
+        view = await self.do(question.what, question.deadline_s)
+        return messages.Drained(replace(view, rows=view.rows[:MOST_ROWS]))
+
+    async def do(self, what: str, deadline_s: float) -> DrainView:
+        """Begin it, or only say what would be ("plan": of a drain) or is ("look")."""
+        if not 0 <= deadline_s <= LONGEST_S:
+            raise UsageError("A deadline is at most seven days away.")
+        if what == "look":
+            return self.view()
+        if what == "plan":
+            going = self._plan.leaving("drain")
+            await self._plan.find_places(going)
+            for one in self._plan.hold_for_files(going):
+                one.stays(one.why, one.hint)
+            return self._view_of("drain", going, running=False)
+        if what not in BEGINS:
+            raise RemoteProtocolError("that is nothing to do with a node")
+        if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # it has less time now
+            self._limit.reschedule(self._context.now() + deadline_s)
+            return self.view()
+        if self.running and what in ("undrain", "rejoin", "shutdown"):
+            await self._stop()
+        if what == "undrain" and not self.running:
+            await self._plan.find_sent()
+        if self.running:
+            if what == self._what:
+                return self.view()
+            raise Refused(f"{self._context.info.name} is busy: {self._what}.", "Wait, or take it back: omview undrain")
+        self._set(what)
+        self._what, self._began, self._late = what, self._context.now(), False
+        self._departed.begin(what, time.time() + deadline_s if deadline_s else 0.0)
+        going = self._plan.leaving(what)
+        if what == "shutdown":
+            for one in going:
+                one.choice = WAYS[0]
+        self._going = {one.job: one for one in going}
+        await self._plan.find_places(going)
+        self._task = self._context.spawn(self._run(deadline_s))
+        return self.view()
+
+    def _set(self, what: str) -> None:
+        old = self._context.settings
+        new: dict[str, NodeSettings] = {
+            "drain": replace(old, drain=True),
+            "shutdown": replace(old, drain=True),
+            "undrain": replace(old, drain=False),
+            "expel": replace(old, block=True),
+            "bring": replace(old, lstay=True),
+            "isolate": replace(old, isolated=True),
+            "rejoin": replace(old, isolated=False),
+        }
+        self._settings.put(new[what], keep=what != "shutdown")
+
+    # -- what is said
+
+    def view(self) -> DrainView:
+        """How it stands, or what became of those that were here before the restart."""
+        if not self._what and (before := job_fates.fates(self._departed)):
+            return self._view_of("shutdown" if self._departed.stayed else "drain", before, running=False)
+        return self._view_of(self._what, self._going.values(), self.running)
+
+    def _view_of(self, what: str, going: Iterable[Going], running: bool) -> DrainView:
+        number = self._context.cluster.number
+        going = list(going)
+        rows = [
+            DrainRow(
+                one.job,
+                one.name,
+                number(one.home),
+                None if one.dest is None else number(one.dest),
+                one.state,
+                one.rss_bytes,
+                one.freeze_s,
+                one.total_s,
+                one.why,
+                one.hint,
+                one.unseen,
+            )
+            for one in going
+        ]
+        open_ones = [one for one in going if one.state in (Leaving.WAITS, Leaving.MOVES) and one.dest is not None]
+        goals = {one.job: number(one.dest) for one in open_ones if one.dest is not None}
+        return DrainView(
+            node=self._context.info.number,
+            name=self._context.cluster.name(self._context.me),
+            what=what,
+            rows=tuple(rows),
+            running=running,
+            late=self._late,
+            expected_s=takes_s({one.job: one.total_s for one in open_ones}, goals),
+            began_s=max(0.0, self._context.now() - self._began) if what == self._what and self._began else 0.0,
+            away=self._jobs.away(),
+            networks=sum(home.meta.ties.at_home and home.end is None for home in self._jobs.homes.values()),
+        )
+
+    # -- the moves
+
+    async def _run(self, deadline_s: float) -> None:
+        name, what = self._context.info.name, self._what
+        try:
+            self._limit = asyncio.timeout(deadline_s or None)
+            async with self._limit:
+                await (self._leave_for_good() if what == "shutdown" else self._go_round(what))
+                if what == "drain":
+                    await self._plan.await_files(self._going.values())
+        except TimeoutError:
+            self._late = True
+            await self._take_back("the deadline passed")
+        for one in self._going.values():
+            if one.state is Leaving.WAITS:
+                one.stays(one.why or "its move failed again and again", one.hint)
+        if what in EMPTIES and not self._late:
+            await arrived.look(self._context, self._overview, self._going.values())
+        self._over()
+        if what == "shutdown":
+            self._write_stayed()
+        self._context.cluster.event("set", name, job_fates.summary(self.view()))
+        self._context.changed()
+
+    async def _go_round(self, what: str) -> None:
+        for turn in range(ROUNDS):
+            if turn:
+                self._join(self._plan.leaving(what))
+                await self._plan.find_places(self._going.values())
+            await self._move_all()
+            if not any(one.state is Leaving.WAITS for one in self._going.values()):
+                return
+
+    async def _leave_for_good(self) -> None:
+        """This machine goes down: nobody gives up before the time is over."""
+        turn, limit = self._turns(), self._limit
+        assert limit is not None
+
+        def left_s() -> float:
+            when = limit.when()
+            return MOVE_S if when is None else when - self._context.now()
+
+        await GoingDown(
+            self._context,
+            self._jobs,
+            self._heirs,
+            self._going,
+            self._plan.find_places,
+            turn,
+            lambda: self._join(self._plan.leaving("shutdown")),
+            left_s,
+        ).leave()
+
+    def _write_stayed(self) -> None:
+        """Who is still here as the machine goes down, and why: said after the boot."""
+        why = self._going if self._what == "shutdown" else {}
+        here = [why.get(one.job, one) for one in self._plan.leaving("shutdown") if one.job in self._jobs.held]
+        self._departed.stayed = tuple(Stayed(one.job, one.name, one.home, one.why, one.hint) for one in here)
+        self._departed.begin("shutdown", 0.0)
+
+    async def leave(self, limit_s: float) -> None:
+        """The same end is near: send off what can leave by then."""
+        if limit_s:
+            await self.do("shutdown", limit_s)
+        if self._task is not None:
+            await asyncio.wait({self._task})
+
+    async def end_all(self, told: float = math.inf) -> None:
+        """The machine, or all that this user runs, ends now: so do the jobs that are still here.
+
+        `told`: when systemd ended the login that started this engine, Unix time; jobs heard it in the same moment.
+        """
+        if self.running:
+            await self._stop()
+        saved = await self._jobs.events.going_down()
+        if self._departed.what != "shutdown" or not self._departed.stayed:
+            self._write_stayed()
+        self._departed.stayed = tuple(one for one in self._departed.stayed if one.job not in saved)
+        me = self._context.me
+        self._departed.stayed += tuple(
+            Stayed(job, home.meta.name, me, WITH_LOGIN, "omview service install")
+            for job, home in self._jobs.homes.items()
+            if home.owner == me and home.status == -signal.SIGTERM and home.meta.ended > told - 1
+        )
+        self._departed.write()
+        name = self._context.info.name
+        farewells = {one.job: job_fates.farewell(name, one.why) for one in self._departed.stayed}
+        await end_all(self._jobs, farewells)
+
+    def _join(self, going: list[Going]) -> None:
+        """Jobs that came while others were leaving: a guest whose move had begun before."""
+        for one in going:
+            self._going.setdefault(one.job, one)
+
+    def _turns(self) -> Callable[[Going, NodeId], Coroutine[Any, Any, None]]:
+        """What moves a job when it is its turn."""
+        overall = asyncio.Semaphore(AT_ONCE)
+        to_one: dict[NodeId, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(TO_ONE))
+
+        async def turn(one: Going, dest: NodeId) -> None:
+            async with to_one[dest], overall:
+                await self._move(one, dest)
+
+        return turn
+
+    async def _move_all(self) -> None:
+        turn = self._turns()
+        waiting = [one for one in self._going.values() if one.state is Leaving.WAITS and one.dest is not None]
+        async with asyncio.TaskGroup() as group:
+            for one in waiting:
+                if one.dest is not None:
+                    group.create_task(turn(one, one.dest))
+
+    async def _move(self, one: Going, dest: NodeId) -> None:
+        context = self._context
+        one.state, one.began = Leaving.MOVES, True
+        context.changed()
+        started = context.now()
+        if self._what in EMPTIES:  # the machine may be off before the answer comes
+            self._departed.sent[one.job] = Gone(one.job, one.name, one.home, dest, one.user)
+            self._departed.write()
+        try:
+            if one.back:
+                await self._plan.at_home(
+                    one, requests.Migrate(one.job, context.me, undrain=self._what == "undrain"), MOVE_S
+                )
+            else:
+                why = "drain" if self._what in EMPTIES else self._what
+                question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s)
+                await context.ask(one.home, question, messages.Nothing, MOVE_S)
+        except OmError as error:
+            one.why, one.hint = error.text.rstrip("."), error.hint
+            one.refused.add(context.cluster.number(dest))
+            one.dest = None
+            one.state = Leaving.WAITS
+            if not one.back and one.job not in self._jobs.held:
+                one.state = Leaving.ENDED
+            return
+        finally:
+            context.changed()
+        one.state, one.why, one.total_s = Leaving.LEFT, "", context.now() - started
+        if self._what in EMPTIES:
+            self._departed.jobs[one.job] = self._departed.sent.pop(one.job)
+            self._departed.write()
+        elif self._what == "undrain":
+            self._departed.jobs.pop(one.job, None)
+            self._departed.write()
+
+    async def _stop(self) -> None:
+        """Somebody takes it back: no further moves, and open ones are taken back where they can be."""
+        assert self._task is not None
+        self._task.cancel()
+        await asyncio.wait({self._task})
+        await self._take_back("it was rolled back")
+        self._over()
+
+    async def _take_back(self, why: str) -> None:
+        """Cancel the moves that are open; those past their commit have left."""
+        moving = [one for one in self._going.values() if one.state is Leaving.MOVES]
+
+        async def cancel(one: Going) -> None:
+            try:
+                await self._plan.at_home(one, requests.CancelMove(one.job), CANCEL_S)
+            except OmError as error:  # too late, or it has ended
+                log.info("not cancelled job=%s error=%s", one.job[:8], error)
+
+        await asyncio.gather(*(cancel(one) for one in moving))
+        for one in self._going.values():
+            if one.state not in (Leaving.MOVES, Leaving.WAITS):
+                continue
+            if not one.back and one.job not in self._jobs.held and one.dest is not None:
+                one.state = Leaving.LEFT
+                self._departed.jobs[one.job] = Gone(one.job, one.name, one.home, one.dest, one.user)
+            else:
+                one.stays(one.why or why, one.hint)
+
+    def _over(self) -> None:
+        if self._what == "undrain":
+            gone = [job for job, one in self._going.items() if one.state is not Leaving.STAYS or one.why == MOVED_SINCE]
+            for job in gone:  # the others are brought back when somebody says it again
+                self._departed.jobs.pop(job, None)
+        if self._what != "shutdown":  # that is over when the machine is up again
+            self._departed.end()

@@ -1,0 +1,247 @@
+"""Who has to leave a node that is emptied, or come back, and where to: each job's home says where that job could go."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable
+
+from omcore.cluster.protocol import messages, requests
+from omcore.cluster.protocol.requests import CONTROL
+from omcore.engine.runtime.context import Context
+from omcore.errors import NotMovable, OmError, PeerUnreachable, RemoteProtocolError
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.monitor.overview import Overview
+from omcore.moves.driver.at_home import AtHome
+from omcore.moves.driver.home_files import HomeFiles
+from omcore.moves.state_machine.records import CopyState
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.drain import Leaver, spread
+from omcore.scheduling.driver.departed_jobs import Departed
+from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.seen_nodes import seen_nodes
+from omcore.types import Actor, JobId, Leaving, MovePlan
+
+PLAN_S = 15.0
+PLANS_AT_ONCE = 8
+FILES_S = 0.3
+CONFIRMS_S = 60.0  # a home that has forgotten a job never confirms its end
+UNCONFIRMED = "it has ended, and its home has not confirmed that yet"
+MOVED_SINCE = "it has been moved since"
+EMPTIES = ("drain", "shutdown")
+"""Both send all jobs away; a drain lasts until it is taken back, "shutdown" until the machine is up again."""
+
+
+class DrainPlan:
+    """Looks at the jobs and asks their homes; moves nothing."""
+
+    def __init__(
+        self,
+        context: Context,
+        jobs: Jobs,
+        home_files: HomeFiles,
+        at_home: AtHome,
+        overview: Overview,
+        departed: Departed,
+    ) -> None:
+        self._context = context
+        self._jobs = jobs
+        self._home_files = home_files
+        self._at_home = at_home
+        self._overview = overview
+        self._departed = departed
+        self._config = BalanceConfig()
+
+    # -- who has to go
+
+    def leaving(self, what: str) -> list[Going]:
+        jobs, me = self._jobs, self._context.me
+        going: list[Going] = []
+        if what in (*EMPTIES, "expel", "isolate"):
+            for job, held in jobs.held.items():
+                record = held.record
+                if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
+                    continue  # what is kept of a job that has left is no job here
+                one = Going(job, self._name(job), record.authority, user=self._owner(job), stood=held.stopped)
+                if record.state is CopyState.ENDED:
+                    one.state = Leaving.ENDED
+                elif record.state is not CopyState.RUNNING:
+                    one.stays(f"a move of it is open ({record.state.value})", "omview ps --stopped")
+                figures = jobs.measuring.of(job)
+                one.load = jobs.host.runnable(figures.pid) if figures else 0.0
+                going.append(one)
+        if what in EMPTIES:
+            bound = {job: home for job, home in jobs.homes.items() if home.end is None and self._bound(home)}
+            going = [one for one in going if one.job not in bound]
+            for job, home in bound.items():
+                one = Going(job, home.meta.name, me)
+                one.stays(f"it works on the files of {self._context.info.name} wherever it runs", "End it first.")
+                going.append(one)
+        if what in ("bring", "isolate"):
+            going += [
+                Going(job, home.meta.name, me, back=True)
+                for job, home in jobs.homes.items()
+                if home.end is None and home.owner != me
+            ]
+        if what == "undrain":
+            going += [
+                Going(one.job, one.name, one.home, back=True, user=one.user, from_node=one.dest)
+                for one in self._departed.jobs.values()
+            ]
+        return going
+
+    async def find_sent(self) -> None:
+        """Ask the homes about moves whose end this node did not see; a job that arrived counts as sent away."""
+        departed, gate = self._departed, asyncio.Semaphore(PLANS_AT_ONCE)
+        asked = [
+            Going(one.job, one.name, one.home, user=one.user, from_node=one.dest) for one in departed.sent.values()
+        ]
+        await asyncio.gather(*(self._ask_home(one, gate) for one in asked))
+        for one in asked:
+            if not one.silent and (sent := departed.sent.pop(one.job, None)) and one.plan is not None:
+                departed.jobs[one.job] = sent
+
+    def hold_for_files(self, going: Iterable[Going]) -> list[Going]:
+        """Return the jobs that have ended here but whose files or exit status are not home; until then they wait."""
+        waiting = []
+        for one in going:
+            held = self._jobs.held.get(one.job)
+            if held is None or held.record is None or held.record.state not in (CopyState.RUNNING, CopyState.ENDED):
+                continue
+            if held.record.state is CopyState.ENDED:
+                one.why, one.hint = UNCONFIRMED, "Try again in a moment."
+            elif held.ending.waits or (one.state is Leaving.ENDED and self._jobs.records.files(one.job).apart):
+                one.why = f"it {held.ending.note or 'has ended; its output and its files in /tmp have not left yet'}"
+                one.hint = f"To keep the files on this node's disk: omview kill -s KILL {one.name}"
+            else:
+                continue
+            if not self._context.is_up(one.home):
+                one.hint = f"Start its home again, or do without it: omview resolve {one.name} takeover"
+            one.state, one.dest = Leaving.WAITS, None
+            waiting.append(one)
+        return waiting
+
+    async def await_files(self, going: Iterable[Going]) -> None:
+        """Wait until no ended job has files that exist only in this node's memory, unless its home is silent."""
+        waiting = self.hold_for_files(going)
+        until = self._context.now() + CONFIRMS_S
+        while waiting and self._context.now() < until:
+            await asyncio.sleep(FILES_S)
+            for one in waiting:
+                one.state, one.why, one.hint = Leaving.ENDED, "", ""
+            waiting = self.hold_for_files(waiting)
+            if any(one.why != UNCONFIRMED for one in waiting):
+                until = self._context.now() + CONFIRMS_S
+            if not any(self._context.is_up(one.home) for one in waiting):
+                return
+
+    def _bound(self, home: HomeJob) -> bool:
+        """Whether a job whose home is here hangs when this machine is off, also on another node."""
+        return home.meta.files == "home" or self._home_files.rooted(home)
+
+    def _owner(self, job: JobId) -> Actor | None:
+        account = self._jobs.records.owner(job)
+        return None if account is None else self._jobs.permissions.actor(account.uid)
+
+    def _name(self, job: JobId) -> str:
+        listed = next((view.name for view in self._overview.jobs() if view.id == job), "")
+        return listed or self._jobs.records.about(job).name or job[:8]
+
+    # -- where to
+
+    async def find_places(self, going: Iterable[Going]) -> None:
+        """Ask the homes, then spread all that can go over the nodes that can take them."""
+        gate = asyncio.Semaphore(PLANS_AT_ONCE)
+        waiting = [one for one in going if one.state is Leaving.WAITS]
+        await asyncio.gather(*(self._ask_home(one, gate) for one in waiting))
+        number, known = self._context.cluster.number, self._jobs.settings.of
+        leavers = [
+            Leaver(
+                one.job,
+                one.load,
+                one.rss_bytes,
+                number(one.home),
+                self._goals(one),
+                known(one.job).priority,
+                one.total_s,
+            )
+            for one in waiting
+            if one.state is Leaving.WAITS and not one.back and one.plan is not None
+        ]
+        nodes = [seen for seen in seen_nodes(self._context) if seen.open]
+        found = spread(leavers, nodes, self._config)
+        for one in waiting:
+            if one.state is not Leaving.WAITS or one.plan is None:
+                continue
+            dest = self._context.info.number if one.back else found.get(one.job)
+            forecast = next((target for target in one.plan.targets if target.node == dest and target.ok), None)
+            if dest is None or forecast is None:
+                one.stays(*self._why_nowhere(one))
+                continue
+            one.dest = self._context.cluster.numbers[dest]
+            one.freeze_s, one.total_s = forecast.freeze_s, forecast.total_s
+
+    async def _ask_home(self, one: Going, gate: asyncio.Semaphore) -> None:
+        context = self._context
+        async with gate:
+            try:
+                plan = await self._home_plan(one)
+            except NotMovable as error:
+                one.state, one.why = Leaving.ENDED, error.text
+                return
+            except OmError as error:
+                one.stays(error.text.rstrip("."), error.hint)
+                one.silent = isinstance(error, PeerUnreachable)
+                return
+        one.silent = False
+        if one.from_node is not None and plan.source != context.cluster.number(one.from_node):
+            one.stays(MOVED_SINCE)
+            return
+        fatal = next((check for check in plan.checks if check.fatal and not check.ok), None)
+        one.plan, one.name, one.rss_bytes = plan, plan.name or one.name, plan.rss_bytes
+        if fatal is not None:
+            one.stays(fatal.text, fatal.hint)
+        else:
+            one.total_s = max((target.total_s for target in plan.targets if target.ok), default=0.0)
+
+    async def at_home(self, one: Going, message: object, patience_s: float) -> object:
+        """Say something about a job to its home, in its owner's name; the answer.  Raises `OmError`."""
+        context = self._context
+        if one.home == context.me:
+            return await self._at_home.obey(message, one.user or self._jobs.permissions.actor(os.getuid()))
+        question = messages.Forward(CONTROL.encode(message), one.user)
+        answer = await context.ask(one.home, question, messages.Forwarded, patience_s)
+        return CONTROL.decode(answer.answer) if answer.answer else None
+
+    async def _home_plan(self, one: Going) -> MovePlan:
+        plan = await self.at_home(one, requests.AskPlan(one.job, one.choice), PLAN_S)
+        if not isinstance(plan, MovePlan) or plan.job != one.job:
+            raise RemoteProtocolError("a plan of something else")
+        return plan
+
+    @staticmethod
+    def _goals(one: Going) -> frozenset[int]:
+        assert one.plan is not None
+        return frozenset(target.node for target in one.plan.targets if target.ok) - one.refused
+
+    def _why_nowhere(self, one: Going) -> tuple[str, str]:
+        """The reason and what to do about it, where no node takes a job."""
+        assert one.plan is not None
+        if one.why and one.refused:
+            return one.why, one.hint
+        number = self._context.info.number
+        others = [
+            target
+            for target in one.plan.targets
+            if (target.node == number if one.back else target.node not in (number, one.plan.source))
+        ]
+        if not others:
+            return "there is no other node", ""
+        closed = next((target for target in others if target.reason), None)
+        if closed is None:
+            return "no other node has room for it", ""
+        name = self._context.cluster.name(closed.node)
+        return (
+            f"{name}: {closed.reason}" if len(others) == 1 else f"no node takes it; {name}: {closed.reason}"
+        ), closed.hint

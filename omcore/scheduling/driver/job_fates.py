@@ -1,0 +1,66 @@
+"""What became of the jobs of this node when it was emptied or went down: told after the boot, and to who asks later."""
+
+from __future__ import annotations
+
+import logging
+
+from omcore.engine.runtime.context import Context
+from omcore.scheduling.driver.departed_jobs import Departed
+from omcore.scheduling.driver.leaving_job import Going
+from omcore.types import DrainView, Leaving
+
+log = logging.getLogger(__name__)
+
+MOST = 20  # jobs that are told of one by one; the rest is counted
+
+
+def fates(departed: Departed) -> list[Going]:
+    """Who left and where to, and who could not."""
+    left = [
+        Going(one.job, one.name, one.home, dest=one.dest, state=Leaving.LEFT, user=one.user)
+        for one in departed.jobs.values()
+    ]
+    ended = [
+        Going(one.job, one.name, one.home, state=Leaving.ENDED, why=one.why, hint=one.hint) for one in departed.stayed
+    ]
+    return left + ended
+
+
+def tell(context: Context, departed: Departed) -> None:
+    """This machine is up again: say of each job what became of it."""
+    me, cluster = context.info.name, context.cluster
+    for one in fates(departed)[:MOST]:
+        if one.dest is not None:
+            kind, text = "moved", f"left for {cluster.name(one.dest)} before {me} went down"
+        else:
+            kind, text = "error", farewell(me, one.why)
+        log.info("after boot job=%s name=%s: %s", one.job[:8], one.name, text)
+        cluster.event(kind, one.name, text)
+    if departed.jobs:
+        count = len(departed.jobs)
+        left, them = ("1 job", "it") if count == 1 else (f"{count} jobs", "them")
+        cluster.event("set", me, f"{left} left before the machine went down; omview undrain {me} brings {them} back")
+    if departed.stayed:
+        count = len(departed.stayed)
+        cluster.event(
+            "error", me, f"{count} job{'s' if count > 1 else ''} ended as it went down: omview drain {me} --last"
+        )
+
+
+def summary(view: DrainView) -> str:
+    """The one event of a drain or the like, such as "drain: 2 jobs moved, 1 stayed"."""
+    moved = sum(row.state is Leaving.LEFT for row in view.rows)
+    words = [f"{view.what}: {moved} job{'s' * (moved != 1)} moved"]
+    words += [f"{len(view.staying)} stayed"] * bool(view.staying)
+    words += [f"{len(view.unseen)} not seen running elsewhere"] * bool(view.unseen)
+    return ", ".join(words)
+
+
+def is_farewell(text: str) -> bool:
+    """Whether the text of a job's end is from `farewell`."""
+    return text.startswith("ended as ") and " went down" in text
+
+
+def farewell(me: str, why: str) -> str:
+    """Why a job ended that could not leave in time."""
+    return f"ended as {me} went down" + (f", for it could not leave: {why}" if why else "")

@@ -1,0 +1,106 @@
+"""What the machines of the cluster are, and between which of them jobs can move as far as the machines decide that."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import zip_longest
+
+from omcore.cluster.protocol import messages, requests
+from omcore.engine.runtime.context import AT_ONCE, Context
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import OmError, RemoteProtocolError, UsageError
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.reachability import Reachability
+from omcore.moves.files.shares import has_too, own_shares
+from omcore.moves.preflight.compatibility import MAX_CPUINFO, compare, cpu_checks, criu_says
+from omcore.types import Machine, MatrixCell, MatrixNode, MatrixView, NodeId
+
+ANSWER_S = 5.0
+MOST_NODES = 60
+MOST_CPUS = 64
+"""Kinds of CPU that one question may name: each costs the answering node a run of CRIU, once."""
+
+
+class Machines:
+    """Asks each node what it is, and tells others what this one is."""
+
+    def __init__(self, context: Context, jobs: Jobs, reachability: Reachability) -> None:
+        self._context = context
+        self._jobs = jobs
+        self._reachability = reachability
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={messages.AskMachine: self._tell, messages.CheckCpus: self._check_cpus},
+            front_ends={requests.AskMatrix: lambda _, request: self.matrix(request.nodes)},
+        )
+
+    async def _tell(self, sender: NodeId, question: messages.AskMachine) -> messages.MachineTold:
+        dialled = await self._reachability.dial(sender, question.dial) if question.dial else None
+        if dialled is not None:
+            self._jobs.ways.to(sender).closed = not dialled
+        machine = await self._jobs.machine()
+        opened = self._reachability.open_for(sender) if dialled is False else ""
+        shared = await asyncio.to_thread(has_too, question.shares) if question.shares else ()
+        return messages.MachineTold(machine, dialled, opened, shared)
+
+    async def _check_cpus(self, _: NodeId, question: messages.CheckCpus) -> messages.CpusChecked:
+        if len(question.cpus) > MOST_CPUS or any(len(cpu) > MAX_CPUINFO for cpu in question.cpus):
+            raise RemoteProtocolError("too many CPUs at once")
+        return messages.CpusChecked(await self._criu_says(question.cpus))
+
+    async def _criu_says(self, cpus: tuple[bytes, ...]) -> tuple[str, ...]:
+        return tuple([await asyncio.to_thread(criu_says, self._jobs.criu, cpu) for cpu in cpus])
+
+    async def matrix(self, numbers: tuple[int, ...] = ()) -> MatrixView:
+        """Node by node, for these numbers or for all; a node that does not answer has an error and no cells."""
+        cluster = self._context.cluster
+        unknown = [number for number in numbers if number not in cluster.numbers]
+        if unknown:
+            raise UsageError(f"There is no node {unknown[0]}.")
+        wanted = sorted(set(numbers) or cluster.numbers)
+        asked = wanted[:MOST_NODES]
+        keys = [cluster.numbers[number] for number in asked]
+        question = messages.AskMachine(shares=await asyncio.to_thread(own_shares))
+        answers = self._context.ask_each(keys, question, messages.MachineTold, ANSWER_S)
+        nodes = sorted([self._told(key, question, told) async for key, told in answers], key=lambda node: node.number)
+        gate = asyncio.Semaphore(AT_ONCE)
+        known = {node.number: node.machine for node in nodes if node.machine is not None}
+        problems = await asyncio.gather(*(self._check(number, known, gate) for number in known))
+        cells = []
+        for dest, found in zip(known, problems, strict=True):
+            for source, machine in known.items():
+                if source == dest:
+                    continue
+                checks = list(compare(machine, known[dest]))
+                if not (_described(machine, known[dest]) or any(check.code == "cpu" for check in checks)):
+                    checks += cpu_checks(machine, known[dest], found.get(machine.cpuinfo, ""))
+                if checks:
+                    cells.append(MatrixCell(source, dest, tuple(checks)))
+        return MatrixView(tuple(nodes), tuple(cells), len(wanted) - len(asked))
+
+    async def _check(self, number: int, known: dict[int, Machine], gate: asyncio.Semaphore) -> dict[bytes, str]:
+        """What CRIU of this node has against the CPUs of the others."""
+        others = {machine.cpuinfo for machine in known.values() if not _described(machine, known[number])}
+        cpus = tuple(sorted(others - {known[number].cpuinfo, b""}))[:MOST_CPUS]
+        if not cpus:
+            return {}
+        async with gate:
+            try:
+                key = self._context.cluster.numbers[number]
+                said = await self._context.ask(key, messages.CheckCpus(cpus), messages.CpusChecked, ANSWER_S)
+            except OmError:
+                return {}
+        return {cpu: problem for cpu, problem in zip(cpus, said.problems, strict=False) if problem}
+
+    def _told(self, key: NodeId, question: messages.AskMachine, told: messages.MachineTold | OmError) -> MatrixNode:
+        number, name = self._context.cluster.number(key), self._context.cluster.name(key)
+        paths = [share.path for share in question.shares if key != self._context.me]
+        if isinstance(told, OmError):
+            return MatrixNode(number, name, error=told.text, shared=tuple((path, None) for path in paths))
+        return MatrixNode(number, name, told.machine, shared=tuple(zip_longest(paths, told.shared[: len(paths)])))
+
+
+def _described(source: Machine, dest: Machine) -> bool:
+    """Whether both have told their kind of processor, so that CRIU need not be asked."""
+    return bool(source.processor and dest.processor)

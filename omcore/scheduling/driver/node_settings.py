@@ -1,0 +1,160 @@
+"""What people set of a node while it runs (`omview node`): kept on disk, told to all, answered for.
+
+A node's settings are its own: who wants to change them asks the node itself, which says no to who may not.  The others
+heed what it told them last; where they have not heard yet, its own refusal decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from omcore.cluster.membership.greeting import Greeting
+from omcore.cluster.protocol import messages, requests
+from omcore.common import stored
+from omcore.common.file_server import deferred
+from omcore.common.text import clean
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import Refused, UsageError
+from omcore.jobs.store import replace_file
+from omcore.language.node_settings import changed, checked
+from omcore.types import NodeId, NodeSettings, replace
+
+FILE = "settings.json"
+ANSWER_S = 10.0
+AGAIN_S = (2.0, 6.0)  # news of them is told again after so long: it may have been lost
+
+
+class NodeSettingsStore:
+    """This node's settings, and those that people here wish for others."""
+
+    def __init__(self, context: Context, greeting: Greeting, numbered: Callable[[], None]) -> None:
+        """`numbered`: tells the others what has changed of this node."""
+        self._context = context
+        self._greeting = greeting
+        self._numbered = numbered
+        self._load()
+
+    def handlers(self) -> Handlers:
+        return Handlers(
+            nodes={messages.SetNode: self._answer},
+            front_ends={
+                requests.SetNode: lambda caller, request: self.ask(request.node, request.words, caller.actor.uid),
+            },
+        )
+
+    @property
+    def settings(self) -> NodeSettings:
+        """What people set of this node."""
+        return self._context.settings
+
+    def _load(self) -> None:
+        """As they were before the restart."""
+        path = self._context.paths.state / FILE
+        found = stored.read(path, NodeSettings) or NodeSettings()
+        if checked(found):
+            self._context.settings = replace(found, reclaimed=bool(found.lend))  # until it has looked
+        else:
+            stored.put_aside(path, stored.DAMAGED)
+
+    @property
+    def balances(self) -> bool:
+        """Whether jobs leave by themselves when it is loaded: what was set, else what the configuration says."""
+        return self._context.config.balance if self.settings.balance is None else self.settings.balance
+
+    @property
+    def told(self) -> NodeSettings:
+        """The settings as the others hear of them: they do not know our configuration."""
+        return replace(self.settings, balance=self.balances or self.settings.balance, prices=())
+
+    # -- changing them
+
+    async def ask(self, word: str, words: tuple[str, ...], uid: int) -> str:
+        """A front end's wish for a node; answers in words."""
+        context = self._context
+        key = context.cluster.find(word)
+        if key != context.me:
+            question = messages.SetNode(words)
+            return (await context.ask(key, question, messages.Said, ANSWER_S)).text[:400]
+        self.check_local(uid)
+        return self._set(words)
+
+    def check_local(self, uid: int) -> None:
+        """Raises `Refused` where somebody at this machine may not say what the node does."""
+        if self._context.kind == "system" and uid != 0:
+            raise Refused("Only root may change what this node does for all its users.", "Try it with sudo.")
+
+    def check_sender(self, sender: NodeId) -> None:
+        """The same for somebody at another node: on a node of all users only keyholders may."""
+        context = self._context
+        if context.kind == "system" and sender not in context.state.roster.keyholders(time.time()):
+            name = context.cluster.name(sender)
+            raise Refused(
+                f"{name} is no keyholder: it may not change what {context.info.name} does.", "omview key share"
+            )
+
+    def _answer(self, sender: NodeId, question: messages.SetNode) -> messages.Said:
+        """The wish of somebody at another node."""
+        self.check_sender(sender)
+        return messages.Said(self._set(question.words))
+
+    def _set(self, words: tuple[str, ...]) -> str:
+        settings, name = changed(self.settings, words), self._context.cluster.name(self._context.me)
+        if settings != self.settings:
+            self.put(settings)
+            self._context.cluster.event("set", name, clean(" ".join(words), 200))
+        return f"{name}: {', '.join(self._words()) or 'nothing is set; it takes guests, and balance is off'}"
+
+    def _words(self) -> list[str]:
+        prices = [f"prices: {len(self.settings.prices)}"] if self.settings.prices else []
+        return [*(["balance"] if self.balances else []), *self.settings.words, *prices]
+
+    def put(self, settings: NodeSettings, keep: bool = True) -> None:
+        """From now on these; raises `UsageError` where they cannot be written down, and then nothing has changed.
+
+        Without `keep` they hold until the engine ends, and those on disk come back.
+        """
+        context = self._context
+        if settings == self.settings:
+            return
+        if keep:
+            self._write(settings)
+        self._context.settings = settings
+        self.tell()
+        context.changed()
+
+    def reclaim(self, why: str) -> None:
+        """Close this node to guests for this reason, or with "" open it again."""
+        if bool(why) != self.settings.reclaimed:
+            self._context.settings = replace(self.settings, reclaimed=bool(why))
+            self.tell()
+            self._context.cluster.event("set", self._context.info.name, f"takes no guests: {why}" if why else "is lent")
+            self._context.changed()
+
+    def _write(self, settings: NodeSettings) -> None:
+        path = self._context.paths.state / FILE
+        try:
+            deferred(replace_file)(path, stored.encode(settings))
+        except OSError as error:
+            text = f"That cannot be written down in {path.parent}: {error.strerror}."
+            raise UsageError(text, "Is the disk full, or not yours?") from error
+
+    def tell(self) -> None:
+        """Our own info is new: everybody hears it at once, and again, for the word may be lost."""
+        context = self._context
+        self._numbered()
+        serial = context.info.serial
+        self._greet()
+        context.spawn(self._greet_again(serial))
+
+    async def _greet_again(self, serial: int) -> None:
+        for pause in AGAIN_S:
+            await asyncio.sleep(pause)
+            if self._context.info.serial == serial:
+                self._greet()
+
+    def _greet(self) -> None:
+        context = self._context
+        self._greeting.greet([key for key in context.cluster.infos if key != context.me], want=False)

@@ -1,0 +1,97 @@
+"""Where a job shall start that may start anywhere: `omview run --on best`, `omview best`."""
+
+from __future__ import annotations
+
+from random import Random
+
+from omcore.cluster.protocol import requests
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import Refused, UsageError
+from omcore.jobs.job_settings import JobSettings
+from omcore.language.job_settings import may_go
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Seen
+from omcore.scheduling.decisions.start_nodes import places
+from omcore.scheduling.driver.seen_nodes import seen_nodes
+from omcore.types import JobWishes, NodeId, Place, replace
+
+BEST = "best"
+COUNTED_S = 6.0  # a job started shows in all figures after so long; until then it is counted by who started it
+MOST = 1000
+NO_WISHES = JobWishes()
+
+
+class Placement:
+    """Chooses by what the board says, and by what was placed just now."""
+
+    def __init__(self, context: Context, rng: Random, settings: JobSettings) -> None:
+        self._context = context
+        self._settings = settings
+        self._rng = rng
+        self._placed: list[tuple[float, int]] = []  # (when, node number)
+        self._config = BalanceConfig()
+
+    def handlers(self) -> Handlers:
+        best = self.best
+        return Handlers(
+            front_ends={requests.AskBest: lambda _, request: requests.Places(best(request.mem_bytes, request.count))}
+        )
+
+    def best(self, mem_bytes: int = 0, count: int = 1) -> tuple[Place, ...]:
+        """The best places, best first; fewer where there are no more."""
+        if mem_bytes < 0 or not 1 <= count <= MOST:
+            raise UsageError(f"A number of nodes from 1 to {MOST} can be asked for.")
+        name = self._context.cluster.name
+        return tuple(
+            Place(
+                seen.number, name(seen.number), seen.load, seen.age_s, seen.cores, seen.speed, seen.mem_free_bytes, pace
+            )
+            for seen, pace in self._ranked(mem_bytes)[:count]
+        )
+
+    def find(self, word: str, mem_bytes: int, wishes: JobWishes = NO_WISHES) -> NodeId:
+        """The node on which a job is to start: a name, "best", or "": here, or the best one where it may not run here.
+
+        Raises `UsageError` and `Refused`.
+        """
+        names = self._settings.names() if wishes.only or wishes.never else {}
+        if word != BEST and (word or may_go(wishes, self._context.info.number, names)):
+            found = self._context.cluster.find(word) if word else self._context.me
+            if not may_go(wishes, self._context.cluster.number(found), names):
+                raise UsageError(f"It shall start on {word}, and may not run there.", "See its --only and --not.")
+            return found
+        ranked = [one for one in self._ranked(mem_bytes) if may_go(wishes, one[0].number, names)]
+        if not ranked:
+            room = f" with {mem_bytes >> 20} MiB to spare" if mem_bytes else ""
+            raise Refused(
+                f"No node{room} takes a job now.", "omview nodes says why; omview run without --on starts it here."
+            )
+        number = ranked[0][0].number
+        self._placed.append((self._context.now(), number))
+        return self._context.cluster.numbers[number]
+
+    def _ranked(self, mem_bytes: int) -> list[tuple[Seen, float]]:
+        now = self._context.now()
+        self._placed = [(when, number) for when, number in self._placed if when > now - COUNTED_S]
+        nodes = [self._here(), *seen_nodes(self._context)]
+        for _, number in self._placed:
+            nodes = [
+                replace(seen, load=seen.load + 1 / seen.capacity) if seen.number == number else seen for seen in nodes
+            ]
+        return places(nodes, self._context.info.number, mem_bytes, self._config, self._rng)
+
+    def _here(self) -> Seen:
+        context, sample = self._context, self._context.sample
+        closed = context.settings.drain
+        return Seen(
+            number=context.info.number,
+            load=sample.load / sample.speed,
+            age_s=0.0,
+            cores=sample.cores,
+            speed=sample.speed,
+            mem_total_bytes=sample.mem_total_bytes,
+            mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
+            open=not closed,
+            why_not="it is drained" if closed else "",
+        )

@@ -1,0 +1,43 @@
+"""The other nodes as this one knows them, as balancing, placing and draining weigh them."""
+
+from __future__ import annotations
+
+from random import Random
+
+from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.node_views import no_guests
+from omcore.scheduling.decisions import Seen
+from omcore.types import NodeState
+
+
+def seen_nodes(context: Context, most: int | None = None, rng: Random | None = None) -> tuple[Seen, ...]:
+    """All others that were heard of; of more than `most` some that `rng` draws."""
+    cluster, me = context.cluster, context.info.number
+    rows = [row for row in context.gossip.view(context.now()) if row[0] != me and row[0] in cluster.numbers]
+    if most is not None and rng is not None and len(rows) > most:
+        rows = rng.sample(rows, most)
+    found, prices = [], {price.node: price for price in context.settings.prices}
+    for number, state, sample, age_s in rows:
+        if sample is None or age_s is None:
+            continue
+        info = cluster.infos[cluster.numbers[number]]
+        why_not = no_guests(info)
+        if state is not NodeState.UP:
+            why_not = f"it is {state.value}"
+        elif info.settings.quiet:
+            why_not = "it takes no part in balancing (quiet)"
+        found.append(
+            Seen(
+                number=number,
+                load=sample.load / sample.speed,
+                age_s=age_s,
+                cores=sample.cores,
+                speed=sample.speed,
+                mem_total_bytes=sample.mem_total_bytes,
+                mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
+                open=not why_not,
+                why_not=why_not,
+                price=prices.get(number),
+            )
+        )
+    return tuple(found)

@@ -1,0 +1,162 @@
+"""The jobs of a machine that goes down: as long as time is left each tries to leave, again and in other ways.
+
+Whatever stays then ends with the machine, so nothing is given up for one failure or one silence.  Only what cannot
+change in a moment holds no machine up: a lock, a device, no other node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+
+from omcore.engine.runtime.context import Context
+from omcore.errors import OmError
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.takeover import Takeovers
+from omcore.moves.state_machine.records import CopyState
+from omcore.moves.state_machine.takeover import may_take
+from omcore.scheduling.decisions.before_shutdown import may_change, most_freeze_s, ways
+from omcore.scheduling.driver.leaving_job import Going
+from omcore.types import JobId, Leaving, NodeId, NodeState
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 0.5
+PAUSE_S = 1.0  # before a job tries again
+HOME_LOST_S = 1.0  # between two looks whether the home that moves a job is still there
+LONG_LOST_S = 600.0
+"""A node that was not heard of for so long is off, and no machine waits for it; one that starts anew comes back."""
+
+
+class GoingDown:
+    """What `Draining` does where the machine will be off: `going` are its jobs, which may become more meanwhile.
+
+    `plan` finds out where some could go, `move` sends one off, `join` adds those that came since.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        jobs: Jobs,
+        heirs: Takeovers,
+        going: dict[JobId, Going],
+        plan: Callable[[Iterable[Going]], Awaitable[None]],
+        move: Callable[[Going, NodeId], Awaitable[None]],
+        join: Callable[[], None],
+        left_s: Callable[[], float],
+    ) -> None:
+        self._context = context
+        self._jobs = jobs
+        self._heirs = heirs
+        self._going = going
+        self._plan = plan
+        self._move = move
+        self._join = join
+        self._left_s = left_s
+
+    async def leave(self) -> None:
+        """Return when each job has left, has ended, or cannot leave; who calls it knows when the time is over."""
+        at_work: dict[JobId, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                self._join()
+                for job, one in self._going.items():
+                    if job not in at_work:
+                        at_work[job] = group.create_task(self._insist(one))
+                if all(task.done() for task in at_work.values()):
+                    return
+                await asyncio.wait(at_work.values(), timeout=LOOK_S, return_when=asyncio.ALL_COMPLETED)
+
+    async def _insist(self, one: Going) -> None:
+        tries = 0
+        while await self._may_go(one, tries):
+            if one.dest is None:  # it may have somewhere to go soon
+                await asyncio.sleep(PAUSE_S)
+                continue
+            one.most_freeze_s = most_freeze_s(self._left_s())
+            await self._carried_out(one, one.dest)
+            if one.state is not Leaving.WAITS:
+                return
+            tries += 1
+            log.info("stays for now job=%s tries=%d why=%s", one.job[:8], tries, one.why)
+            await asyncio.sleep(PAUSE_S)
+            one.dest = None
+
+    async def _may_go(self, one: Going, tries: int) -> bool:
+        """Find out where it goes next; False: it has left, has ended, or nothing will change."""
+        if one.dest is not None and one.state is Leaving.WAITS:
+            return True  # it was planned with all others
+        held = self._jobs.held.get(one.job)
+        record = held.record if held else None
+        if record is None or record.state in (CopyState.GONE, CopyState.ENDED):
+            await self._went(one)
+            return False
+        if record.state is not CopyState.RUNNING:
+            one.stays("a move of it is open")
+            return True
+        if self._home_lost(one):
+            await self._take_over(one)
+        for choice in ways(tries):
+            one.choice, one.state = choice, Leaving.WAITS
+            await self._plan([one])
+            if one.dest is not None or one.silent or one.state is Leaving.ENDED:
+                break
+        if one.state is Leaving.ENDED:
+            return False
+        if one.dest is not None:
+            return True
+        if one.refused:
+            one.refused = set()  # all have been tried: once more
+            return True
+        return one.silent or (
+            one.plan is not None and may_change(one.plan, self._context.info.number, self._long_lost())
+        )
+
+    async def _went(self, one: Going) -> None:
+        """It is not here any more: a move of it that was open may have ended well, or it ended."""
+        one.state, one.plan = Leaving.WAITS, None
+        await self._plan([one])
+        if one.plan is None or one.plan.source == self._context.info.number:
+            one.state, one.dest = Leaving.ENDED, None
+        else:
+            one.state, one.dest = Leaving.LEFT, self._context.cluster.numbers.get(one.plan.source)
+
+    async def _carried_out(self, one: Going, dest: NodeId) -> None:
+        """Have it moved, as long as its home is heard of: that alone can do it."""
+        moving = asyncio.ensure_future(self._move(one, dest))
+        try:
+            while not (await asyncio.wait({moving}, timeout=HOME_LOST_S))[0]:
+                record = held.record if (held := self._jobs.held.get(one.job)) else None
+                if self._home_lost(one) and record is not None and may_take(record, self._context.me):
+                    one.state, one.silent = Leaving.WAITS, True
+                    return
+        finally:
+            moving.cancel()
+            await asyncio.gather(moving, return_exceptions=True)
+
+    async def _take_over(self, one: Going) -> None:
+        """Its home is gone: become it, for nobody else could send it on, and here it would end."""
+        try:
+            await self._heirs.take_over(one.job, anyway=True)
+        except OmError as error:
+            one.why, one.hint = error.text.rstrip("."), error.hint
+            return
+        home = self._jobs.homes.get(one.job)
+        if home is not None and home.end is None:
+            one.home, one.silent = self._context.me, False
+
+    def _home_lost(self, one: Going) -> bool:
+        return one.home != self._context.me and self._context.cluster.number(one.home) in {
+            number for number, state, _, _ in self._seen() if state is NodeState.LOST
+        }
+
+    def _long_lost(self) -> set[int]:
+        return {
+            number
+            for number, state, _, age_s in self._seen()
+            if state is NodeState.LOST and (age_s is None or age_s > LONG_LOST_S)
+        }
+
+    def _seen(self) -> Iterable[tuple[int, NodeState, object, float | None]]:
+        return self._context.gossip.view(self._context.now())

@@ -1,0 +1,73 @@
+"""Workers that wait for their job more than they compute go to its node, where a call needs no network."""
+
+from __future__ import annotations
+
+import logging
+
+import msgspec
+
+from omcore.adoption.unasked import CALL_S, RETURNS_ABOVE
+from omcore.cluster.protocol import messages
+from omcore.errors import OmError
+from omcore.jobs.registry import Jobs
+from omcore.moves.parts.call_lines import CallLines
+from omcore.scheduling.decisions.rules import LEAST_LOAD
+from omcore.types import JobId, NodeId
+
+log = logging.getLogger(__name__)
+
+COUNT_S, REST_S, MOVE_S = 10.0, 600.0, 600.0
+LEAST_CALLS = 1000
+"""In `COUNT_S`.  A worker without tasks uses no CPU, and is no trouble."""
+WHY = "its tasks have become so short that it stays beside its job"
+
+
+class Count(msgspec.Struct, frozen=True):
+    """The beginning of one period of counting."""
+
+    line: object
+    at: float
+    calls: int
+    cpu_s: float
+
+
+class TalkingWorkers:
+    """Watches the workers that run on this node."""
+
+    def __init__(self, jobs: Jobs, lines: CallLines) -> None:
+        self._jobs, self._lines, self._context = jobs, lines, jobs.context
+        self._counts: dict[JobId, Count] = {}
+        self._rest_until: dict[JobId, float] = {}
+
+    def why_stays(self, job: JobId) -> str:
+        """What keeps the balancer from sending this worker to an idle node."""
+        return WHY if job in self._rest_until else ""
+
+    def load(self, job: JobId, measured: float) -> float:
+        """A busy worker counts in full.  While it waits for a crowded job, its node only seems to have room."""
+        return max(1.0, measured) if job in self._counts and measured >= LEAST_LOAD else measured
+
+    def tick(self, now: float) -> None:
+        """Once a second, while this node balances."""
+        before, self._counts = self._counts, {}
+        self._rest_until = {job: until for job, until in self._rest_until.items() if until > now}
+        for line, (_, job, node) in self._lines.workers.items():
+            count, old = Count(line, now, line.passed, self._jobs.measuring.cpu_time_s(job)), before.get(job)
+            if old is not None and old.line is line and now - old.at < COUNT_S:
+                count = old
+            elif old is not None and old.line is line and _talks(count.calls - old.calls, count.cpu_s - old.cpu_s):
+                self._rest_until[job] = now + REST_S
+                if node != self._context.me:
+                    self._context.spawn(self._return(job, node))
+            self._counts[job] = count
+
+    async def _return(self, job: JobId, node: NodeId) -> None:
+        if (held := self._jobs.held.get(job)) is not None and (home := held.home()) is not None:
+            try:
+                await self._context.ask(home, messages.AskMove(job, node), messages.Nothing, MOVE_S)
+            except OmError as error:
+                log.info("worker stays job=%s error=%s", job[:8], error)
+
+
+def _talks(calls: int, cpu_s: float) -> bool:
+    return calls >= LEAST_CALLS and calls * CALL_S > RETURNS_ABOVE * cpu_s

@@ -1,0 +1,303 @@
+"""A home asks the nodes for room for what waits in its queue.
+
+All that waits for the same thing stands in one line and shares one ticket, so the traffic does not grow with the
+queue.  A node that has no room calls when it has.  Asking again now and then mends lost messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import secrets
+from abc import ABC, abstractmethod
+from collections import Counter, defaultdict
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, NamedTuple
+
+from omcore.cluster.protocol.messages import MOST_LASTS_S, Reserve, Reserved, Unreserve
+from omcore.common import file_server
+from omcore.common.text import clean
+from omcore.engine.runtime.node_views import node_views
+from omcore.engine.runtime.user_shares import Bucket
+from omcore.errors import OmError
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.registry import Jobs
+from omcore.language.job_settings import numbers
+from omcore.scheduling.decisions.admission import capacity_of
+from omcore.types import KNOWS_QUEUE, Actor, JobId, JobWishes, NodeId, NodeState, NodeView, Resources, replace
+
+ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0
+HOLD_S, HOLD_MORE_S = 1.0, 120.0
+"""When the first node begins to keep what becomes free, and when each further one does."""
+AVOID_S, AVOID_MOST_S = 2.0, 300.0
+STARTS = (12.0, 8.0)
+"""On another node, at once and each second: within what it accepts of this one (`Rate.ORDER`)."""
+MOST_LINES = 16  # of one user ask at the same time
+MOST_TRIED = 8  # nodes, for a job that does not wait
+
+
+class Demand(NamedTuple):
+    """What a job waits for."""
+
+    actor: Actor
+    request: Resources
+    wishes: JobWishes
+    on: int = 0
+    avoided: frozenset[NodeId] = frozenset()
+
+
+class Waiter(ABC):
+    """One or more jobs that wait.  In a line, the one that has waited longest `since` its last start is next."""
+
+    def __init__(self, now: float) -> None:
+        self.since = now
+        self.failures: dict[NodeId, tuple[float, float, str]] = {}  # until when it is avoided, for how long, and why
+
+    @property
+    @abstractmethod
+    def demand(self) -> Demand:
+        """What each of its jobs needs."""
+
+    @property
+    @abstractmethod
+    def ready(self) -> int:
+        """How many of its jobs could start now."""
+
+    @abstractmethod
+    def next_id(self) -> JobId:
+        """The id that its next job will have."""
+
+    @abstractmethod
+    def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
+        """Take the next job out of `ready` at once.  The coroutine starts it, or raises `OmError` and puts it back."""
+
+
+class Line:
+    """The waiters with one demand, and what the nodes have said to it."""
+
+    def __init__(self, demand: Demand, ticket: int, since: float) -> None:
+        self.demand, self.ticket, self.since = demand, ticket, since
+        self.waiters: list[Waiter] = []
+        self.answers: dict[NodeId, Reserved] = {}
+        self.due: dict[NodeId, float] = defaultdict(float)
+        self.holders: set[NodeId] = set()
+        self.woken = asyncio.Event()
+        self.reasons: list[str] = []  # why it waits; none until all nodes have been asked
+
+
+class Dispatcher:
+    """Finds room for all waiters of this home."""
+
+    def __init__(self, jobs: Jobs, settings: JobSettings, waiters: Callable[[], Iterable[Waiter]]) -> None:
+        self._jobs, self._context, self._settings, self._waiters = jobs, jobs.context, settings, waiters
+        self._lines: dict[Demand, Line] = {}
+        self._life = 1 + secrets.randbits(40)
+        self._tickets = itertools.count(self._life)
+        self._paces: dict[NodeId, Bucket] = defaultdict(lambda: Bucket(*STARTS))
+        self._started: dict[NodeId, float] = defaultdict(float)  # jobs that the load figures do not show yet
+        self._open: dict[NodeId, NodeView] = {}
+        self._closed: list[NodeView] = []
+        self._looked = -math.inf
+        self._grouping = False
+
+    # -- nodes
+
+    def allowed(self, demand: Demand, nodes: Iterable[NodeView]) -> list[NodeView]:
+        """Those of the nodes on which the user lets it start."""
+        wishes = demand.wishes
+        names = self._settings.names() if wishes.only or wishes.never else {}
+        only, never = numbers(wishes.only, names), numbers(wishes.never, names)
+        wished = (node for node in nodes if node.number not in never and (node.number in only or not wishes.only))
+        return [node for node in wished if demand.on in (0, node.number)]
+
+    def _best(self, demand: Demand, wanted: Callable[[NodeId], bool]) -> list[NodeId]:
+        """The nodes that could take it, the one where it would run fastest first."""
+
+        def pace(node: NodeView) -> tuple[float, float, bool]:
+            load = node.sample.load + (1 + self._started[node.id]) / node.sample.cores
+            return round(max(1.0, load) / node.sample.speed, 1), round(load, 1), not node.me
+
+        nodes = (node for key, node in self._look().items() if key not in demand.avoided and wanted(key))
+        able = (node for node in self.allowed(demand, nodes) if not demand.request - capacity(node))
+        return [node.id for node in sorted(able, key=pace)]
+
+    def _look(self) -> dict[NodeId, NodeView]:
+        """The nodes that take jobs now.  One that has restarted or was changed is asked again at once."""
+        if (passed_s := self._context.now() - self._looked) >= 0.9:
+            self._looked, before = self._context.now(), self._open
+            nodes = node_views(self._context)
+            self._closed = [node for node in nodes if why_closed(node)]
+            self._open = {node.id: node for node in nodes if not why_closed(node)}
+            for key, node in self._open.items():
+                self._started[key] *= 0.8**passed_s
+                if key not in before or before[key].info.serial != node.info.serial:
+                    for line in self._lines.values():
+                        line.due.pop(key, None)
+        return self._open
+
+    def has_another(self, waiter: Waiter, node: NodeId) -> bool:
+        """Whether a node beside this one could take it, and has not failed to start it."""
+        return bool(self._best(waiter.demand, lambda other: other != node and other not in waiter.failures))
+
+    async def reserve(self, job: JobId, demand: Demand) -> NodeId | None:
+        """Reserve on the best node that has room now, without waiting."""
+        question = Reserve(job, demand.request, demand.actor, demand.wishes.priority)
+        for node in self._best(demand, lambda _: True)[:MOST_TRIED]:
+            if (await self._ask(node, question)).granted:
+                return node
+        return None
+
+    async def _ask(self, node: NodeId, question: Reserve) -> Reserved:
+        try:
+            answer = await self._context.ask(node, replace(question, life=self._life), Reserved, ASK_S)
+        except OmError as error:
+            return Reserved(False, error.text.rstrip("."))
+        self._started[node] += question.request.cores * answer.granted
+        return answer
+
+    # -- lines
+
+    def changed(self) -> None:
+        """Note that a waiter has come or gone, or has another demand or count."""
+        if not self._grouping:
+            self._grouping = True
+            asyncio.get_running_loop().call_soon(self._group)
+
+    def _demand(self, waiter: Waiter) -> Demand:
+        now = self._context.now()
+        avoided = frozenset(node for node, (until, _, _) in waiter.failures.items() if until > now)
+        return waiter.demand._replace(avoided=avoided)
+
+    def _group(self) -> None:
+        self._grouping = False
+        groups: dict[Demand, list[Waiter]] = defaultdict(list)
+        for waiter in sorted((one for one in self._waiters() if one.ready), key=lambda one: one.since):
+            groups[self._demand(waiter)].append(waiter)
+        for line in self._lines.values():
+            line.waiters = []
+            line.woken.set()
+        lines = Counter[Actor]()
+        for demand in sorted(groups, key=lambda one: -one.wishes.priority):
+            lines[demand.actor] += 1
+            if lines[demand.actor] <= MOST_LINES:
+                if demand not in self._lines:
+                    self._lines[demand] = Line(demand, next(self._tickets), groups[demand][0].since)
+                    self._context.spawn(self._serve(self._lines[demand]))
+                self._lines[demand].waiters = groups[demand]
+
+    def called(self, node: NodeId, ticket: int) -> None:
+        """A node has room for this ticket."""
+        if line := next((one for one in self._lines.values() if one.ticket == ticket), None):
+            line.due.pop(node, None)
+            line.woken.set()
+        else:
+            self._context.post(node, Unreserve(ticket=ticket))
+
+    async def _serve(self, line: Line) -> None:
+        try:
+            while ready := [one for one in line.waiters if one.ready]:
+                line.woken.clear()
+                due = self._best(line.demand, lambda node: line.due[node] <= self._context.now())
+                if due and not (self._jobs.going_down or file_server.stalled()):
+                    await self._try(line, ready, due[0])
+                elif not self._hold(line):
+                    line.reasons = self._reasons(line)
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(LOOK_S if line.holders else HOLD_S):
+                            await line.woken.wait()
+        finally:
+            del self._lines[line.demand]
+            for node in line.answers:
+                self._context.post(node, Unreserve(ticket=line.ticket))
+
+    async def _try(self, line: Line, ready: list[Waiter], node: NodeId) -> None:
+        now, demand, waiter = self._context.now(), line.demand, min(ready, key=lambda one: one.since)
+        again_s = min(MOST_LASTS_S / 3, max(AGAIN_S, len(self._open) * len(self._lines) / QUESTIONS_PER_S))
+        job, line.due[node] = waiter.next_id(), now + again_s
+        waiting = line.ticket, now - line.since, 3 * again_s, node in line.holders, len(ready) + waiter.ready > 2
+        answer = await self._ask(node, Reserve(job, demand.request, demand.actor, demand.wishes.priority, *waiting))
+        line.answers[node] = answer
+        if not answer.granted:
+            return
+        for other in (line.holders - {node}) | ({node} if not (answer.why and waiting[-1]) else set()):
+            line.due.pop(other, None)
+        if not (waiter.ready and waiter in line.waiters):
+            self._context.post(node, Unreserve(job))
+            return
+        line.holders &= {node}
+        line.since = waiter.since = self._context.now()
+        self._context.spawn(self._start(waiter, job, node, waiter.start(job, node)))
+        if not waiter.ready:
+            self.changed()
+
+    def _hold(self, line: Line) -> bool:
+        """Choose one more node that keeps room for this line, if that is due."""
+        lacks = {node: one.lack for node, one in line.answers.items() if one.lack is not None and node in self._open}
+        line.holders &= lacks.keys()
+        if (nearest := min(lacks.keys() - line.holders, key=lacks.__getitem__, default=None)) is None:
+            return False
+        can_suspend = not lacks[nearest] and all(lacks[node] for node in line.holders)
+        if self._context.now() - line.since < HOLD_S + (0 if can_suspend else HOLD_MORE_S * len(line.holders)):
+            return False
+        line.holders.add(nearest)
+        line.due.pop(nearest, None)
+        return True
+
+    async def _start(self, waiter: Waiter, job: JobId, node: NodeId, starting: Coroutine[Any, Any, None]) -> None:
+        """A node that cannot start a task, say for lack of its directory, must not use up the list."""
+        try:
+            if node != self._context.me:
+                await asyncio.sleep(self._paces[node].take(self._context.now()))
+            await starting
+            waiter.failures.pop(node, None)
+        except OmError as error:
+            until, pause_s, _ = waiter.failures.get(node, (0.0, AVOID_S / 2, ""))
+            if until <= (now := self._context.now()):
+                pause_s = min(2 * pause_s, AVOID_MOST_S)
+                why = f"it could not start on {self._context.cluster.name(node)}: {error.text.rstrip('.')}"
+                waiter.failures[node] = now + pause_s, pause_s, why
+                self._context.spawn(self._changed_after(pause_s))
+            self.changed()
+        finally:
+            starting.close()
+            self._context.post(node, Unreserve(job))
+
+    async def _changed_after(self, seconds: float) -> None:
+        await asyncio.sleep(seconds + 0.01)
+        self.changed()
+
+    # -- for people
+
+    def _reasons(self, line: Line) -> list[str]:
+        answers = (one for node, one in line.answers.items() if node in self._open and one.why)
+        reasons = [one.why for one in sorted(answers, key=lambda one: one.lack or 0.0)]
+        reasons += [f"{node.name} {why_closed(node)}" for node in self.allowed(line.demand, self._closed)]
+        return reasons[:4] or ["no node can start it now"]
+
+    def why(self, waiter: Waiter) -> str:
+        """What it waits for; "" while it does not, or while that is not known yet."""
+        line = self._lines.get(demand := self._demand(waiter))
+        if not waiter.ready or (not line.reasons if line else self._grouping):
+            return ""
+        if line is None:
+            return f"it waits for {demand.request}, behind other jobs of yours"
+        reasons = [*(why for _, _, why in waiter.failures.values()), *line.reasons]
+        return clean(f"it waits for {demand.request}: {'; '.join(reasons[:3])}{'; …' * (len(reasons) > 3)}", 400)
+
+
+def capacity(node: NodeView) -> Resources:
+    """What can be reserved on an empty node."""
+    return capacity_of(node.sample.cores, node.sample.mem_total_bytes, node.info.queue_gpus)
+
+
+def why_closed(node: NodeView) -> str:
+    """Why a node starts nothing from this queue, in words that follow its name; or ""."""
+    if node.me:
+        return "is drained" if node.info.settings.drain else ""
+    if node.state is not NodeState.UP:
+        return "is not responding"
+    if node.info.knows < KNOWS_QUEUE:
+        return "has an older omview"
+    return "is set to quiet" if node.info.settings.quiet else node.why_not.removeprefix("it ")

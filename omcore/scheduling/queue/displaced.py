@@ -1,0 +1,138 @@
+"""A home takes its job away from a node that needs the room: to another node, or to the disk until there is room."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Coroutine
+from typing import Any
+
+from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.cluster.protocol.messages import MakeWay, Reserve, Reserved, Unreserve
+from omcore.cluster.protocol.requests import Resume, Suspend
+from omcore.engine.runtime.handlers import Handlers
+from omcore.errors import OmError, Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import BY_OWNER, BY_QUEUE
+from omcore.jobs.registry import Jobs
+from omcore.jobs.reservations import GRANT_S
+from omcore.moves.driver.migrate import Migrator
+from omcore.scheduling.queue.dispatch import ASK_S, Demand, Dispatcher, Waiter
+from omcore.types import PACE, Actor, JobId, NodeId, Resources, replace
+from omcore.types.saved import FOR_ROOM
+
+MOST_MOVES = 3
+HEAD_START_S = 60.0  # over jobs that have not begun
+
+
+class Displaced:
+    """Answers `MakeWay`, and puts the jobs that it has suspended back into the queue."""
+
+    def __init__(self, jobs: Jobs, dispatcher: Dispatcher, suspensions: Suspensions, moving: Migrator) -> None:
+        self._jobs, self._context = jobs, jobs.context
+        self._dispatcher, self._suspensions, self._moving = dispatcher, suspensions, moving
+        self.waiters: dict[JobId, Suspended] = {}
+        self._ready: dict[JobId, Demand] = {}
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={MakeWay: self._make_way})
+
+    async def _make_way(self, node: NodeId, asked: MakeWay) -> None:
+        home = self._jobs.home_of(asked.job)
+        request = home.meta.request or Resources()
+        if home.owner != node or home.end is not None or home.moving:
+            raise Refused(f"{home.meta.name} is moving, or does not run there.")
+        if self._jobs.locker(home) or request.gpus:
+            raise Refused(f"{home.meta.name} {'has GPUs there' if request.gpus else 'is locked'}.")
+        # Copying ahead would let a guest compute on the owner's machine.
+        by, pace = (BY_OWNER, replace(PACE, ahead=False)) if asked.for_owner else (BY_QUEUE, PACE)
+        tried, failure = frozenset({node}), OmError("No other node has room for it.")
+        for _ in range(MOST_MOVES):
+            if (dest := await self._dispatcher.reserve(home.id, _demand(home)._replace(avoided=tried))) is None:
+                break
+            try:
+                await self._moving.migrate(home.id, dest, by, pace=pace)
+                return
+            except OmError as error:
+                tried, failure = tried | {dest}, error
+            finally:
+                self._context.post(dest, Unreserve(home.id))
+        if not request.cores and asked.for_owner:
+            await self._moving.migrate(home.id, "home", by, pace=pace)
+        elif request.cores and asked.may_suspend and home.owner == node:
+            await self._suspensions.suspend(Suspend(home.id, reason=FOR_ROOM))
+        else:
+            raise failure
+
+    def tick(self) -> None:
+        """Once a second."""
+        before = self.waiters
+        self.waiters = {job: one for job, one in before.items() if one.resuming}
+        for job, home in self._jobs.homes.items():
+            if home.end is not None and home.suspended == FOR_ROOM:
+                self.waiters[job] = before.get(job) or Suspended(home, self._suspensions, self._moving)
+                home.note = self._dispatcher.why(self.waiters[job])
+        if (ready := {job: one.demand for job, one in self.waiters.items() if one.ready}) != self._ready:
+            self._ready = ready
+            self._dispatcher.changed()
+
+
+class Suspended(Waiter):
+    """A job that resumes when a node has room for it.  It is restored at its home, and moves on from there."""
+
+    def __init__(self, home: HomeJob, suspensions: Suspensions, moving: Migrator) -> None:
+        super().__init__(home.context.now() - HEAD_START_S)
+        self._home, self._suspensions, self._moving = home, suspensions, moving
+        self.resuming = False
+
+    @property
+    def demand(self) -> Demand:
+        return _demand(self._home)
+
+    @property
+    def ready(self) -> int:
+        home = self._home
+        return int(home.suspended == FOR_ROOM and not (self.resuming or home.saving or home.launching))
+
+    def next_id(self) -> JobId:
+        return self._home.id
+
+    def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
+        self.resuming = True
+        return self._resume(job, node)
+
+    async def _resume(self, job: JobId, node: NodeId) -> None:
+        try:
+            async with self._keeping(job, node):
+                await self._suspensions.resume(Resume(job, "home"))
+            try:
+                if node != self._home.owner:
+                    await self._moving.migrate(job, node, BY_QUEUE)
+            except OmError:
+                await self._suspensions.suspend(Suspend(job, reason=FOR_ROOM))  # its home has no room for it
+                raise
+        finally:
+            self.resuming = False
+
+    @contextlib.asynccontextmanager
+    async def _keeping(self, job: JobId, node: NodeId) -> AsyncIterator[None]:
+        """Renew the grant, because reading a large job takes longer than it lasts."""
+        context, demand = self._home.context, self.demand
+
+        async def renew() -> None:
+            while True:
+                await asyncio.sleep(GRANT_S / 3)
+                with contextlib.suppress(OmError):
+                    await context.ask(node, Reserve(job, demand.request, demand.actor), Reserved, ASK_S)
+
+        renewing = context.spawn(renew())
+        try:
+            yield
+        finally:
+            renewing.cancel()
+
+
+def _demand(home: HomeJob) -> Demand:
+    """A job that has reserved no core looks for a free one all the same."""
+    meta, request = home.meta, home.meta.request or Resources()
+    return Demand(Actor(meta.uid, meta.user), replace(request, cores=request.cores or 1), meta.wishes)

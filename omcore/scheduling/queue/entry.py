@@ -1,0 +1,285 @@
+"""A list of tasks, or a single detached job until it has started: starts its jobs, and records their ends."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, NamedTuple, TypeVar
+
+from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.common.text import clean
+from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.names import LONGEST
+from omcore.jobs.registry import Jobs
+from omcore.jobs.start import Granted, JobStarter
+from omcore.jobs.store import new_job_id
+from omcore.moves.state_machine import inputs
+from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
+from omcore.scheduling.queue.outcome import outcome_of, output_of
+from omcore.scheduling.queue.store import Chunk, QueueStore, Settings, Summary
+from omcore.types import JobId, JobState, JobView, Movable, NodeId, QueueView, TaskState, TaskView, replace
+
+T = TypeVar("T")
+
+MOST_INTERRUPTIONS = 5  # it may be the task that brings the machines down
+DISK_S = 2.0
+
+
+class Shared(NamedTuple):
+    """What all entries of a queue work with."""
+
+    jobs: Jobs
+    settings: JobSettings
+    starter: JobStarter
+    suspensions: Suspensions
+    store: QueueStore
+    dispatcher: Dispatcher
+    room_bytes: Callable[[int], float]  # that a user may still add to the store
+    remove: Callable[[JobId], None]
+
+
+class Queued(Waiter):
+    """What has a row in `omview jobs`, and no process."""
+
+    def __init__(self, shared: Shared, settings: Settings, counts: dict[TaskState, int]) -> None:
+        super().__init__(shared.jobs.context.now())
+        self._shared, self._context, self.settings = shared, shared.jobs.context, settings
+        self.counts = Counter(counts)
+        self.running: dict[int, HomeJob] = {}
+        self.size_bytes = 0
+        self._starting = 0  # of those that count as waiting
+
+    @property
+    def name(self) -> str:
+        return self.settings.name
+
+    @property
+    def uid(self) -> int:
+        return self.settings.actor.uid
+
+    @property
+    def ended(self) -> bool:
+        return not (self.counts["waiting"] or self.counts["running"])
+
+    @property
+    def demand(self) -> Demand:
+        return Demand(self.settings.actor, self.settings.request, self.settings.wishes, self.settings.on)
+
+    @property
+    def ready(self) -> int:
+        waiting, most = self.counts["waiting"], self.settings.at_once
+        return max(0, (min(waiting, most - self.counts["running"]) if most else waiting) - self._starting)
+
+    def next_id(self) -> JobId:
+        return new_job_id() if self.settings.is_list else self.settings.id
+
+    async def change(self, how: Callable[[Settings], Settings]) -> None:
+        """Change its settings; raises `OmError`."""
+        self.settings = how(self.settings)
+        self._shared.dispatcher.changed()
+
+    async def cancel(self, signum: int) -> None:
+        """Start nothing more."""
+        await self.change(lambda old: replace(old, cancelled=signum))
+
+    def view(self) -> JobView:
+        """Its row."""
+        settings, here = self.settings, self._context.info.number
+        state = JobState.ENDED if self.ended else JobState.STARTING
+        counts = (self.counts[state] for state in ("waiting", "running", "done", "failed", "cancelled"))
+        return JobView(
+            *(settings.id, settings.name, settings.command, settings.actor.name, here, here, 0, state),
+            age_s=max(0.0, (settings.ended or time.time()) - settings.submitted),
+            note=self._shared.dispatcher.why(self),
+            movable=Movable.NO,
+            wishes=settings.wishes,
+            request=settings.request,
+            queue=replace(QueueView(settings.is_list, *counts), submitted=settings.submitted),
+        )
+
+
+class Entry(Queued):
+    """One that is on the disk.  Its `counts` change after the disk has, under one lock."""
+
+    def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
+        super().__init__(shared, settings, summary.counts)
+        self.size_bytes = summary.size_bytes
+        self.last = summary.first  # of a single job that could not start
+        self._lock = asyncio.Lock()
+        self._trouble = ""
+        self._took_s, self._timed = 0.0, 0  # of the runs that this engine has seen to their end
+        self._places = 0.0  # how many have run at a time lately
+        for task in summary.running:
+            self._context.spawn(self._follow(task))
+
+    def view(self) -> JobView:
+        view = super().view()
+        assert view.queue is not None
+        if not self.ended:
+            limited = f"it runs at most {self.settings.at_once} at a time (-j)"
+            note = limited if self.counts["waiting"] > self._starting and not self.ready else view.note
+            suspended = sum(bool(home.suspended) for home in self.running.values())
+            queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
+            return replace(view, note=self._trouble or note, queue=queue)
+        if self.settings.is_list:
+            return replace(view, status=int(view.queue.done < view.queue.total))
+        if self.last is None or self.last.status is None:
+            return replace(view, status=-self.settings.cancelled, note="it was cancelled before it started")
+        return replace(view, status=self.last.status, note=self.last.note)
+
+    def _left_s(self) -> float | None:
+        if not (self._timed and self.counts["running"]):
+            return None
+        return self._took_s / self._timed * (self.counts["waiting"] / max(1.0, self._places) + 0.5)
+
+    # -- the user
+
+    async def change(
+        self, how: Callable[[Settings], Settings], states: tuple[TaskState, ...] = (), become: TaskState = "waiting"
+    ) -> None:
+        """With them, all tasks in these `states` get another one."""
+        async with self._lock:
+            await self._shared.store.save(settings := how(self.settings), states, become)
+            self.settings = settings
+            self.counts[become] += sum(self.counts.pop(state, 0) for state in states)
+        self._shared.dispatcher.changed()
+        self._context.changed()
+
+    async def cancel(self, signum: int) -> None:
+        await self.change(lambda old: replace(old, cancelled=signum), ("waiting",), "cancelled")
+        for home in list(self.running.values()):
+            await self._end(home)
+        await self.conclude()
+
+    async def _end(self, home: HomeJob) -> None:
+        while home.saving or (home.suspended and home.launching):  # noqa: ASYNC110  # neither has an event
+            await asyncio.sleep(0.1)
+        if home.suspended:
+            await self._shared.suspensions.discard(home.id)
+        elif home.end is None:
+            home.signal(self.settings.cancelled)
+            if self.settings.cancelled == signal.SIGKILL and home.hearing.silent_s is not None:
+                home.feed(inputs.Decision("drop"))
+
+    # -- tasks
+
+    def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
+        self._starting += 1
+        return self._start(job, node)
+
+    async def _start(self, job: JobId, node: NodeId) -> None:
+        shared = self._shared
+        async with self._lock:
+            try:
+                if not self.counts["waiting"]:
+                    return
+                how, task = await shared.store.begin(
+                    self.settings.id, job, self._context.cluster.name(node), time.time()
+                )
+                self._count("waiting", "running")
+            finally:
+                self._starting -= 1
+        settings, spec = self.settings, replace(how.spec, name=self.name)
+        if settings.is_list:
+            name = f"{self.name[: LONGEST - 8]}.{task.number}"
+            spec = replace(spec, name=name, command=("/bin/sh", "-c", task.command), batch=True)
+        granted = Granted(job, node, settings.wishes, settings.id)
+        try:
+            shared.jobs.permissions.check_runs(settings.actor)
+            await shared.starter.run(spec, settings.actor, how.gid, how.caller, granted)
+        except (CommandNotFound, CommandNotExecutable) as error:
+            status = 127 if isinstance(error, CommandNotFound) else 126
+            await self._record(replace(task, state="failed", status=status, note=clean(error.text, 400)))
+            return
+        except OmError:
+            self._context.spawn(self._follow(task))  # after a timeout it may run all the same
+            raise
+        self._context.spawn(self._follow(task))
+
+    async def _follow(self, task: TaskView) -> None:
+        if (home := self._shared.jobs.homes.get(task.job)) is None:
+            await self._record(replace(task, state="waiting", runs=task.runs - 1, node=""))
+            return
+        self.running[task.number] = home
+        if self.settings.cancelled and not home.terminal.signalled:
+            with contextlib.suppress(OmError):
+                await self._end(home)
+        if self.settings.is_list:
+            home.terminal.type(0, b"", eof=True)  # the last engine may have died before it could say so
+            await home.ended.wait()
+            await self._record_end(task, home)
+        else:
+            await self._insist(lambda: self._shared.store.delete(self.settings.id))
+            self._shared.remove(self.settings.id)
+        if self.running.get(task.number) is home:
+            del self.running[task.number]
+        home.in_queue = False
+
+    async def _record_end(self, task: TaskView, home: HomeJob) -> None:
+        assert home.end is not None
+        took_s, note = max(0.0, home.meta.ended - task.started), clean(home.farewell or home.end.text, 400)
+        task = replace(task, status=home.status, node=self._context.cluster.name(home.owner), took_s=took_s, note=note)
+        outcome, again = await outcome_of(home.end), False
+        if home.hopeful:  # should its node turn up after all, that copy is ended
+            home.feed(inputs.Decision("drop"))
+        if outcome in ("failed", "interrupted"):
+            failures = await self._insist(lambda: self._shared.store.failures(self.settings.id, task.number))
+            again = (
+                failures < self.settings.retries if outcome == "failed" else task.runs - failures < MOST_INTERRUPTIONS
+            )
+        self._took_s, self._timed = self._took_s + took_s, self._timed + 1
+        self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
+
+        async def read() -> list[Chunk]:
+            return output_of(home)
+
+        output = await self._insist(read)
+        if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
+            task, output, size = replace(task, note="its output was not kept: your lists fill their space"), [], 0
+        self.size_bytes += size
+        state: TaskState = "done" if outcome == "done" else "waiting" if again else "failed"
+        await self._record(replace(task, state=state), outcome == "failed", output)
+
+    async def _record(self, task: TaskView, failed: bool = False, output: list[Chunk] | None = None) -> None:
+        async def write() -> None:
+            async with self._lock:
+                last = replace(task, state="cancelled") if self.settings.cancelled and task.state != "done" else task
+                await self._shared.store.finish(self.settings.id, last, failed, output or ())
+                self.last, was_ready = last, self.ready
+                self._count("running", last.state)
+                if self.ready and not was_ready:
+                    self._shared.dispatcher.changed()
+
+        await self._insist(write)
+        await self.conclude()
+
+    async def conclude(self) -> None:
+        """Note the time, if nothing is left to run."""
+        if self.ended and not self.settings.ended:
+            with contextlib.suppress(Refused):  # the next engine notes it
+                await self.change(lambda old: replace(old, ended=time.time() * self.ended))
+            view = self.view()
+            assert view.queue is not None
+            self._context.cluster.event("ended", self.name, view.queue.words if view.queue.is_list else "did not start")
+
+    def _count(self, old: TaskState, new: TaskState) -> None:
+        self.counts[old] -= 1
+        self.counts[new] += 1
+
+    async def _insist(self, work: Callable[[], Awaitable[T]]) -> T:
+        """A result waits for a disk that is full or does not answer."""
+        while True:
+            try:
+                result = await work()
+            except (Refused, OSError) as error:
+                self._trouble = clean(f"it waits for the disk: {error}", 400)
+                await asyncio.sleep(DISK_S)
+            else:
+                self._trouble = ""
+                return result

@@ -1,0 +1,52 @@
+"""What a queue does not accept."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from omcore.engine.runtime.node_views import node_views
+from omcore.errors import Refused, RemoteProtocolError
+from omcore.scheduling.queue.dispatch import Demand, capacity
+from omcore.scheduling.queue.entry import Queued, Shared
+from omcore.scheduling.queue.store import ROW_BYTES
+from omcore.types import KNOWS_QUEUE
+from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
+
+MOST_OF_A_USER, MOST_ENTRIES = 1000, 2500
+"""Lists and single jobs that wait at one home.  Each has a row in every view of the cluster."""
+
+
+def check_possible(shared: Shared, demand: Demand) -> None:
+    """Raise `Refused` if no node could ever meet a demand.  One that was never heard of might."""
+    nodes = shared.dispatcher.allowed(demand, node_views(shared.jobs.context))
+    if any(node.age_s is None for node in nodes):
+        return
+    if not nodes:
+        raise Refused("--on, --only and --not leave no node.", "Leave one of them out.")
+    if not (able := [node for node in nodes if node.info.knows >= KNOWS_QUEUE]):
+        raise Refused(f"The omview on {nodes[0].name} has no queue.", f"Update omview on {nodes[0].name}.")
+    nearest = min(able, key=lambda node: (demand.request - capacity(node)).share_of(demand.request))
+    if demand.request - capacity(nearest):
+        text = f"No node that it may use has {demand.request}; {nearest.name} can offer {capacity(nearest)}."
+        raise Refused(text, "Ask for less with --cores, --mem and --gpus.")
+
+
+def check_count(entries: Collection[Queued], uid: int) -> None:
+    """Raise `Refused` if this user may not queue one more."""
+    users = [entry.uid for entry in entries if not entry.ended]
+    if users.count(uid) >= MOST_OF_A_USER or (uid in users and len(users) >= MOST_ENTRIES):
+        hint = "Put the commands into a file, one on each line: omview run -d --each FILE"
+        raise Refused(f"You have {users.count(uid):,} jobs in this queue, which takes no more.", hint)
+
+
+def commands_in(piece: bytes, before: int) -> tuple[list[str], int]:
+    """Return the commands in a piece of a list that has this many already, and the bytes that they need."""
+    if before + piece.count(b"\0") >= MOST_TASKS:
+        raise Refused(f"A list can have {MOST_TASKS:,} commands. Nothing was queued.", "Split it.")
+    try:
+        if max(map(len, piece.split(b"\0"))) > LONGEST_COMMAND:
+            raise RemoteProtocolError("a command that is too long")
+        commands = piece.decode().split("\0")
+    except UnicodeDecodeError as error:
+        raise RemoteProtocolError("a command that is not UTF-8") from error
+    return commands, len(piece) + ROW_BYTES * len(commands)

@@ -1,0 +1,42 @@
+"""What the end of its job means for a task."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from typing import Literal
+
+from omcore.cluster.protocol.codec import CHUNK
+from omcore.host.linux import systemd
+from omcore.jobs.home.home_job import HomeJob
+from omcore.moves.state_machine.records import End, How
+from omcore.scheduling.driver.job_fates import is_farewell
+from omcore.scheduling.queue.store import Chunk
+from omcore.types import SAVED_STATUS
+
+MOST_KEPT = 64 << 20
+Outcome = Literal["done", "failed", "interrupted", "taken away"]
+
+
+async def outcome_of(end: End) -> Outcome:
+    """An interrupted task runs again.  One that was taken away must not: it may live on elsewhere."""
+    if end.how is How.LOST:
+        return "interrupted"
+    if end.how in (How.DROPPED, How.SUPERSEDED) or (end.status == SAVED_STATUS and end.text):
+        return "taken away"
+    if end.status == 0:
+        return "done"
+    pod_died = not (end.totals or end.text)
+    terminated = end.status in (-signal.SIGTERM, -signal.SIGHUP, 128 + signal.SIGTERM)
+    if pod_died or is_farewell(end.text) or (terminated and await asyncio.to_thread(systemd.ends_programs)):
+        return "interrupted"
+    return "failed"
+
+
+def output_of(home: HomeJob) -> list[Chunk]:
+    """All that is kept of a job's output; raises OSError."""
+    return [
+        (stream, offset, log.read(offset, CHUNK))
+        for stream, log in enumerate(home.terminal.logs.values())
+        for offset in range(max(log.floor, log.end - MOST_KEPT), log.end, CHUNK)
+    ]

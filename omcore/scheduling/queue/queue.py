@@ -1,0 +1,217 @@
+"""The queue of one home: accepts lists and jobs, and finds them again when the engine starts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections import Counter
+from collections.abc import Iterator
+
+from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.codec import pack
+from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.host.users.rules import ROOT
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.registry import Jobs
+from omcore.jobs.start import JobStarter, shown_command
+from omcore.jobs.store import new_job_id
+from omcore.moves.driver.migrate import Migrator
+from omcore.scheduling.queue import limits, orders
+from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
+from omcore.scheduling.queue.displaced import Displaced
+from omcore.scheduling.queue.entry import Entry, Queued, Shared
+from omcore.scheduling.queue.foreground import Foreground
+from omcore.scheduling.queue.store import QueueStore, Settings, Start, Summary
+from omcore.types import JobId, Resources, RunSpec, replace
+
+KEEP_S, KEEP_ENDED, TIDY_S = 30 * 86400.0, 50, 60.0
+USER_BYTES = 1 << 30
+"""Of commands and output, in an engine for all users."""
+SHOWN_CHARS = 200
+
+
+class Queue:
+    """Everything that waits at this home."""
+
+    def __init__(
+        self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, moving: Migrator
+    ) -> None:
+        self._jobs, self._context = jobs, jobs.context
+        self.entries: dict[JobId, Queued] = {}
+        jobs.queued = self.entries
+        self.dispatcher = Dispatcher(jobs, settings, self._waiters)
+        self.displaced = Displaced(jobs, self.dispatcher, suspensions, moving)
+        self._store = store = QueueStore(self._context.paths.state)
+        self._shared = Shared(jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove)
+        self._arriving = Counter[int]()  # bytes of each user's lists that are not whole yet
+        self._naming = asyncio.Lock()
+        self._tidied = -math.inf
+        self._closed = False
+
+    def handlers(self) -> Handlers:
+        return Handlers(front_ends={requests.SubmitList: self._submit})
+
+    async def start(self) -> None:
+        """Load the queue.  A file that cannot be read stays as it is, and so do the jobs that it may name."""
+        try:
+            found = await self._store.load() if await asyncio.to_thread(self._store.path.exists) else []
+        except Refused as error:
+            self._context.warnings += (f"{error.text} {error.hint}",)
+            return
+        followed = {task.job for _, summary in found for task in summary.running}
+        for home in self._jobs.homes.values():
+            home.in_queue = home.id in followed
+        for settings, summary in found:
+            entry = self.entries[settings.id] = Entry(self._shared, settings, summary)
+            self._context.spawn(entry.conclude())
+        self.dispatcher.changed()
+
+    def stop(self) -> None:
+        """Start nothing more."""
+        self._closed = True
+
+    async def close(self) -> None:
+        """The engine ends."""
+        await asyncio.to_thread(self._store.close)
+
+    def _waiters(self) -> Iterator[Waiter]:
+        if not self._closed:
+            yield from self.displaced.waiters.values()
+            yield from self.entries.values()
+
+    def waiting(self) -> int:
+        """How many jobs and tasks wait."""
+        return sum(entry.counts["waiting"] for entry in self.entries.values()) + len(self.displaced.waiters)
+
+    async def obey(self, job: JobId, order: object) -> object:
+        """Carry out a request about an entry, to its end even if the caller hangs up."""
+        work = asyncio.create_task(orders.obey(self._shared, self.entries[job], order))
+        self._context.tasks.keep(work)
+        return await asyncio.shield(work)
+
+    # -- new entries
+
+    async def run(self, caller: Caller, spec: RunSpec) -> HomeJob | None:
+        """Start or queue a job.  None: it has not started, and the caller has had the answer."""
+        line = caller.channel
+        if spec.queue is None:
+            return await self._shared.starter.run(spec, caller.actor, line.gid, line.confinement)
+        if spec.detach:
+            await self._keep(caller, spec, self._accept(caller, spec))
+            return None
+        settings = self._accept(caller, spec)
+        waiting = Foreground(self._shared, settings, Start(spec, line.gid, line.confinement))
+        self._add(waiting)
+        return await waiting.started(line)
+
+    async def _submit(self, caller: Caller, request: requests.SubmitList) -> None:
+        spec = replace(request.spec, detach=True, tty=(), queue=request.spec.queue or Resources(1))
+        spec = replace(spec, command=spec.command or ("list",))
+        if spec.ports or spec.net.startswith("own="):
+            raise UsageError("The tasks of a list cannot share a port or an address.", "Leave that option out.")
+        settings = replace(self._accept(caller, spec), is_list=True, retries=request.retries, at_once=request.at_once)
+        await self._keep(caller, spec, settings)
+
+    def _accept(self, caller: Caller, spec: RunSpec) -> Settings:
+        starter, cluster = self._shared.starter, self._context.cluster
+        if not spec.queue:
+            raise UsageError("A queued job must ask for cores, memory or GPUs.")
+        if spec.detach and any(one.kind in ("in", "out") for one in spec.descriptors):
+            raise UsageError(
+                "A detached job cannot wait with a pipe above descriptor 2.", "Leave out -d, or use a file."
+            )
+        wishes = starter.check(spec, caller.actor, caller.channel.gid).wishes
+        on = cluster.number(cluster.find(spec.on)) if spec.on not in ("", "best") else 0
+        actor = starter.owner(caller.actor)
+        limits.check_possible(self._shared, Demand(actor, spec.queue, wishes, on))
+        limits.check_count(self.entries.values(), actor.uid)
+        shown = shown_command(spec.command, SHOWN_CHARS)
+        return Settings(new_job_id(), starter.name(spec), shown, actor, spec.queue, wishes, time.time(), on)
+
+    async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings) -> None:
+        """Write an entry to the disk.  If the caller hangs up before the last command, none runs."""
+        line, store, uid, count, size = caller.channel, self._store, settings.actor.uid, 0, 0
+
+        async def take(more: int) -> None:
+            nonlocal size
+            size, self._arriving[uid] = size + more, self._arriving[uid] + more
+            await self._make_space(uid)
+
+        try:
+            await take(len(pack(spec)))
+            await store.create(settings.id, Start(spec, line.gid, line.confinement))
+            while piece := await _next_piece(caller) if settings.is_list else b"" if count else b"-":
+                commands, more = limits.commands_in(piece, count)
+                await take(more)
+                await store.add(settings.id, count + 1, commands)
+                count += len(commands)
+            if not count:
+                raise UsageError("The list has no commands.")
+            async with self._naming:
+                settings = replace(settings, name=self._shared.starter.name(spec))
+                await store.save(settings)
+                self._add(Entry(self._shared, settings, Summary({"waiting": count}, size)))
+        except BaseException:
+            if not self._closed:
+                self._context.spawn(self._delete(settings.id))
+            raise
+        finally:
+            self._arriving[uid] -= size
+        if settings.is_list:
+            self._context.cluster.event("started", settings.name, f"a list of {count:,} task{'s' * (count > 1)}")
+        await line.send(requests.Attached(settings.id, -1, (), settings.name, descriptors=True))
+
+    def _add(self, entry: Queued) -> None:
+        self.entries[entry.settings.id] = entry
+        self.dispatcher.changed()
+        self._context.changed()
+
+    # -- old entries
+
+    def _remove(self, job: JobId) -> None:
+        self.entries.pop(job, None)
+        self.dispatcher.changed()
+
+    async def _delete(self, job: JobId) -> None:
+        self._remove(job)
+        with contextlib.suppress(Refused):  # the next engine finds it again
+            await self._store.delete(job)
+
+    def _room(self, uid: int) -> float:
+        if not self._jobs.permissions.system or uid == ROOT:
+            return math.inf
+        return USER_BYTES - self._arriving[uid] - sum(one.size_bytes for one in self.entries.values() if one.uid == uid)
+
+    def _ended(self) -> list[Queued]:
+        ended = (one for one in self.entries.values() if one.ended and one.settings.ended)
+        return sorted(ended, key=lambda one: one.settings.ended)
+
+    async def _make_space(self, uid: int) -> None:
+        """A user's oldest results make way for a new list."""
+        while self._room(uid) < USER_BYTES / 4:
+            if (oldest := next((one for one in self._ended() if one.uid == uid), None)) is None:
+                raise Refused("Your lists fill their space in this engine.", "Try again when one of them has ended.")
+            await self._delete(oldest.settings.id)
+
+    def tick(self, now: float) -> None:
+        """Once a second."""
+        self.displaced.tick()
+        if now - self._tidied >= TIDY_S:
+            self._tidied, newer = now, Counter[tuple[int, bool]]()
+            for entry in reversed(self._ended()):
+                newer[kind := (entry.uid, entry.settings.is_list)] += 1
+                if newer[kind] > KEEP_ENDED or entry.settings.ended < time.time() - KEEP_S:
+                    self._remove(entry.settings.id)
+                    self._context.spawn(self._delete(entry.settings.id))
+
+
+async def _next_piece(caller: Caller) -> bytes:
+    await caller.channel.send(requests.Text(""))
+    if not isinstance(piece := await caller.channel.receive(), requests.Piece):
+        raise RemoteProtocolError("that does not belong to a list")
+    return piece.data

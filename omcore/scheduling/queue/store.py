@@ -1,0 +1,231 @@
+"""The queue on the disk of its home: one SQLite file.  A change is on the disk when its call returns."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+import sqlite3
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+import msgspec
+
+from omcore.cluster.protocol.codec import CHUNK, pack, unpack
+from omcore.common import stored
+from omcore.errors import OmError, Refused
+from omcore.host.users.confinement import Confinement
+from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+FILE = "queue.db"
+ROW_BYTES = 300  # of a task, without command and output
+PAGE_BYTES = 100_000
+_TABLES = """
+create table if not exists entries (key integer primary key, id text unique, settings blob, start blob);
+create table if not exists tasks (
+    key integer, number integer, command text, state text default 'waiting', runs integer default 0,
+    job text default '', status integer, node text default '', started real default 0, took_s real default 0,
+    note text default '', failures integer default 0, primary key (key, number));
+create index if not exists by_state on tasks (key, state, number);
+create table if not exists output (
+    key integer, number integer, stream integer, offset integer, data blob, primary key (key, number, stream, offset));
+"""
+_VIEW = "number, command, state, runs, job, status, node, started, took_s, note"
+_KEY = "(select key from entries where id = ?)"
+_TASK = f"key = {_KEY} and number = ?"
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """What the engine has in memory of a list, or of a single job that waits."""
+
+    id: JobId
+    name: str
+    command: tuple[str, ...]  # as it is shown
+    actor: Actor
+    request: Resources
+    wishes: JobWishes
+    submitted: float  # seconds since 1970
+    on: int = 0  # the number of the one node where it starts; 0: any
+    is_list: bool = False
+    retries: int = 0
+    at_once: int = 0
+    cancelled: int = 0  # by this signal
+    ended: float = 0.0
+
+
+class Start(msgspec.Struct, frozen=True):
+    """How its jobs are started."""
+
+    spec: RunSpec
+    gid: int
+    caller: Confinement
+
+
+class Summary(msgspec.Struct):
+    """What a starting engine needs of its tasks."""
+
+    counts: dict[TaskState, int]
+    size_bytes: int
+    running: list[TaskView] = []
+    first: TaskView | None = None
+
+
+Chunk = tuple[int, int, bytes]
+"""Stream, offset and bytes."""
+
+
+def _transaction(
+    work: Callable[Concatenate[QueueStore, sqlite3.Connection, P], T],
+) -> Callable[Concatenate[QueueStore, P], Coroutine[Any, Any, T]]:
+    @functools.wraps(work)
+    async def call(store: QueueStore, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        def run() -> T:
+            with store.connection() as db:
+                return work(store, db, *args, **kwargs)
+
+        try:
+            return await asyncio.get_running_loop().run_in_executor(store.thread, run)
+        except (sqlite3.Error, OSError, OmError) as error:
+            damaged = type(error) is sqlite3.DatabaseError or isinstance(error, OmError)
+            hint = "To begin a new queue, move that file away, then: omview serve --restart"
+            text = f"The queue in {store.path} cannot be used: {error}."
+            raise Refused(text, hint if damaged else "Is the disk full?") from error
+
+    return call
+
+
+class QueueStore:
+    """Calls are carried out in their order by one thread, and raise `Refused`."""
+
+    def __init__(self, state: Path) -> None:
+        self.path = state / FILE
+        self.thread = ThreadPoolExecutor(1, "queue")
+        self._db: sqlite3.Connection | None = None
+
+    def connection(self) -> sqlite3.Connection:
+        """The state directory has its own lock.  Without SQLite's locks and shared memory the file works on NFS."""
+        if self._db is None:
+            os.close(os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
+            db = sqlite3.connect(f"{self.path.absolute().as_uri()}?vfs=unix-none", uri=True, check_same_thread=False)
+            db.execute("pragma locking_mode = exclusive")
+            if (version := db.execute("pragma user_version").fetchone()[0]) > stored.FORMAT:
+                db.close()
+                raise stored.Unreadable(f"it {stored.REASONS[stored.NEWER]}")
+            if not version:
+                db.executescript(f"pragma auto_vacuum = full; pragma journal_mode = wal; {_TABLES}")
+                db.execute(f"pragma user_version = {stored.FORMAT}")
+            db.executescript(f"pragma synchronous = full; pragma journal_size_limit = {8 << 20}")
+            self._db = db
+        return self._db
+
+    def close(self) -> None:
+        """Finish what has begun; blocking."""
+        self.thread.shutdown()
+        if self._db is not None:
+            self._db.close()
+
+    @_transaction
+    def load(self, db: sqlite3.Connection) -> list[tuple[Settings, Summary]]:
+        """All entries.  One without settings was never handed over whole, and is deleted."""
+        found = []
+        for key, entry, settings in db.execute("select key, id, settings from entries order by key").fetchall():
+            if settings is None:
+                _delete(db, entry)
+                continue
+            counts = dict(db.execute("select state, count(*) from tasks where key = ? group by state", (key,)))
+            sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
+            size = sum(int(db.execute(f"select {one} where key = ?", (key,)).fetchone()[0]) for one in sizes)
+            running = db.execute(f"select {_VIEW} from tasks where key = ? and state = 'running'", (key,))
+            summary = Summary(counts, size, [TaskView(*row) for row in running], _task(db, entry, 1))
+            found.append((unpack(settings, Settings), summary))
+        return found
+
+    @_transaction
+    def create(self, db: sqlite3.Connection, entry: JobId, start: Start) -> None:
+        """Begin an entry.  It counts from its first `save`."""
+        db.execute("insert into entries (id, start) values (?, ?)", (entry, pack(start)))
+
+    @_transaction
+    def add(self, db: sqlite3.Connection, entry: JobId, first: int, commands: Sequence[str]) -> None:
+        """Add tasks, from this number on."""
+        rows = ((entry, *row) for row in enumerate(commands, first))
+        db.executemany(f"insert into tasks (key, number, command) values ({_KEY}, ?, ?)", rows)
+
+    @_transaction
+    def save(
+        self, db: sqlite3.Connection, settings: Settings, states: Sequence[TaskState] = (), become: str = ""
+    ) -> None:
+        """Write the settings, and give all tasks that are in one of the `states` another one."""
+        db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
+        change = f"update tasks set state = ?, runs = 0, failures = 0 where key = {_KEY} and state = ?"
+        db.executemany(change, ((become, settings.id, state) for state in states))
+
+    @_transaction
+    def delete(self, db: sqlite3.Connection, entry: JobId) -> None:
+        """Delete an entry with its tasks and their output."""
+        _delete(db, entry)
+
+    @_transaction
+    def begin(self, db: sqlite3.Connection, entry: JobId, job: JobId, node: str, now: float) -> tuple[Start, TaskView]:
+        """Make the first waiting task this job."""
+        first = f"select number from tasks where key = {_KEY} and state = 'waiting' order by number limit 1"
+        (number,) = db.execute(first, (entry,)).fetchone()
+        fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null, note = ''"
+        db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
+        task = _task(db, entry, number)
+        return unpack(db.execute("select start from entries where id = ?", (entry,)).fetchone()[0], Start), task
+
+    @_transaction
+    def failures(self, db: sqlite3.Connection, entry: JobId, number: int) -> int:
+        """How many runs of a task have failed by its own fault."""
+        return int(db.execute(f"select failures from tasks where {_TASK}", (entry, number)).fetchone()[0])
+
+    @_transaction
+    def finish(
+        self, db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]
+    ) -> None:
+        """Write the result of a run; its output replaces that of the run before."""
+        fields = "state = ?, runs = ?, status = ?, node = ?, took_s = ?, note = ?, failures = failures + ?"
+        values = task.state, task.runs, task.status, task.node, task.took_s, task.note, failed
+        db.execute(f"update tasks set {fields} where {_TASK}", (*values, entry, task.number))
+        db.execute(f"delete from output where {_TASK}", (entry, task.number))
+        db.executemany(
+            f"insert into output values ({_KEY}, ?, ?, ?, ?)", ((entry, task.number, *one) for one in output)
+        )
+
+    @_transaction
+    def tasks(self, db: sqlite3.Connection, entry: JobId, after: int, state: TaskState | None) -> list[TaskView]:
+        """The next tasks, as many as fit a message."""
+        query = f"select {_VIEW} from tasks where key = {_KEY} and number > ? {'and state = ?' if state else ''}"
+        found, room = [], PAGE_BYTES
+        for row in db.execute(f"{query} order by number", (entry, after, *filter(None, [state]))):
+            found.append(task := TaskView(*row))
+            if (room := room - ROW_BYTES - len((task.command + task.note).encode())) < 0:
+                break
+        return found
+
+    @_transaction
+    def output(
+        self, db: sqlite3.Connection, entry: JobId, number: int, offsets: Sequence[int]
+    ) -> tuple[TaskView, list[tuple[int, bytes]]]:
+        """A task, and the next bytes of each stream, with their offset."""
+        query = f"select offset, data from output where {_TASK} and stream = ? and offset > ? order by offset limit 1"
+        found = []
+        for stream, at in enumerate(offsets):
+            begins, data = db.execute(query, (entry, number, stream, at - CHUNK)).fetchone() or (at, b"")
+            found.append((max(at, begins), data[max(0, at - begins) :]))
+        return _task(db, entry, number), found
+
+
+def _task(db: sqlite3.Connection, entry: JobId, number: int) -> TaskView:
+    return TaskView(*db.execute(f"select {_VIEW} from tasks where {_TASK}", (entry, number)).fetchone())
+
+
+def _delete(db: sqlite3.Connection, entry: JobId) -> None:
+    for table in ("output", "tasks", "entries"):
+        db.execute(f"delete from {table} where key = {_KEY}", (entry,))

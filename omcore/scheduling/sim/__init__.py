@@ -1,0 +1,36 @@
+"""Thousands of nodes in virtual time: the engine's own machines, without an engine, a network or a clock.
+
+    report = simulate(Plan(nodes=1024, window=128, loss=0.05))
+
+    report = simulate_balance(BalancePlan(nodes=16, jobs=24))
+
+    report = replay(recording, Policy.BALANCE, margin=1.3, seed=1)  # what a real cluster did
+
+`clusters`, `net`, `balancing` and `workload` are its parts, for tests and benches.
+"""
+
+from omcore.scheduling.sim.ages import Ages
+from omcore.scheduling.sim.balance import BalancePlan, BalanceReport, simulate_balance
+from omcore.scheduling.sim.balancing_cluster import Outcome, Policy
+from omcore.scheduling.sim.gossip import Detection, Expected, Plan, Report, Split, Traffic, simulate
+from omcore.scheduling.sim.recording import Recorder, Recording, ReplayReport, replay
+
+__all__ = [
+    "Ages",
+    "BalancePlan",
+    "BalanceReport",
+    "Detection",
+    "Expected",
+    "Outcome",
+    "Plan",
+    "Policy",
+    "Recorder",
+    "Recording",
+    "ReplayReport",
+    "Report",
+    "Split",
+    "Traffic",
+    "replay",
+    "simulate",
+    "simulate_balance",
+]

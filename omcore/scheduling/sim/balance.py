@@ -1,0 +1,89 @@
+"""Simulate jobs on a cluster with a policy, beside the same jobs without any move and with moves that are free.
+
+The policy `balance` is the engine's balancer, with its own board, asks and reservations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+import msgspec
+
+from omcore.scheduling.decisions import BalanceConfig
+from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.scheduling.sim.ranges import within
+from omcore.scheduling.sim.workload import Job, Places, arriving, lengths, together
+from omcore.types import replace
+
+MOST_NODES = 1024
+MOST_JOBS = 1_000_000
+DEFAULT = BalanceConfig()
+
+Say = Callable[[str, float], None]
+
+
+class BalancePlan(msgspec.Struct, frozen=True):
+    """What to simulate; raises UsageError that says what is allowed."""
+
+    nodes: int
+    jobs: int
+    length: str = "300"
+    born_on: str = "all"
+    busy: float = 0.0  # 0: all jobs are born at once; else they arrive, and keep the cores busy for this share
+    speeds: tuple[float, ...] = (1.0,)  # of the nodes, in turn
+    cores: float = 1.0
+    rss_bytes: int = 64 << 20
+    policy: Policy = Policy.BALANCE
+    margin: float = DEFAULT.margin
+    bandwidth: float = DEFAULT.bandwidth
+    seed: int = 1
+
+    def __post_init__(self) -> None:
+        within("--nodes", self.nodes, 1, MOST_NODES)
+        within("--jobs", self.jobs, 1, MOST_JOBS)
+        within("--busy", self.busy, 0.0, 0.95)
+        within("--cores", self.cores, 0.1, 1024)
+        within("--mem", self.rss_bytes >> 20, 0, 1 << 20)
+        for speed in self.speeds:
+            within("--speeds", speed, 0.05, 100)
+        lengths(self.length)
+        Places(self.born_on, self.nodes, Random(0))
+        BalanceConfig(margin=self.margin, bandwidth=self.bandwidth)
+
+
+class BalanceReport(msgspec.Struct, frozen=True):
+    """What came of the plan, and of the same jobs without moves and with free ones; times in seconds."""
+
+    plan: BalancePlan
+    outcome: Outcome
+    static: Outcome
+    optimal: Outcome
+
+
+def simulate_balance(plan: BalancePlan, say: Say = lambda what, part: None) -> BalanceReport:
+    """Run it three times.  `say` is told what goes on and which part of it is done."""
+    jobs = _jobs(plan)
+    return BalanceReport(
+        plan=plan,
+        outcome=_run(plan, plan.policy, jobs, say),
+        static=_run(plan, Policy.STATIC, jobs, say),
+        optimal=_run(plan, Policy.OPTIMAL, jobs, say),
+    )
+
+
+def _jobs(plan: BalancePlan) -> list[Job]:
+    rng, length = Random(plan.seed), lengths(plan.length)
+    if plan.busy:
+        return arriving(plan.jobs, length, plan.born_on, plan.nodes, plan.busy, rng, lambda rng: plan.rss_bytes)
+    return together(plan.jobs, length, plan.born_on, plan.nodes, rng, plan.rss_bytes)
+
+
+def _run(plan: BalancePlan, policy: Policy, jobs: list[Job], say: Say) -> Outcome:
+    speeds = plan.speeds
+    machines = [Machine(plan.cores, speeds[at % len(speeds)]) for at in range(plan.nodes)]
+    config = BalanceConfig(margin=plan.margin, bandwidth=plan.bandwidth)
+    sim = BalanceSim(machines, policy=policy, config=config, seed=plan.seed)
+    last = max(job.born_s for job in jobs)
+    sim.watch = lambda t, sim: say(f"{policy.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
+    return sim.run([replace(job) for job in jobs])

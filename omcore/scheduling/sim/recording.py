@@ -1,0 +1,139 @@
+"""What a running cluster did, written down to be run again under another policy: its nodes, and the work of its jobs.
+
+A recording knows of each job when and where it began and how much CPU it used while it was recorded, in seconds of an
+idle core of speed 1.  Replayed, a job computes all of that without a pause, on one core: who waits for input or sleeps
+in between is not told apart from who computes.
+"""
+
+from __future__ import annotations
+
+from math import isfinite
+
+import msgspec
+
+from omcore.errors import UsageError
+from omcore.scheduling.decisions import BalanceConfig
+from omcore.scheduling.sim.balance import MOST_JOBS, MOST_NODES, Say
+from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.scheduling.sim.workload import LONGEST_S, Job
+from omcore.types import ClusterView, JobId, JobState, NodeState, replace
+
+LEAST_S = 0.05  # of CPU: who used less is no load
+RUNS = (JobState.RUNNING, JobState.MOVING)
+
+
+class RecordedNode(msgspec.Struct, frozen=True):
+    """One node; `mem_bytes` 0: not known."""
+
+    number: int
+    name: str
+    cores: float
+    speed: float
+    mem_bytes: int
+
+
+class RecordedJob(msgspec.Struct, frozen=True):
+    """One job: `born_s` after the recording began (0: before), `work_s` for a core of speed 1."""
+
+    name: str
+    home: int  # node number
+    born_s: float
+    work_s: float
+    rss_bytes: int
+
+
+class Recording(msgspec.Struct, frozen=True):
+    """All of it."""
+
+    length_s: float
+    nodes: tuple[RecordedNode, ...]
+    jobs: tuple[RecordedJob, ...]
+    moves: int = 0  # that were seen while it was made
+
+
+class Recorder:
+    """Takes one look after the other at a cluster."""
+
+    def __init__(self) -> None:
+        self._nodes: dict[int, RecordedNode] = {}
+        self._jobs: dict[JobId, RecordedJob] = {}
+        self._used: dict[JobId, float] = {}
+        self._moves: dict[JobId, tuple[int, int]] = {}
+        self._began: float | None = None
+        self._length_s = 0.0
+
+    def take(self, view: ClusterView, now: float) -> None:
+        """What is seen at `now` (any clock that only goes on)."""
+        first = self._began is None
+        began = self._began = now if self._began is None else self._began
+        self._length_s = now - began
+        for node in view.nodes:
+            if node.age_s is not None and node.state is not NodeState.LOST:
+                sample = node.sample
+                self._nodes[node.number] = RecordedNode(
+                    node.number, node.name, sample.cores, sample.speed, sample.mem_total_bytes
+                )
+        for job in view.jobs:
+            if job.state not in RUNS or job.cpu_s is None:
+                continue
+            old = self._jobs.get(job.id)
+            if old is None:
+                born_s = 0.0 if first else max(0.0, self._length_s - job.age_s)
+                old = RecordedJob(job.name, job.home, born_s, 0.0, 0)
+                self._used[job.id] = job.cpu_s if first else 0.0
+                self._moves[job.id] = (job.moves, job.moves)
+            speed = self._nodes[job.node].speed if job.node in self._nodes else 1.0
+            work_s = old.work_s + max(0.0, job.cpu_s - self._used[job.id]) * speed
+            self._used[job.id] = max(self._used[job.id], job.cpu_s)
+            self._moves[job.id] = (self._moves[job.id][0], job.moves)
+            self._jobs[job.id] = replace(old, work_s=work_s, rss_bytes=max(old.rss_bytes, job.rss_bytes or 0))
+
+    def recording(self) -> Recording:
+        """All that was seen so far."""
+        jobs = tuple(job for job in self._jobs.values() if job.work_s >= LEAST_S and job.home in self._nodes)
+        moves = sum(last - first for first, last in self._moves.values())
+        return Recording(self._length_s, tuple(self._nodes.values()), jobs, moves)
+
+
+class ReplayReport(msgspec.Struct, frozen=True):
+    """What a policy makes of a recording, beside no moves at all and moves that cost nothing."""
+
+    policy: Policy
+    outcome: Outcome
+    static: Outcome
+    optimal: Outcome
+
+
+def replay(
+    recording: Recording, policy: Policy, margin: float, seed: int, say: Say = lambda what, part: None
+) -> ReplayReport:
+    """Run it three times; raises `UsageError` for a recording that cannot be one, and `ConfigError` for the margin."""
+    _check(recording)
+    at = {node.number: index for index, node in enumerate(recording.nodes)}
+    machines = [Machine(node.cores, node.speed, node.mem_bytes) for node in recording.nodes]
+    jobs = [Job(job.work_s, job.born_s, at[job.home], job.rss_bytes) for job in recording.jobs]
+    config = BalanceConfig(margin=margin)
+    last = max(job.born_s for job in jobs)
+
+    def run(which: Policy) -> Outcome:
+        sim = BalanceSim(machines, policy=which, config=config, seed=seed)
+        sim.watch = lambda t, sim: say(f"{which.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
+        return sim.run([replace(job) for job in jobs])
+
+    return ReplayReport(policy, run(policy), run(Policy.STATIC), run(Policy.OPTIMAL))
+
+
+def _check(recording: Recording) -> None:
+    numbers = {node.number for node in recording.nodes}
+    nodes = all(
+        isfinite(node.cores) and 0.01 <= node.cores <= 1024 and isfinite(node.speed) and 0.01 <= node.speed <= 1000
+        for node in recording.nodes
+    )
+    jobs = all(
+        0 <= job.born_s <= 100 * LONGEST_S and 0 < job.work_s <= LONGEST_S and job.home in numbers
+        for job in recording.jobs
+    )
+    if not (nodes and jobs and len(numbers) == len(recording.nodes) <= MOST_NODES and len(recording.jobs) <= MOST_JOBS):
+        raise UsageError("That is no recording of a cluster.", "omview record makes one.")
+    if not recording.jobs:
+        raise UsageError("No job computed anything while that was recorded.", "Record while jobs run.")

@@ -1,0 +1,26 @@
+"""A power failure for one host of a lab."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+
+from omcore.host.linux.proc import tree
+from omcore.setup.lab.cluster import HOST_ROOT
+from omcore.setup.lab.enter import enter
+from omcore.setup.lab.manage import status
+
+
+def power_off(name: str, node: str) -> int:
+    """Kill a host's engine and jobs, and delete what they have in memory; its state directory stays.
+
+    Enters the host, and returns an exit code, as `enter` does.
+    """
+    init = status(name).host(node).pid
+    pids = [pid for pid in tree(init) if pid != init]
+    for signum in (signal.SIGSTOP, signal.SIGKILL):  # stopped first, so that none sees another one die
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signum)
+    return enter(name, node, ("sh", "-c", f"rm -rf {HOST_ROOT}/run/omview /dev/shm/omview-*"))

@@ -1,0 +1,1 @@
+"""`omview doctor`, and the systemd service."""

@@ -1,0 +1,92 @@
+"""`omview doctor` on this machine's network file systems and name services.  It waits for no server."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from omcore.client import connect
+from omcore.common.paths import Paths
+from omcore.common.text import clean
+from omcore.errors import OmError
+from omcore.host.linux import procfs
+from omcore.pods.shim.caches.network_mounts import NetworkMounts, mount_at
+from omcore.types import DoctorLine, MatrixView
+
+_SHOWN = 6
+_ASK_S = 30.0
+_HAS_IT = {True: "also on", False: "not on", None: "not known for"}
+_SYSTEM = ("/proc/", "/boot", "/efi")
+_NSSWITCH = Path("/etc/nsswitch.conf")
+_LOCAL_USERS = {"files", "compat", "systemd", "db", "altfiles"}
+_CONNECTED = {"sss": "sssd", "winbind": "winbindd"}
+_LOCAL_LOCKS = {"nolock", "nobrl", "localflock", "local_lock=all", "local_lock=flock", "local_lock=posix"}
+
+
+def site_lines(paths: Paths, mounts: list[procfs.Mount] | None = None) -> Iterator[DoctorLine]:
+    """Name the network mounts, and what about them gets in a job's way."""
+    mounts = procfs.mounts() if mounts is None else mounts
+    network = NetworkMounts(mounts)
+    visible = {mount.point: mount for mount in mounts if mount.point not in network.exported}.values()
+    shares = [mount for mount in visible if network.kind_at(mount.point)]
+    named = [f"{mount.point} ({mount.kind} from {mount.source})" for mount in shares]
+    named += [f"{place} (served by this node)" for place in network.exported]
+    automatic = [mount for mount in visible if mount.kind == "autofs" and not mount.point.startswith(_SYSTEM)]
+    named += [f"{mount.point} (mounted on demand)" for mount in automatic]
+    yield DoctorLine("ok", "shared files", _some(named) or "no network file system is mounted")
+    for mount in shares:
+        if option := min(_LOCAL_LOCKS.intersection(mount.super_options), default=""):
+            text = f"{clean(mount.point, 120)} is mounted with {option}: a job's file locks hold on one node only"
+            yield DoctorLine("warn", "shared files", text, f"as root: mount it without {option}")
+        if any(option.startswith("sec=krb5") for option in mount.super_options):
+            text = f"{clean(mount.point, 120)} needs Kerberos, and a ticket does not move with a job"
+            yield DoctorLine("warn", "shared files", text, "run kinit on each node")
+    if mount_at(state := os.path.realpath(paths.state), mounts) in shares:
+        kind = network.kind_at(state)
+        text = f"the engine's state is on {kind}: while that server stalls, the output of jobs and their moves wait"
+        yield DoctorLine("warn", "shared files", text, "keep it on a local disk: omview help nfs")
+
+
+def sharing_lines(paths: Paths) -> Iterator[DoctorLine]:
+    """Say for each network directory of this node which other nodes have it, if an engine runs that can ask them."""
+    if not NetworkMounts():
+        return
+    matrix = asyncio.run(_ask_nodes(paths))
+    nodes: dict[str, dict[bool | None, list[str]]] = {}
+    for node in matrix.nodes:
+        for path, has in node.shared:
+            nodes.setdefault(path, {one: [] for one in _HAS_IT})[has].append(node.name)
+    for path, answers in nodes.items():
+        said = [f"{_HAS_IT[has]} {_some(names)}" for has, names in answers.items() if names]
+        said += [f"{matrix.left_out} nodes were not asked"] if matrix.left_out else []
+        yield DoctorLine("ok", "shared files", f"{clean(path, 120)}: {'; '.join(said)}")
+
+
+async def _ask_nodes(paths: Paths) -> MatrixView:
+    try:
+        async with asyncio.timeout(_ASK_S), await connect(paths.socket) as client:
+            return await client.matrix()
+    except (OmError, TimeoutError):
+        return MatrixView((), ())
+
+
+def _some(names: list[str]) -> str:
+    more = f", and {len(names) - _SHOWN} more" if names[_SHOWN:] else ""
+    return ", ".join(clean(one, 120) for one in names[:_SHOWN]) + more
+
+
+def account_lines(nsswitch: Path = _NSSWITCH) -> Iterator[DoctorLine]:
+    """Name the directories that accounts come from, and what that means for a job."""
+    try:
+        line = re.search(r"^\s*passwd\s*:([^#\n]*)", nsswitch.read_text(errors="replace"), re.MULTILINE)
+    except OSError:
+        return
+    sources = [one for one in re.sub(r"\[.*?\]", " ", line[1] if line else "").split() if one not in _LOCAL_USERS]
+    text = f"from {clean(', '.join(sources), 120)}"
+    if daemon := next((_CONNECTED[one] for one in sources if one in _CONNECTED), ""):
+        text += f"; a program that has asked {daemon} for a name cannot move until that hangs up, after an idle minute"
+    if sources:
+        yield DoctorLine("ok", "accounts", text)

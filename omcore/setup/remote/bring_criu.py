@@ -1,0 +1,169 @@
+"""Bringing CRIU to a machine that has none, while `omview add` installs omview there.
+
+Our own CRIU includes its loader and libraries, so it runs on any Linux of the same architecture.  It is packed on the
+machine where `omview add` is typed, and `omview seat` unpacks it on the other.  Otherwise apt is tried there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import io
+import os
+import platform
+import tarfile
+from pathlib import Path
+from typing import BinaryIO
+
+import msgspec
+
+from omcore.common.paths import find_paths, places_in_use, system_paths
+from omcore.common.ssh import LOGIN_S, Session
+from omcore.common.text import clean
+from omcore.errors import OmError
+from omcore.host.criu import find_criu
+from omcore.host.get_criu import MINIMUM, NoCriu, get_criu, prefix_version, settle, workshop
+from omcore.setup.remote import installer
+from omcore.setup.remote.install import INSTALL_S, Say, Talk
+
+MAX_BYTES = 200 * 1024 * 1024
+
+
+class Parcel(msgspec.Struct, frozen=True):
+    """A packed CRIU."""
+
+    version: str
+    data: bytes
+    sha256: str
+
+
+class Supply:
+    """This machine's CRIU, packed once for all machines that are added together."""
+
+    def __init__(self) -> None:
+        self._packing: asyncio.Future[Parcel | None] | None = None
+        self._fetching: asyncio.Future[None] | None = None
+
+    async def stock(self, say: Say) -> None:
+        """Get CRIU for this machine, if it has none: a job could not leave it otherwise."""
+        if self._fetching is None:
+            self._fetching = asyncio.ensure_future(_fetch(say))
+        await asyncio.shield(self._fetching)
+
+    async def parcel(self, machine: str) -> Parcel | None:
+        """Return a CRIU for such machines; None if there is none."""
+        if machine != platform.machine():
+            return None
+        if self._packing is None:
+            self._packing = asyncio.ensure_future(asyncio.to_thread(pack))
+        return await asyncio.shield(self._packing)
+
+
+async def _fetch(say: Say) -> None:
+    try:
+        if target := await asyncio.to_thread(place):
+            say("first getting CRIU for this machine")
+            await asyncio.to_thread(get_criu, target)
+    except (OmError, OSError):
+        say("this machine got no CRIU; omview doctor --fix says why")
+
+
+async def equip(session: Session, supply: Supply, say: Say) -> None:
+    """Answer `omview seat --equip`.  A failure is reported, but does not keep the machine out of the cluster."""
+    await supply.stock(say)
+    talk = Talk(session, say)
+    machine = (await talk.answer(LOGIN_S)).get("lacks")
+    if not machine:
+        return
+    parcel = await supply.parcel(str(machine))
+    if parcel is None:
+        await talk.order(size=0)
+    else:
+        say(f"bringing CRIU {parcel.version} from here")
+        await talk.order(size=len(parcel.data), sha256=parcel.sha256)
+        await talk.write(parcel.data)
+    if fault := (await talk.answer(INSTALL_S)).get("fault"):
+        say(f"no CRIU came there: {clean(str(fault), 300)}")
+
+
+def be_equipped(source: BinaryIO) -> bool:
+    """On the other machine: ask for CRIU if the engine has none, and unpack it; True if there is a new one."""
+    try:
+        target = place()
+    except OmError:  # no home directory: the start of the engine says it, in a moment
+        target = None
+    installer.say(lacks=platform.machine() if target else "")
+    if target is None:
+        return False
+    order = installer.line(source)
+    try:
+        if size := int(order["size"]):
+            take(target, source.read(min(size, MAX_BYTES)), str(order["sha256"]))
+        else:
+            get_criu(target, lambda text: installer.say(note=text))
+    except OmError as error:
+        installer.say(fault=error.text)
+    except OSError as error:
+        installer.say(fault=f"{error.filename or target}: {error.strerror}")
+    else:
+        installer.say(fault="")
+        return True
+    return False
+
+
+def place() -> Path | None:
+    """Return where this machine's engine lacks CRIU; None if it has one, or this user cannot install one."""
+    places = places_in_use()
+    if os.environ.get("OMVIEW_CRIU") or (os.geteuid() and places == system_paths({})):
+        return None
+    found = find_criu(None, places.criu)
+    return None if found and found.version >= MINIMUM else places.criu
+
+
+def pack() -> Parcel | None:
+    """Pack this user's own CRIU, or that of all users; None if neither runs and is new enough."""
+    for prefix in (find_paths().criu, system_paths({}).criu):
+        version = prefix_version(prefix)
+        if version >= MINIMUM:
+            with contextlib.suppress(OSError):  # somebody replaces it just now, or it cannot be read whole
+                data = _packed(prefix)
+                return Parcel(".".join(map(str, version)), data, hashlib.sha256(data).hexdigest())
+    return None
+
+
+def _packed(prefix: Path) -> bytes:
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w:gz", compresslevel=6) as archive:
+        archive.add(prefix / "root", "root", filter=_for_all)
+    return data.getvalue()
+
+
+def _for_all(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Let every user run the files, and none change them."""
+    member.uid = member.gid = 0
+    member.uname = member.gname = ""
+    member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
+    return member
+
+
+def take(target: Path, data: bytes, sha256: str) -> None:
+    """Install a packed CRIU after a test run; one that is as new stays.
+
+    Raises NoCriu or OSError, and leaves nothing behind then.
+    """
+    if hashlib.sha256(data).hexdigest() != sha256:
+        raise NoCriu("it came damaged")
+    with workshop(target) as scratch:
+        coming = scratch / "criu"
+        coming.mkdir()
+        coming.chmod(0o755)  # whatever the umask: of an engine for all users, all users run it
+        with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
+            # Nothing outside the directory; the first releases of Python 3.11 have no such filter.
+            archive.extraction_filter = getattr(tarfile, "tar_filter", None)
+            archive.extractall(coming)
+        version = prefix_version(coming)
+        if version < MINIMUM:
+            raise NoCriu("it does not run there")
+        if prefix_version(target) < version:
+            settle(scratch, target)

@@ -1,0 +1,196 @@
+"""This side of the dialogue with `installer.py`: finds this very omview on another machine, or installs it there.
+
+Everything happens in one login, so a passphrase is typed once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import platform
+import shlex
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from omcore.common import remedies
+from omcore.common.ssh import LOGIN_S, Session
+from omcore.common.text import clean
+from omcore.errors import OmError
+from omcore.setup.remote import installer, wheels
+from omcore.setup.remote.wheels import Kind, Wheel
+
+OLDEST = (3, 11)  # as pyproject asks
+NEWER = tuple(f"python3.{minor}" for minor in range(16, 10, -1))  # where `python3` itself is too old
+INSTALL_S = 900.0
+PIECE = 1024 * 1024
+MAX_LINES = 200  # of what a login there says before, and of notes
+Say = Callable[[str], None]
+
+_LOADER = "import sys; s = sys.stdin.buffer; exec(compile(s.read(int(s.readline(9))), 'omview-add', 'exec'))"
+
+
+def command() -> str:
+    """Return one word for the login shell there: it finds a Python that is new enough and runs what we send."""
+    test = f"import sys; sys.exit(sys.version_info < {OLDEST})"
+    script = (
+        'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"; '
+        f"for p in python3 {' '.join(NEWER)}; do "
+        f'"$p" -c "{test}" </dev/null >/dev/null 2>&1 && exec "$p" -I -c "{_LOADER}"; done; '
+        "[ -r /etc/os-release ] && . /etc/os-release; "
+        f'echo "{installer.SAYS}{{\\"old\\": \\"$(python3 -V 2>/dev/null)\\", '
+        '\\"system\\": \\"$ID:$VERSION_ID:$ID_LIKE\\"}"'
+    )
+    return "exec sh -c " + shlex.quote(script)
+
+
+async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
+    """Turn the session into this very omview with these arguments, installing it first if it is missing.
+
+    Raises OmError with what is missing and what to do.
+    """
+    talk = Talk(session, say)
+    text, mark = await asyncio.to_thread(lambda: (Path(installer.__file__).read_bytes(), wheels.imprint()))
+    await talk.write(b"%d\n" % len(text) + text)
+    await talk.order(imprint=mark)
+    facts = await talk.answer(LOGIN_S)
+    if "old" in facts:
+        raise _old(session.host, str(facts["old"]), str(facts.get("system", "")))
+    if not facts.get("have"):
+        await _install(talk, facts)
+    await talk.order(do="become", words=words)
+
+
+async def _install(talk: Talk, facts: dict[str, Any]) -> None:
+    host = talk.session.host
+    free = facts.get("free")
+    if not isinstance(free, int) or free < installer.NEEDS_BYTES:
+        have = f"{free // 2**20} MiB" if isinstance(free, int) else "none"
+        need = installer.NEEDS_BYTES // 2**20
+        raise OmError(f"There is too little space on {host}: {have} free, {need} MiB needed.", "Make room there.")
+    own = await asyncio.to_thread(wheels.own_wheel)
+    why = "its Python has no pip"
+    if facts.get("pip") is True:
+        talk.say("installing omview, with what it stands on from the registry there")
+        fault = await talk.install([own], registry=True)
+        if fault is None:
+            return
+        if fault["fault"] != "registry":
+            raise _failed(host, fault)
+        why = clean(str(fault["text"]), 200)
+    talk.say("installing omview, with what it stands on from here")
+    try:
+        more = await asyncio.to_thread(stands_on, _kind(facts))
+    except OmError as error:
+        text = f"omview could not be installed on {host}: {why}; and {error.text[:1].lower()}{error.text[1:]}"
+        raise OmError(text, f"Install it there yourself; then: omview add --program PATH {host}") from error
+    fault = await talk.install([own, *more], registry=False)
+    if fault is not None:
+        raise _failed(host, fault)
+
+
+def stands_on(kind: Kind) -> list[Wheel]:
+    """Return the dependencies for that machine: ours if they run there, else downloaded by this machine's pip.
+
+    Raises OmError if neither is possible.
+    """
+    here = Kind(*(str(part) for part in _here()))
+    if (kind.python, kind.implementation, kind.machine, kind.libc) == (
+        here.python,
+        here.implementation,
+        here.machine,
+        here.libc,
+    ):
+        try:
+            own = wheels.own_dependencies()
+        except OmError:
+            pass
+        else:
+            if wheels.glibc_needed(own) <= kind.glibc or not kind.libc:
+                return own
+    return wheels.downloaded(kind)
+
+
+def _here() -> tuple[str, str, str, str, str]:
+    version = f"{sys.version_info[0]}.{sys.version_info[1]}"
+    return version, sys.implementation.name, platform.machine(), *platform.libc_ver()
+
+
+def _kind(facts: dict[str, Any]) -> Kind:
+    words = [str(facts.get(name, "")) for name in ("python", "implementation", "machine", "libc", "libc_version")]
+    for word in words:  # they become words of pip's command line
+        if len(word) > 32 or word.startswith("-") or not all(char.isalnum() or char in "._" for char in word):
+            raise OmError("What answered there says strange things of itself.")
+    return Kind(*words)
+
+
+def _old(host: str, version: str, system: str) -> OmError:
+    need = ".".join(map(str, OLDEST))
+    has = f"only {clean(version, 40)}" if version.strip() else "no Python"
+    hint = f"There: {remedies.newer_python(system)}"
+    return OmError(f"{host} has {has}, and omview needs Python {need} or newer.", hint)
+
+
+def _failed(host: str, fault: dict[str, Any]) -> OmError:
+    text = clean(str(fault.get("text", "")), 300)
+    if fault["fault"] == "broken":
+        text = f"it was installed and does not run: {text}"
+    return OmError(f"omview could not be installed on {host}: {text}", clean(str(fault.get("hint", "")), 200))
+
+
+class Talk:
+    """Sends orders to the other side and reads its answers, skipping what the login prints."""
+
+    def __init__(self, session: Session, say: Say) -> None:
+        self.session = session
+        self.say = say
+
+    async def order(self, **words: object) -> None:
+        """Send the next order."""
+        await self.write(json.dumps(words).encode() + b"\n")
+
+    async def write(self, data: bytes) -> None:
+        """Send the bytes that an order announced."""
+        stdin = self.session.process.stdin
+        assert stdin is not None
+        try:
+            async with asyncio.timeout(INSTALL_S):
+                for start in range(0, len(data), PIECE):  # many machines at once would have much in memory
+                    stdin.write(data[start : start + PIECE])
+                    await stdin.drain()
+        except (ConnectionError, TimeoutError):
+            pass  # the answer that does not come says it, with its reason
+
+    async def install(self, given: list[Wheel], registry: bool) -> dict[str, Any] | None:
+        """Send the wheels; return None after success, else what went wrong."""
+        told = [{"name": wheel.name, "size": len(wheel.data), "sha256": wheel.sha256} for wheel in given]
+        await self.order(do="install", registry=registry, wheels=told)
+        for wheel in given:
+            await self.write(wheel.data)
+        answer = await self.answer(INSTALL_S)
+        return answer if "fault" in answer else None
+
+    async def answer(self, most_s: float) -> dict[str, Any]:
+        """Return the next answer; raises OmError if none comes."""
+        stdout = self.session.process.stdout
+        assert stdout is not None
+        try:
+            async with asyncio.timeout(most_s):
+                for _ in range(MAX_LINES):
+                    line = await stdout.readline()
+                    if not line:
+                        raise await self.session.failure()
+                    if line.startswith(installer.SAYS.encode()):
+                        said = json.loads(line[len(installer.SAYS) :])
+                        if not isinstance(said, dict):
+                            break
+                        told = said.get("waits") or said.get("note")
+                        if not told:
+                            return said
+                        self.say(clean(str(told), 300))
+        except TimeoutError:
+            raise OmError(f"{self.session.host} did not answer within {most_s:.0f} s.") from None
+        except ValueError:  # a line without end, or no JSON
+            pass
+        raise OmError(f"What answered on {self.session.host} is not what omview add started there.")

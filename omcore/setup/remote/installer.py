@@ -1,0 +1,295 @@
+"""Runs on a machine that may not have omview yet: one file, sent as text, standard library only.
+
+It reports what it found in lines of JSON, and follows orders: install the wheels that come next, or become `omview
+seat`. Each release has a directory with a virtual environment, named after its code.  The last step of an installation
+writes a mark; a directory without it is left over from a failure, and is deleted by the next attempt.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import hashlib
+import importlib.util
+import json
+import os
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, BinaryIO
+
+SAYS = "omview-there "
+MARK = "complete"
+NEEDS_BYTES = 150 * 1024 * 1024  # a release with all it stands on is 80 MB, and pip wants room to unpack
+MAX_LINE = 64 * 1024
+MAX_WHEEL_BYTES = 100 * 1024 * 1024
+PIP_S = 600
+LOOK_S = 60
+WHEEL = re.compile(r"[A-Za-z0-9_.+!-]{1,200}\.whl")
+IMPRINT = re.compile(r"[0-9a-f]{32}")
+RESTRICTION = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
+PIP = ("install", "-q", "--no-input", "--disable-pip-version-check", "--only-binary", ":all:", "--retries", "1")
+
+
+class Fault(Exception):
+    """An error as a sentence; `kind` is for the program at the other side."""
+
+    def __init__(self, kind: str, text: str, hint: str = "") -> None:
+        super().__init__(text)
+        self.kind, self.text, self.hint = kind, text, hint
+
+
+def say(**facts: object) -> None:
+    """Print one line for the other side."""
+    print(SAYS + json.dumps(facts), flush=True)
+
+
+def data_home() -> Path:
+    """Return the directory for data that can be fetched again, like `omcore.common.paths` does."""
+    given = os.environ.get("XDG_DATA_HOME", "")
+    return (Path(given) if os.path.isabs(given) else Path.home() / ".local/share") / "omview"
+
+
+def release_of(imprint: str) -> Path:
+    """Return the directory of this code for this Python; machines that share a home may differ in theirs."""
+    kind = f"{sys.implementation.name}{sys.version_info[0]}.{sys.version_info[1]}-{platform.machine()}"
+    return data_home() / "releases" / f"{imprint[:16]}-{kind}"
+
+
+def program_of(release: Path) -> str:
+    """Return the omview of a complete release; "" if it is incomplete."""
+    return str(release / "bin/omview") if (release / MARK).is_file() else ""
+
+
+def found(imprint: str) -> str:
+    """Return an installed omview with equal files; "" if there is none."""
+    if own := program_of(release_of(imprint)):
+        return own
+    path = os.environ.get("PATH", os.defpath) + f":{Path.home()}/.local/bin:/usr/local/bin"
+    other = shutil.which("omview", path=path)
+    if other is None:
+        return ""
+    with contextlib.suppress(OSError, ValueError, subprocess.SubprocessError):
+        said = subprocess.run(
+            [other, "version", "--json"], stdin=subprocess.DEVNULL, capture_output=True, timeout=LOOK_S, check=True
+        )
+        if json.loads(said.stdout).get("imprint") == imprint:
+            return other
+    return ""
+
+
+def kind() -> dict[str, object]:
+    """Return what decides which wheels run here, and if there is room."""
+    place = data_home()
+    while not place.exists():
+        place = place.parent
+    libc, version = platform.libc_ver()
+    return {
+        "python": f"{sys.version_info[0]}.{sys.version_info[1]}",
+        "implementation": sys.implementation.name,
+        "machine": platform.machine(),
+        "libc": libc,
+        "libc_version": version,
+        "pip": pip_wheel() is not None,
+        "free": shutil.disk_usage(place).free,
+    }
+
+
+@contextlib.contextmanager
+def alone(releases: Path) -> Iterator[None]:
+    """Keep others from installing here at the same time."""
+    releases.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with open(releases / ".lock", "wb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            say(waits="somebody else installs omview there; waiting")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def install(source: BinaryIO, order: dict[str, Any]) -> str:
+    """Make a release of the wheels that follow; return the program's path.
+
+    Raises Fault after any error, and leaves nothing behind.  All announced bytes are read first, so that the dialogue
+    can go on after a Fault.
+    """
+    wheels = [taken(source, entry) for entry in order["wheels"]]
+    release = release_of(order["imprint"])
+    try:
+        with alone(release.parent):
+            if not program_of(release):
+                shutil.rmtree(release, ignore_errors=True)
+                try:
+                    build(release, wheels, order["registry"])
+                    (release / MARK).write_text("omview\n")
+                except BaseException:
+                    shutil.rmtree(release, ignore_errors=True)
+                    raise
+            point(release)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise Fault("space", f"There is no space left in {release.parent}", "Make room there.") from error
+        raise Fault("place", f"{error.filename or release}: {error.strerror}", "Is its directory yours?") from error
+    return program_of(release)
+
+
+def taken(source: BinaryIO, entry: dict[str, Any]) -> tuple[str, bytes]:
+    """Read one wheel, and check it against its announcement."""
+    name, size = str(entry["name"]), int(entry["size"])
+    if not WHEEL.fullmatch(name) or not 0 < size <= MAX_WHEEL_BYTES:
+        raise SystemExit("that is no wheel")
+    data = source.read(size)
+    if hashlib.sha256(data).hexdigest() != entry["sha256"]:
+        raise SystemExit("a wheel came damaged")
+    return name, data
+
+
+def build(release: Path, wheels: list[tuple[str, bytes]], registry: bool) -> None:
+    """Create the virtual environment with all dependencies, and test it."""
+    import venv
+
+    venv.EnvBuilder(symlinks=True).create(release)
+    python = release / "bin/python"
+    copy_for_apparmor(python)
+    if registry:
+        name, data = wheels[0]
+        (release / name).write_bytes(data)
+        # pip runs out of the wheel that Python brings along: to install it first takes longer than all the rest.
+        loader = f"import sys; sys.path.insert(0, {str(pip_wheel())!r}); from pip._internal.cli.main import main"
+        asked(python, "registry", "-I", "-c", f"{loader}; sys.exit(main())", *PIP, str(release / name))
+        (release / name).unlink()
+    else:
+        version = f"python{sys.version_info[0]}.{sys.version_info[1]}"
+        for name, data in wheels:
+            unpack(release, release / "lib" / version / "site-packages", name, data)
+        script(release / "bin/omview", python)
+    asked(python, "broken", "-I", "-c", "import omcore.engine.node.node, omview.app")
+
+
+def copy_for_apparmor(python: Path) -> None:
+    """Make this link a copy where only a program with a profile may make user namespaces.
+
+    AppArmor follows links, and the profile that `omview doctor` prints names this path in all releases.
+    """
+    try:
+        restricted = RESTRICTION.read_text().strip() == "1"
+    except OSError:
+        return
+    program = python.resolve()
+    if restricted and program.is_relative_to("/usr"):  # another Python may find its library by its own path
+        python.unlink()
+        shutil.copy(program, python)
+
+
+def pip_wheel() -> Path | None:
+    """Return the pip that came with this Python; None if it was split off (python3-venv of Debian)."""
+    spec = importlib.util.find_spec("ensurepip")
+    if spec is None or spec.origin is None:
+        return None
+    places = [Path(spec.origin).parent / "_bundled", Path("/usr/share/python-wheels")]
+    if named := sysconfig.get_config_var("WHEEL_PKG_DIR"):
+        places.append(Path(named))
+    return next((path for place in places for path in sorted(place.glob("pip-*.whl"))), None)
+
+
+def unpack(release: Path, site: Path, name: str, data: bytes) -> None:
+    """Unpack a wheel into site-packages, leaving out scripts of other packages."""
+    path = release / name
+    path.write_bytes(data)
+    with zipfile.ZipFile(path) as wheel:
+        for member in wheel.namelist():
+            parts = Path(member).parts
+            if member.endswith("/") or os.path.isabs(member) or ".." in parts:
+                continue
+            if parts[0].endswith(".data"):
+                if len(parts) < 3 or parts[1] not in ("purelib", "platlib"):
+                    continue
+                parts = parts[2:]
+            target = site.joinpath(*parts)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            target.write_bytes(wheel.read(member))
+    path.unlink()
+
+
+def script(path: Path, python: Path) -> None:
+    """Return the program `omview`.  Its first line names sh, as the kernel limits such lines and splits at spaces."""
+    words = str(python).replace("\\", "\\\\").replace('"', '\\"').replace("$", "\\$").replace("`", "\\`")
+    path.write_text(
+        f"#!/bin/sh\n'''exec' \"{words}\" \"$0\" \"$@\"\n' '''\n"
+        "import sys\n\nfrom omview.__main__ import main\n\nsys.exit(main())\n"
+    )
+    path.chmod(0o755)
+
+
+def asked(python: Path, kind: str, *words: str) -> None:
+    """Run the new environment's Python; raises Fault with its last line."""
+    try:
+        done = subprocess.run(
+            [python, *words], stdin=subprocess.DEVNULL, capture_output=True, timeout=PIP_S, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise Fault(kind, f"it took longer than {PIP_S} s") from None
+    if done.returncode:
+        text = done.stderr.decode("utf-8", "replace")
+        if "No space left on device" in text or "Disk quota exceeded" in text:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        lines = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("[notice]")]
+        raise Fault(kind, lines[-1][:300] if lines else f"exit status {done.returncode}")
+
+
+def point(release: Path) -> None:
+    """Let `omview` in this user's ~/.local/bin lead to this release, unless somebody else put one there."""
+    current = data_home() / "current"
+    with contextlib.suppress(FileNotFoundError):
+        (data_home() / ".next").unlink()
+    os.symlink(release, data_home() / ".next")
+    os.replace(data_home() / ".next", current)
+    link = Path.home() / ".local/bin/omview"
+    if not os.path.lexists(link):
+        link.parent.mkdir(parents=True, exist_ok=True)
+        os.symlink(current / "bin/omview", link)
+    elif not link.is_symlink() or os.readlink(link) != str(current / "bin/omview"):
+        say(note=f"{link} is another omview, and was left as it is; this one is {current}/bin/omview")
+
+
+def line(source: BinaryIO) -> dict[str, Any]:
+    """Return the other side's next line; ends the program when it hung up."""
+    text = source.readline(MAX_LINE)
+    if not text.endswith(b"\n"):
+        raise SystemExit(0)
+    order: dict[str, Any] = json.loads(text)
+    return order
+
+
+def main() -> None:
+    """Report what is here, then follow orders until one turns this process into omview."""
+    source = sys.stdin.buffer
+    imprint = str(line(source)["imprint"])
+    if not IMPRINT.fullmatch(imprint):
+        raise SystemExit("that is no imprint")
+    usual = os.umask(0o077)
+    program = found(imprint)
+    say(have=program, **kind())
+    while True:
+        order = line(source)
+        if order["do"] == "become":
+            os.umask(usual)  # the engine that is started lives with its user's own
+            os.execv(program, [program, *order["words"]])
+        try:
+            program = install(source, {**order, "imprint": imprint})
+        except Fault as fault:
+            say(fault=fault.kind, text=fault.text, hint=fault.hint)
+        else:
+            say(have=program)
+
+
+if __name__ == "__main__":
+    main()
