@@ -7,8 +7,9 @@ import fcntl
 import os
 import signal
 
+from omcore.common.libc import libc
+
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same numbers on every architecture
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def _checked(result: int) -> int:
@@ -18,15 +19,15 @@ def _checked(result: int) -> int:
 
 
 def _pidfd_open(pid: int, flags: int = 0) -> int:
-    return _checked(_libc.syscall(_PIDFD_OPEN, pid, flags))
+    return _checked(libc.syscall(_PIDFD_OPEN, pid, flags))
 
 
 def _pidfd_send_signal(pidfd: int, number: int) -> None:
-    _checked(_libc.syscall(_PIDFD_SEND_SIGNAL, pidfd, number, None, 0))
+    _checked(libc.syscall(_PIDFD_SEND_SIGNAL, pidfd, number, None, 0))
 
 
 def _memfd_create(name: str, flags: int = 1) -> int:
-    return _checked(_libc.memfd_create(os.fsencode(name), flags))
+    return _checked(libc.memfd_create(os.fsencode(name), flags))
 
 
 def add() -> None:

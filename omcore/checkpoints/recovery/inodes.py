@@ -12,16 +12,16 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from omcore.checkpoints.recovery.saved_files import Stamp, above
+from omcore.common.libc import libc
 
 MOST_SEARCHED = 20_000
 _AT_FDCWD, _NOFOLLOW, _BTIME, _BTIME_AT = -100, 0x100, 0x800, 80
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def born_ns(path: str) -> int:
     """Return when an inode was made; 0 where the file system or the C library does not tell."""
     found = ctypes.create_string_buffer(256)
-    if not hasattr(_libc, "statx") or _libc.statx(_AT_FDCWD, os.fsencode(path), _NOFOLLOW, _BTIME, found):
+    if not hasattr(libc, "statx") or libc.statx(_AT_FDCWD, os.fsencode(path), _NOFOLLOW, _BTIME, found):
         return 0
     seconds, nanoseconds = struct.unpack_from("qI", found, _BTIME_AT)
     return int(seconds * 10**9 + nanoseconds) if struct.unpack_from("I", found)[0] & _BTIME else 0

@@ -28,6 +28,7 @@ from omcore.checkpoints.recovery.saved_files import (
 )
 from omcore.checkpoints.recovery.spares import SYSTEM, Spares, is_installed, with_digest
 from omcore.cluster.protocol.codec import pack
+from omcore.common.libc import libc
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
@@ -46,7 +47,6 @@ FROZEN_BYTES, FROZEN_FILES = 4 << 20, 200
 """So much of the spare copies is taken in the freeze: a small file may be gone a moment later."""
 _INSTALLED_BYTES = 16 << 20  # a larger file of a package is compared by its size alone
 _KERNEL = ("/proc/", "/sys/")
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Saving(msgspec.Struct, frozen=True):
@@ -133,7 +133,7 @@ def finish(found: Found, images: int) -> bytes:
         # The job may have removed the directory by now.
         fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
         try:
-            if (device := os.fstat(fd).st_dev) not in synced and _libc.syncfs(fd):
+            if (device := os.fstat(fd).st_dev) not in synced and libc.syncfs(fd):
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
             synced.add(device)
         finally:

@@ -9,6 +9,8 @@ import os
 import select
 import struct
 
+from omcore.common.libc import libc
+
 _NUMBERS = {
     "x86_64": {"seccomp": 317, "ioctl": 16, "openat": 257, "linkat": 265},
     "aarch64": {"seccomp": 277, "ioctl": 29, "openat": 56, "linkat": 37},
@@ -20,8 +22,6 @@ _NOTIFY, _ALLOW = 0x7FC00000, 0x7FFF0000
 _AT_FDCWD = 2**32 - 100
 _RECEIVE, _SEND, _ADD_FD, _CONTINUE = 0xC0502100, 0xC0182101, 0x40182103, 1
 _NOTICE = struct.Struct("=QI4xI12x6Q")
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def install(request: int, lookups: bool) -> int:
@@ -49,7 +49,7 @@ def install(request: int, lookups: bool) -> int:
     steps.append(allow)
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
     program = struct.pack("HP", len(steps), ctypes.addressof(code))
-    fd: int = _libc.syscall(_NUMBERS["seccomp"], _SET_FILTER, _LISTENER | _KEEP_SPECULATION, program)
+    fd: int = libc.syscall(_NUMBERS["seccomp"], _SET_FILTER, _LISTENER | _KEEP_SPECULATION, program)
     if fd < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "seccomp")
     return fd

@@ -6,6 +6,7 @@ import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 
 LINK = "anon_inode:[eventpoll]"
@@ -15,7 +16,6 @@ ERROR, EXCLUSIVE, ONE_SHOT, EDGE = 0x8, 1 << 28, 1 << 30, 1 << 31
 _MACHINE = os.uname().machine
 _EVENT = struct.Struct("=IQ" if _MACHINE == "x86_64" else "IQ")  # packed only there
 _KCMP, _KCMP_EPOLL_TFD = {"x86_64": 312, "aarch64": 272}.get(_MACHINE, -1), 7
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Entry:
@@ -57,18 +57,18 @@ def entries(pid: int, epoll: int) -> list[Entry]:
 
 def _watches(pid: int, epoll: int, entry: Entry, fd: int) -> bool:
     slot = struct.pack("3I", epoll, entry.number, entry.twin)
-    return bool(_libc.syscall(_KCMP, pid, pid, _KCMP_EPOLL_TFD, ctypes.c_ulong(fd), slot) == 0)
+    return bool(libc.syscall(_KCMP, pid, pid, _KCMP_EPOLL_TFD, ctypes.c_ulong(fd), slot) == 0)
 
 
 def control(epoll: int, operation: int, fd: int, events: int, data: int) -> None:
     """epoll_ctl(2) with all 64 bits of the data; raises OSError."""
-    if _libc.epoll_ctl(epoll, operation, fd, _EVENT.pack(events, data)) < 0:
+    if libc.epoll_ctl(epoll, operation, fd, _EVENT.pack(events, data)) < 0:
         raise OSError(error := ctypes.get_errno(), f"epoll_ctl: {os.strerror(error)}")
 
 
 def take(epoll: int, most: int) -> set[int]:
     """Take the events that wait in a set, and return their data; raises OSError."""
     room = ctypes.create_string_buffer(_EVENT.size * most)
-    if (count := _libc.epoll_wait(epoll, room, most, 0)) < 0:
+    if (count := libc.epoll_wait(epoll, room, most, 0)) < 0:
         raise OSError(error := ctypes.get_errno(), f"epoll_wait: {os.strerror(error)}")
     return {data for _, data in _EVENT.iter_unpack(room.raw[: count * _EVENT.size])}

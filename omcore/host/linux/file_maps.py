@@ -5,13 +5,11 @@ from __future__ import annotations
 import ctypes
 import os
 
+from omcore.common.libc import libc
+
 HUGE = 2 << 20
 _READ, _SHARED_FIXED, _PRIVATE_ANONYMOUS = 1, 0x11, 0x22
 _POPULATE_READ, _COLLAPSE = 22, 25
-
-_libc, _long = ctypes.CDLL(None, use_errno=True), ctypes.c_long
-_libc.mmap.restype = _long
-_libc.mmap.argtypes, _libc.madvise.argtypes, _libc.munmap.argtypes = (_long,) * 6, (_long,) * 3, (_long,) * 2
 
 
 class FileMap:
@@ -19,23 +17,23 @@ class FileMap:
 
     def __init__(self, fd: int, size: int) -> None:
         self.size = size
-        self._room = _libc.mmap(0, size + HUGE, 0, _PRIVATE_ANONYMOUS, -1, 0)
+        self._room = libc.mmap(0, size + HUGE, 0, _PRIVATE_ANONYMOUS, -1, 0)
         self.at: int = self._room + -self._room % HUGE
-        if self._room < 0 or _libc.mmap(self.at, size, _READ, _SHARED_FIXED, fd, 0) < 0:
+        if self._room < 0 or libc.mmap(self.at, size, _READ, _SHARED_FIXED, fd, 0) < 0:
             error = ctypes.get_errno()
             self.close()
             raise OSError(error, os.strerror(error))
 
     def populate(self, start: int, size: int) -> None:
         """Map the pages of a range now, which is quicker than fault by fault."""
-        _libc.madvise(self.at + start, min(size, self.size - start), _POPULATE_READ)
+        libc.madvise(self.at + start, min(size, self.size - start), _POPULATE_READ)
 
     def collapse(self, start: int) -> bool:
         """Make one huge page of a block that is not empty, whatever the mount says (Linux 6.1); False if that fails."""
-        return not _libc.madvise(self.at + start, HUGE, _COLLAPSE)
+        return not libc.madvise(self.at + start, HUGE, _COLLAPSE)
 
     def close(self) -> None:
         """Unmap it."""
         if self._room > 0:
-            _libc.munmap(self._room, self.size + HUGE)
+            libc.munmap(self._room, self.size + HUGE)
         self._room = 0

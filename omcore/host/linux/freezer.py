@@ -7,12 +7,12 @@ whatever happens to who froze or dumped them; killing them works nevertheless.  
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.common.libc import libc
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
@@ -23,7 +23,6 @@ PIPE_BYTES = 256 * 1024 * 1024
 _FROZEN_S = 10.0
 _CAP_SYS_RESOURCE, _CAP_SYS_ADMIN, _CAP_SYS_PTRACE, _CAP_CHECKPOINT_RESTORE = 24, 21, 19, 40
 _USERS = "held"
-_libc = ctypes.CDLL(None)
 
 
 def why_not_send() -> tuple[str, str]:
@@ -222,11 +221,11 @@ def _outside(place: Path) -> Path:
 @contextlib.contextmanager
 def _as(uid: int) -> Iterator[None]:
     """Access files as another user with root's group, in this thread only: cgroups check file ownership."""
-    _libc.setfsuid(uid)
+    libc.setfsuid(uid)
     try:
         yield
     finally:
-        _libc.setfsuid(os.geteuid())
+        libc.setfsuid(os.geteuid())
 
 
 def _as_owner(path: Path) -> contextlib.AbstractContextManager[None]:

@@ -11,6 +11,7 @@ import mmap
 import os
 import struct
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 
 LINK = "anon_inode:[io_uring]"
@@ -24,8 +25,6 @@ _LIBUV_ENTRIES = 256
 _MOST_REQUESTS = 50_000_000  # a new ring counts up to the old one while the job is frozen
 _WORKERS_END = int(os.uname().release.partition(".")[0]) >= 7  # before, one outlives the last ring of its thread
 _PLAIN = {"SqThread": "-1", "UserFiles": "0", "UserBufs": "0"}
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Shape:
@@ -43,7 +42,7 @@ class Shape:
 
 
 def _call(*numbers: int) -> int:
-    result: int = _libc.syscall(*map(ctypes.c_long, numbers))
+    result: int = libc.syscall(*map(ctypes.c_long, numbers))
     if result < 0:
         raise OSError(ctypes.get_errno(), f"io_uring: {os.strerror(ctypes.get_errno())}")
     return result

@@ -5,24 +5,25 @@ from __future__ import annotations
 import ctypes
 import os
 
+from omcore.common.libc import libc
+
 VM, FILES, FS = 1, 2, 3
 _FILE, _EPOLL_TFD = 0, 7
 _KCMP = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, 0)
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def shared(one: int, other: int, what: int) -> bool | None:
     """Whether two tasks have the same memory, descriptor table or working directory; None if we may not ask."""
-    order = _libc.syscall(_KCMP, one, other, what, 0, 0) if _KCMP else -1
+    order = libc.syscall(_KCMP, one, other, what, 0, 0) if _KCMP else -1
     return None if order < 0 else order == 0
 
 
 def same_file(one: int, fd: int, other: int, its: int) -> bool:
     """Whether two descriptors are known to be one open file."""
-    return bool(_KCMP) and _libc.syscall(_KCMP, one, other, _FILE, ctypes.c_ulong(fd), ctypes.c_ulong(its)) == 0
+    return bool(_KCMP) and libc.syscall(_KCMP, one, other, _FILE, ctypes.c_ulong(fd), ctypes.c_ulong(its)) == 0
 
 
 def is_watched(pid: int, fd: int, epoll: int, number: int) -> bool:
     """Whether this descriptor is the very file that the epoll knows by that number."""
     slot = (ctypes.c_uint32 * 3)(epoll, number, 0)
-    return not _KCMP or _libc.syscall(_KCMP, pid, pid, _EPOLL_TFD, fd, ctypes.byref(slot)) == 0
+    return not _KCMP or libc.syscall(_KCMP, pid, pid, _EPOLL_TFD, fd, ctypes.byref(slot)) == 0

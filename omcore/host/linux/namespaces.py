@@ -6,6 +6,7 @@ import ctypes
 import os
 
 from omcore.common import remedies
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.syscalls import mount as mount
 from omcore.host.linux.syscalls import unshare as unshare
@@ -30,12 +31,10 @@ _PR_SET_NAME = 15
 _CAP_NET_ADMIN = 12
 _CAP_SYS_ADMIN = 21
 
-_libc = ctypes.CDLL(None, use_errno=True)
-
 
 def setns(fd: int, flags: int) -> None:
     """Join the namespace behind `fd`, which must be of the kind `flags`. Raises OSError."""
-    _check(_libc.setns(fd, flags), "setns")
+    _check(libc.setns(fd, flags), "setns")
 
 
 def shift_uptime(seconds: int) -> bool:
@@ -50,12 +49,12 @@ def shift_uptime(seconds: int) -> bool:
 
 def unmount(target: str) -> None:
     """Take a mount away, at once even while something in it is still open. Raises OSError."""
-    _check(_libc.umount2(os.fsencode(target), MNT_DETACH), target)
+    _check(libc.umount2(os.fsencode(target), MNT_DETACH), target)
 
 
 def name_process(name: str, arguments: str = "") -> None:
     """The name that top shows for this process (at most 15 bytes), and with `arguments` its command line in ps."""
-    _libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0)
+    libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0)
     own = procfs.stat("self")
     start, end = own.field(48), own.field(49)  # where the arguments lie
     room = end - start

@@ -11,6 +11,8 @@ import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
+
 _TRACEME, _PEEKTEXT, CONT, _SINGLESTEP, _DETACH, _SYSCALL = 0, 1, 7, 9, 17, 24
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
 _GET_RSEQ_CONFIGURATION = 0x420F
@@ -25,10 +27,6 @@ _SIGINFO, _AT_ONCE, _OF_PROCESS = 128, 64, 1
 _UNTOUCHED = 2**64 - 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ARGUMENTS = ("first", "second", "third", "fourth", "fifth", "sixth")
-
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.ptrace.restype = ctypes.c_long
-_libc.ptrace.argtypes = (ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p)
 
 
 _WALL = 0x40000000
@@ -118,7 +116,7 @@ class _Iovec(ctypes.Structure):
 
 def ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> None:
     """Call ptrace(2); raises SeizeError."""
-    if _libc.ptrace(request, tid, address, data) < 0:
+    if libc.ptrace(request, tid, address, data) < 0:
         number = ctypes.get_errno()
         raise SeizeError(f"thread {tid} cannot be taken hold of: {os.strerror(number)}")
 
@@ -169,7 +167,7 @@ def no_restart(tid: int) -> None:
 def word(tid: int, address: int) -> bytes:
     """Eight bytes of a stopped thread's memory; none if they cannot be read."""
     ctypes.set_errno(0)
-    value = _libc.ptrace(_PEEKTEXT, tid, address, 0)
+    value = libc.ptrace(_PEEKTEXT, tid, address, 0)
     return b"" if ctypes.get_errno() else struct.pack("q", value)
 
 
@@ -195,7 +193,7 @@ def waiting(tid: int, own: bool = False) -> list[bytes]:
     data, found = ctypes.create_string_buffer(_SIGINFO * _AT_ONCE), list[bytes]()
     while True:
         wanted = ctypes.create_string_buffer(struct.pack("<QIi", len(found), 0 if own else _OF_PROCESS, _AT_ONCE), 16)
-        count = _libc.ptrace(_PEEKSIGINFO, tid, ctypes.addressof(wanted), ctypes.addressof(data))
+        count = libc.ptrace(_PEEKSIGINFO, tid, ctypes.addressof(wanted), ctypes.addressof(data))
         if count < 0:
             raise SeizeError(f"the signals of thread {tid} cannot be read")
         found += (data.raw[at : at + _SIGINFO] for at in range(0, count * _SIGINFO, _SIGINFO))
@@ -206,7 +204,7 @@ def waiting(tid: int, own: bool = False) -> list[bytes]:
 def sequence_area(tid: int) -> int:
     """The address of a stopped thread's `struct rseq`; 0 if it has none, or if the kernel does not tell."""
     data = ctypes.create_string_buffer(24)
-    _libc.ptrace(_GET_RSEQ_CONFIGURATION, tid, len(data), ctypes.addressof(data))
+    libc.ptrace(_GET_RSEQ_CONFIGURATION, tid, len(data), ctypes.addressof(data))
     return int.from_bytes(data.raw[:8], "little")
 
 
@@ -222,7 +220,7 @@ def to_next_call(tid: int) -> None:
 
 def trace_me() -> None:
     """Make our parent our tracer; raises OSError."""
-    if _libc.ptrace(_TRACEME, 0, None, None) < 0:
+    if libc.ptrace(_TRACEME, 0, None, None) < 0:
         raise OSError(ctypes.get_errno(), "it cannot be traced")
 
 
@@ -237,7 +235,7 @@ def watch(pid: int, births: bool = False) -> None:
 def message(pid: int) -> int:
     """The number that belongs to the event for which a thread has stopped, such as the ID of its new child."""
     number = ctypes.c_ulong(0)
-    _libc.ptrace(_GETEVENTMSG, pid, None, ctypes.byref(number))
+    libc.ptrace(_GETEVENTMSG, pid, None, ctypes.byref(number))
     return number.value
 
 
@@ -268,14 +266,14 @@ def let_on(pid: int, status: int) -> None:
     """Let a watched child that has stopped do what it would have done unwatched: get its signal, stand still, end."""
     event, signal = status >> 16, status >> 8 & 0xFF
     if event == _EVENT_STOP and signal in _STOPPING:
-        _libc.ptrace(_LISTEN, pid, None, None)
+        libc.ptrace(_LISTEN, pid, None, None)
     else:
         go_on(pid, 0 if event else signal)
 
 
 def go_on(tid: int, signal: int = 0) -> None:
     """Let a stopped thread run, unless it was killed."""
-    _libc.ptrace(CONT, tid, None, signal)
+    libc.ptrace(CONT, tid, None, signal)
 
 
 def hold(tid: int) -> None:
@@ -322,12 +320,12 @@ def release(tid: int) -> None:
 
 def let_go(pid: int) -> None:
     """Detach from a thread like `release`, but ignore errors."""
-    _libc.ptrace(_DETACH, pid, None, None)
+    libc.ptrace(_DETACH, pid, None, None)
 
 
 def let_go_with(pid: int, status: int) -> bool:
     """Detach from a stopped thread, which keeps the signal that it was about to get; False if we do not trace it."""
-    return bool(_libc.ptrace(_DETACH, pid, None, os.WSTOPSIG(status) if signalled(status) else 0) == 0)
+    return bool(libc.ptrace(_DETACH, pid, None, os.WSTOPSIG(status) if signalled(status) else 0) == 0)
 
 
 def make_subreaper(pid: int) -> None:

@@ -10,6 +10,8 @@ import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -19,7 +21,6 @@ HEAD = struct.Struct("QqQ")
 SAVED = 4
 _FIRST_AT, _PENDING_AT = 0, 16
 _GET_ROBUST_LIST = {"x86_64": 274, "aarch64": 100}.get(os.uname().machine)
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def in_use(threads: Iterable[int]) -> list[list[int]]:
@@ -27,7 +28,7 @@ def in_use(threads: Iterable[int]) -> list[list[int]]:
     rows = []
     for thread in threads if _GET_ROBUST_LIST else ():
         head, size = ctypes.c_size_t(), ctypes.c_size_t()
-        if _libc.syscall(_GET_ROBUST_LIST, thread, ctypes.byref(head), ctypes.byref(size)) or not head.value:
+        if libc.syscall(_GET_ROBUST_LIST, thread, ctypes.byref(head), ctypes.byref(size)) or not head.value:
             continue
         data = ctypes.create_string_buffer(HEAD.size)
         if _transfer("process_vm_readv", thread, head.value, data):
@@ -53,4 +54,4 @@ def _transfer(call: str, thread: int, address: int, data: ctypes.Array[ctypes.c_
     """Unlike /proc/PID/mem, these calls wait for a page that a lazy move has not brought yet."""
     ours, theirs = struct.pack("PN", ctypes.addressof(data), len(data)), struct.pack("QN", address % 2**64, len(data))
     one = ctypes.c_ulong(1)
-    return bool(getattr(_libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))
+    return bool(getattr(libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))

@@ -6,11 +6,11 @@ and is: the old program then goes on with the registers and memory that it had.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import struct
 import time
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import (
     ALL_SIGNALS,
@@ -35,7 +35,6 @@ _SYSCALL_STOP = _SIGTRAP | 0x80
 _WAIT_S = 10.0
 _MOST_CODE = 4 << 20  # bytes of a mapping that are searched for a system call instruction
 _RED_ZONE = 256  # below the stack pointer, x86-64 keeps 128 bytes that are in use
-_libc = ctypes.CDLL(None)
 
 
 def block(at: int, path: bytes, argv: list[bytes], env: list[bytes]) -> tuple[bytes, int, int, int]:
@@ -219,11 +218,11 @@ class Seizure:
 
 def open_as(uid: int, path: str, flags: int) -> int:
     """Open a file as its owner, with our right to trace: root may not open everybody's in every service."""
-    _libc.setfsuid(uid)
+    libc.setfsuid(uid)
     try:
         return os.open(path, flags | os.O_CLOEXEC)
     finally:
-        _libc.setfsuid(os.geteuid())
+        libc.setfsuid(os.geteuid())
 
 
 def _has_ended(pid: int) -> bool:

@@ -6,7 +6,6 @@ take 5 ms and shows another network namespace. Where that call is forbidden /pro
 
 from __future__ import annotations
 
-import ctypes
 import os
 import select
 import socket
@@ -17,6 +16,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from omcore.common.libc import libc
 from omcore.host.linux import socket_state, tcp_queues
 from omcore.types import replace
 
@@ -41,8 +41,6 @@ _SORTS = {
     "unix-stream": "unix/stream",
 }
 _UNACKED = slice(24, 28)  # in struct tcp_info: for a listener the length of its queue
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Sock(msgspec.Struct, frozen=True):
@@ -172,7 +170,7 @@ def _borrow(pid: int, fd: int) -> socket.socket | None:
     """A duplicate of another process's socket; None where the kernel or a filter forbids that."""
     pidfd = os.pidfd_open(pid)
     try:
-        copy = _libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)
+        copy = libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)
     finally:
         os.close(pidfd)
     if copy < 0:

@@ -10,6 +10,8 @@ import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
+
 CLONE_NEWTIME = 0x00000080
 CLONE_NEWNS = 0x00020000
 CLONE_NEWIPC = 0x08000000
@@ -60,8 +62,6 @@ _OPEN_TREE, _MOVE_MOUNT = 428, 429  # these too
 _HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
 _PUNCH_HOLE = 3
 
-_libc = ctypes.CDLL(None, use_errno=True)
-
 
 def _check(result: int, what: str = "") -> int:
     if result < 0:
@@ -72,38 +72,38 @@ def _check(result: int, what: str = "") -> int:
 
 def signal_thread(pid: int, thread: int, number: int) -> None:
     """Send a signal that only this thread of a process can take."""
-    _check(_libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
+    _check(libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
 
 
 def unshare(flags: int) -> None:
     """Leave the namespaces named by `flags` for new ones (for PIDs and time: the children do)."""
-    _check(_libc.unshare(flags), "unshare")
+    _check(libc.unshare(flags), "unshare")
 
 
 def enter_namespace(fd: int) -> None:
     """Join the namespace that this descriptor stands for."""
-    _check(_libc.setns(fd, 0), "setns")
+    _check(libc.setns(fd, 0), "setns")
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = "") -> None:
     """mount(2); an empty string stands for NULL."""
     args = [os.fsencode(text) if text else None for text in (source, target, kind, data)]
-    _check(_libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
+    _check(libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
 
 
 def unmount(place: str) -> None:
     """Take a mount away; it ends when nobody uses it any more."""
-    _check(_libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+    _check(libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
 
 
 def copy_mounts(place: str) -> int:
     """Copy a directory's mount and those below it, for `attach_mounts` in any mount namespace."""
-    return _check(_libc.syscall(_OPEN_TREE, _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
+    return _check(libc.syscall(_OPEN_TREE, _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
 
 
 def attach_mounts(copy: int, place: str) -> None:
     """Mount such a copy."""
-    _check(_libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
+    _check(libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
 
 
 def loose_tmpfs(below: str, options: str) -> int:
@@ -128,51 +128,51 @@ def loose_tmpfs(below: str, options: str) -> int:
 
 def pivot_root() -> None:
     """Make the current directory, which is the root of a mount, the root of this namespace; the old root goes."""
-    _check(_libc.pivot_root(b".", b"."), "pivot_root")
-    _check(_libc.umount2(b".", _MNT_DETACH), "umount")
+    _check(libc.pivot_root(b".", b"."), "pivot_root")
+    _check(libc.umount2(b".", _MNT_DETACH), "umount")
 
 
 def punch(fd: int, start: int, size: int) -> None:
     """Free a range of a file, which reads as zeros afterwards."""
-    _check(_libc.fallocate(fd, _PUNCH_HOLE, ctypes.c_long(start), ctypes.c_long(size)), "fallocate")
+    _check(libc.fallocate(fd, _PUNCH_HOLE, ctypes.c_long(start), ctypes.c_long(size)), "fallocate")
 
 
 def syncfs(fd: int) -> None:
     """Write everything of the file system of `fd`."""
-    _check(_libc.syncfs(fd), "syncfs")
+    _check(libc.syncfs(fd), "syncfs")
 
 
 def revalidate(path: str) -> None:
     """statx(AT_STATX_FORCE_SYNC): have the server of a network file system asked.  Errors are ignored."""
     at_cwd, force_sync, basic_stats = -100, 0x2000, 0x7FF
-    if hasattr(_libc, "statx"):
-        _libc.statx(at_cwd, os.fsencode(path), force_sync, basic_stats, ctypes.create_string_buffer(256))
+    if hasattr(libc, "statx"):
+        libc.statx(at_cwd, os.fsencode(path), force_sync, basic_stats, ctypes.create_string_buffer(256))
 
 
 def inotify() -> int:
     """A new inotify instance that does not block."""
-    return _check(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
+    return _check(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
 
 
 def inotify_watch(fd: int, path: str, events: int) -> int:
     """Add a watch, and return its number."""
-    return _check(_libc.inotify_add_watch(fd, os.fsencode(path), events), path)
+    return _check(libc.inotify_add_watch(fd, os.fsencode(path), events), path)
 
 
 def socketpair(packets: bool = False) -> tuple[int, int]:
     """A pair of connected sockets, close-on-exec; for a stream, or for `packets` in order."""
     pair = (ctypes.c_int * 2)()
-    _check(_libc.socketpair(1, (5 if packets else 1) | _SOCK_CLOEXEC, 0, pair), "socketpair")
+    _check(libc.socketpair(1, (5 if packets else 1) | _SOCK_CLOEXEC, 0, pair), "socketpair")
     return pair[0], pair[1]
 
 
 def _prctl(option: int, second: int = 0, third: int = 0) -> int:
-    return int(_libc.prctl(option, *(ctypes.c_ulong(value) for value in (second, third, 0, 0))))
+    return int(libc.prctl(option, *(ctypes.c_ulong(value) for value in (second, third, 0, 0))))
 
 
 def set_name(name: bytes) -> None:
     """Name of this process in `ps` (15 bytes)."""
-    _libc.prctl(_PR_SET_NAME, ctypes.c_char_p(name), 0, 0, 0)
+    libc.prctl(_PR_SET_NAME, ctypes.c_char_p(name), 0, 0, 0)
 
 
 def set_undumpable() -> None:
@@ -194,7 +194,7 @@ def hold_identity_capabilities() -> None:
     """Of what is permitted make just CAP_SETUID and CAP_SETGID effective, and give up the rest."""
     two = 1 << _CAP_SETUID | 1 << _CAP_SETGID
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
-    _check(_libc.capset(header, struct.pack("6I", two, two, 0, 0, 0, 0)), "capset")
+    _check(libc.capset(header, struct.pack("6I", two, two, 0, 0, 0, 0)), "capset")
 
 
 def pass_on(*capabilities: int) -> None:
@@ -202,15 +202,15 @@ def pass_on(*capabilities: int) -> None:
     bits = sum(1 << cap for cap in capabilities)
     low, high = bits & 0xFFFFFFFF, bits >> 32
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
-    _check(_libc.capset(header, struct.pack("6I", low, low, low, high, high, high)), "capset")
+    _check(libc.capset(header, struct.pack("6I", low, low, low, high, high, high)), "capset")
     for cap in capabilities:
         _check(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, cap), "ambient capability")
 
 
 def files_as(uid: int, gid: int) -> None:
     """Have this thread make and open files as this user."""
-    _libc.setfsgid(gid)
-    _libc.setfsuid(uid)
+    libc.setfsgid(gid)
+    libc.setfsuid(uid)
 
 
 def become_subreaper() -> None:
@@ -226,10 +226,10 @@ def _last_capability() -> int:
 def _set_inheritable(all_permitted: bool) -> None:
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
     sets = ctypes.create_string_buffer(24)
-    _check(_libc.capget(header, sets), "capget")
+    _check(libc.capget(header, sets), "capget")
     words = list(struct.unpack("6I", sets.raw))
     words[2], words[5] = (words[1], words[4]) if all_permitted else (0, 0)
-    _check(_libc.capset(header, struct.pack("6I", *words)), "capset")
+    _check(libc.capset(header, struct.pack("6I", *words)), "capset")
 
 
 def raise_ambient() -> None:
@@ -251,15 +251,15 @@ def give_up_privileges() -> None:
 
 def watch_children() -> int:
     """Block every signal; return a descriptor that becomes readable on SIGCHLD or at a shutdown (see `heard`)."""
-    _libc.signal(SIGCHLD, None)  # if it was inherited as ignored, the kernel would discard every exit status
+    libc.signal(SIGCHLD, None)  # if it was inherited as ignored, the kernel would discard every exit status
     mask = ctypes.create_string_buffer(128)
-    _libc.sigfillset(mask)
-    _check(_libc.sigprocmask(_SIG_SETMASK, mask, None))
+    libc.sigfillset(mask)
+    _check(libc.sigprocmask(_SIG_SETMASK, mask, None))
     only = ctypes.create_string_buffer(128)
-    _libc.sigemptyset(only)
-    _libc.sigaddset(only, SIGCHLD)
-    _libc.sigaddset(only, _SIGURG)
-    return _check(_libc.signalfd(-1, only, _SFD_CLOEXEC_NONBLOCK), "signalfd")
+    libc.sigemptyset(only)
+    libc.sigaddset(only, SIGCHLD)
+    libc.sigaddset(only, _SIGURG)
+    return _check(libc.signalfd(-1, only, _SFD_CLOEXEC_NONBLOCK), "signalfd")
 
 
 def heard(fd: int) -> bool:
@@ -275,32 +275,32 @@ def heard(fd: int) -> bool:
 def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) -> None:
     """Ignore and block exactly these signals, whatever this process has inherited; for a child about to exec."""
     mask = ctypes.create_string_buffer(128)
-    _libc.sigemptyset(mask)
+    libc.sigemptyset(mask)
     for number in range(1, 65):
-        _libc.signal(number, ctypes.c_void_p(number in ignored))  # SIG_IGN is 1, SIG_DFL is 0
+        libc.signal(number, ctypes.c_void_p(number in ignored))  # SIG_IGN is 1, SIG_DFL is 0
         if number in blocked:
-            _libc.sigaddset(mask, number)
+            libc.sigaddset(mask, number)
     for number in SIGNALS_OF_LIBC:
         action = struct.pack("4Q", number in ignored, 0, 0, 0)
-        _libc.syscall(_SIGACTION.get(os.uname().machine, -1), number, action, None, ctypes.c_size_t(8))
-    _check(_libc.sigprocmask(_SIG_SETMASK, mask, None))
+        libc.syscall(_SIGACTION.get(os.uname().machine, -1), number, action, None, ctypes.c_size_t(8))
+    _check(libc.sigprocmask(_SIG_SETMASK, mask, None))
 
 
 def listen(fd: int) -> None:
     """Listen (again): callers then see this process as their peer."""
-    _check(_libc.listen(fd, 4), "listen")
+    _check(libc.listen(fd, 4), "listen")
 
 
 def accept(fd: int) -> int:
     """A new connection: its descriptor, non-blocking and close-on-exec; raises BlockingIOError when there is none."""
-    return _check(_libc.accept4(fd, None, None, _SOCK_CLOEXEC_NONBLOCK), "accept")
+    return _check(libc.accept4(fd, None, None, _SOCK_CLOEXEC_NONBLOCK), "accept")
 
 
 def peer_uid(fd: int) -> int:
     """User id of whoever connected, as seen in this user namespace (65534: not mapped here)."""
     cred = ctypes.create_string_buffer(12)
     size = ctypes.c_uint32(12)
-    _check(_libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERCRED, cred, ctypes.byref(size)), "SO_PEERCRED")
+    _check(libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERCRED, cred, ctypes.byref(size)), "SO_PEERCRED")
     return int(struct.unpack("iII", cred.raw)[1])
 
 
@@ -312,7 +312,7 @@ def receive_fds(sock: int, most: int) -> list[int]:
     control = ctypes.create_string_buffer(head + (4 * most + 7) // 8 * 8)
     places = (0, 0, ctypes.addressof(vector), 1, ctypes.addressof(control), len(control), 0)
     message = ctypes.create_string_buffer(MESSAGE.pack(*places))
-    if _check(_libc.recvmsg(sock, message, _MSG_CMSG_CLOEXEC), "recvmsg") == 0:
+    if _check(libc.recvmsg(sock, message, _MSG_CMSG_CLOEXEC), "recvmsg") == 0:
         return []
     if MESSAGE.unpack_from(message)[5] < head:
         return []
@@ -330,7 +330,7 @@ def send_fds(sock: int, files: list[int]) -> None:
     control = struct.pack(f"Nii{len(files)}i", length, _SOL_SOCKET, _SCM_RIGHTS, *files)
     places = ctypes.create_string_buffer(control, (length + 7) // 8 * 8)
     message = MESSAGE.pack(0, 0, ctypes.addressof(vector), 1, ctypes.addressof(places), len(places), 0)
-    _check(_libc.sendmsg(sock, message, 0), "sendmsg")
+    _check(libc.sendmsg(sock, message, 0), "sendmsg")
 
 
 def listen_at(path: str) -> int:
@@ -338,7 +338,7 @@ def listen_at(path: str) -> int:
     fd = open_socket(_AF_UNIX, _SOCK_STREAM | _SOCK_CLOEXEC_NONBLOCK)
     address = struct.pack("H", _AF_UNIX) + os.fsencode(path) + b"\0"
     try:
-        _check(_libc.bind(fd, address, len(address)), path)
+        _check(libc.bind(fd, address, len(address)), path)
         listen(fd)
     except OSError:
         os.close(fd)
@@ -348,37 +348,37 @@ def listen_at(path: str) -> int:
 
 def disconnect(fd: int) -> None:
     """Make a TCP socket like a new one."""
-    _check(_libc.connect(fd, bytes(16), 16), "connect")
+    _check(libc.connect(fd, bytes(16), 16), "connect")
 
 
 def same_file(one: int, fd: int, other: int, its: int) -> bool:
     """Whether descriptors of two processes are one open file, with one position; False where nobody can say."""
-    return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)
+    return bool(libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)
 
 
 def has_mseal() -> bool:
     """Whether this kernel can seal mappings."""
-    return bool(_libc.syscall(462, *[ctypes.c_long(0)] * 3) == 0)  # the same number on all processors
+    return bool(libc.syscall(462, *[ctypes.c_long(0)] * 3) == 0)  # the same number on all processors
 
 
 def order_of_files(one: int, fd: int, other: int, its: int) -> int:
     """Compare the open files behind two descriptors: 0 for the same, else -1 or 1 by the kernel's own order."""
-    return {0: 0, 1: -1}.get(_libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its), 1)
+    return {0: 0, 1: -1}.get(libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its), 1)
 
 
 def same_memory(one: int, other: int) -> bool:
     """Whether two processes have one address space, as after vfork()."""
-    return bool(_libc.syscall(_KCMP[os.uname().machine], one, other, 1, 0, 0) == 0)
+    return bool(libc.syscall(_KCMP[os.uname().machine], one, other, 1, 0, 0) == 0)
 
 
 def open_socket(family: int, kind: int) -> int:
     """A new socket's descriptor."""
-    return _check(_libc.socket(family, kind, 0), "socket")
+    return _check(libc.socket(family, kind, 0), "socket")
 
 
 def ioctl(fd: int, request: int, argument: bytes, what: str) -> None:
     """ioctl(2) with a structure that the kernel only reads."""
-    _check(_libc.ioctl(fd, ctypes.c_ulong(request), argument), what)
+    _check(libc.ioctl(fd, ctypes.c_ulong(request), argument), what)
 
 
 def raise_loopback() -> None:
@@ -392,18 +392,18 @@ def raise_loopback() -> None:
 
 def tee(source: int, target: int, most: int) -> int:
     """Copy bytes from one pipe to another without taking them; 0 at the end.  Raises BlockingIOError for none yet."""
-    return _check(_libc.tee(source, target, ctypes.c_size_t(most), os.SPLICE_F_NONBLOCK), "tee")
+    return _check(libc.tee(source, target, ctypes.c_size_t(most), os.SPLICE_F_NONBLOCK), "tee")
 
 
 def pidfd_getfd(pidfd: int, fd: int) -> int:
     """A duplicate of another process's descriptor, close-on-exec."""
-    return _check(_libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
+    return _check(libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
 
 
 def timer(fd: int) -> tuple[int, int]:
     """Nanoseconds until a timer descriptor runs out, 0: it is not set; and its interval."""
     now = ctypes.create_string_buffer(_ITIMERSPEC.size)
-    _check(_libc.timerfd_gettime(fd, now), "timerfd_gettime")
+    _check(libc.timerfd_gettime(fd, now), "timerfd_gettime")
     every, rest, left, more = _ITIMERSPEC.unpack(now.raw)
     return left * _SECOND + more, every * _SECOND + rest
 
@@ -411,7 +411,7 @@ def timer(fd: int) -> tuple[int, int]:
 def set_timer(fd: int, flags: int, first: int, every: int) -> None:
     """Set a timer descriptor, in nanoseconds; how often it had run out is forgotten."""
     wanted = _ITIMERSPEC.pack(*divmod(every, _SECOND), *divmod(first, _SECOND))
-    _check(_libc.timerfd_settime(fd, flags, wanted, None), "timerfd_settime")
+    _check(libc.timerfd_settime(fd, flags, wanted, None), "timerfd_settime")
 
 
 def set_ticks(fd: int, ticks: int) -> None:
@@ -421,48 +421,48 @@ def set_ticks(fd: int, ticks: int) -> None:
 
 def io_priority(thread: int) -> int:
     """Class and level of a thread's priority for disks."""
-    return _check(_libc.syscall(_IOPRIO[os.uname().machine][1], 1, thread), "ioprio_get")
+    return _check(libc.syscall(_IOPRIO[os.uname().machine][1], 1, thread), "ioprio_get")
 
 
 def set_io_priority(thread: int, value: int) -> None:
     """Set the class and level of a thread's I/O priority."""
-    _check(_libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
+    _check(libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
 
 
 def personality(new: int = 0xFFFFFFFF) -> int:
     """Return this process's personality(2), and set a new one if given; 0 is plain Linux."""
-    return _check(_libc.personality(ctypes.c_ulong(new)), "personality")
+    return _check(libc.personality(ctypes.c_ulong(new)), "personality")
 
 
 def get_option(fd: int, level: int, option: int) -> int:
     """The first four bytes of a socket option as a number."""
     value = ctypes.c_int32(0)
     size = ctypes.c_uint32(4)
-    _check(_libc.getsockopt(fd, level, option, ctypes.byref(value), ctypes.byref(size)), "getsockopt")
+    _check(libc.getsockopt(fd, level, option, ctypes.byref(value), ctypes.byref(size)), "getsockopt")
     return value.value
 
 
 def unix_path(fd: int) -> str:
     """The path to which a unix socket is bound, as it was given; "" for none or an abstract name."""
     address, size = ctypes.create_string_buffer(128), ctypes.c_uint32(128)
-    _check(_libc.getsockname(fd, address, ctypes.byref(size)), "getsockname")
+    _check(libc.getsockname(fd, address, ctypes.byref(size)), "getsockname")
     return os.fsdecode(address.raw[2:].partition(b"\0")[0])
 
 
 def answers_option(fd: int, level: int, option: int, question: bytes) -> bool:
     """Whether getsockopt() succeeds for an option that takes its argument in the buffer of its answer."""
     data, size = ctypes.create_string_buffer(question, len(question)), ctypes.c_uint(len(question))
-    return bool(_libc.getsockopt(fd, level, option, data, ctypes.byref(size)) == 0)
+    return bool(libc.getsockopt(fd, level, option, data, ctypes.byref(size)) == 0)
 
 
 def set_option(fd: int, level: int, option: int, number: int) -> None:
     """Set a socket option that is a number."""
     value = ctypes.c_int32(number)
-    _check(_libc.setsockopt(fd, level, option, ctypes.byref(value), 4), "setsockopt")
+    _check(libc.setsockopt(fd, level, option, ctypes.byref(value), 4), "setsockopt")
 
 
 def skip_names(directory: int) -> None:
     """Read an open directory to its end.  Python's own listings rewind it afterwards."""
     room = ctypes.create_string_buffer(1 << 16)
-    while _check(_libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
+    while _check(libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
         pass

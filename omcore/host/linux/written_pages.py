@@ -13,6 +13,7 @@ import fcntl
 import os
 import struct
 
+from omcore.common.libc import libc
 from omcore.host.linux import ptrace
 
 WATCHED, WRITTEN, _FILE, _PRESENT, _SWAPPED, _ZERO = (1 << bit for bit in range(6))
@@ -27,14 +28,12 @@ _VERSION, _ASYNCHRONOUS, _MODE_MISSING, _MODE_PROTECT, _WAKE_NOBODY = 0xAA, 1 <<
 _QUERY, _REGION = struct.Struct("12Q"), struct.Struct("3Q")
 _REGIONS = 512  # the kernel's own buffer; with more, some versions misreport where the walk ended
 
-_libc = ctypes.CDLL(None, use_errno=True)
-
 
 def available() -> bool:
     """Whether this kernel can watch writes for us."""
     if os.uname().machine != "x86_64":
         return False
-    fd = _libc.syscall(ptrace.MACHINES["x86_64"].numbers["userfaultfd"], OPEN_FLAGS)
+    fd = libc.syscall(ptrace.MACHINES["x86_64"].numbers["userfaultfd"], OPEN_FLAGS)
     if fd < 0:
         return False
     try:
@@ -71,7 +70,7 @@ def expect(faults: int, mappings: list[tuple[int, int]]) -> None:
 def place(faults: int, address: int, ours: int, length: int) -> bool:
     """Make missing pages with the content at `ours`; False if some are there already, or were not expected."""
     order = ctypes.create_string_buffer(struct.pack("5Q", address, ours, length, _WAKE_NOBODY, 0))
-    return not _libc.ioctl(faults, ctypes.c_ulong(_COPY), order)
+    return not libc.ioctl(faults, ctypes.c_ulong(_COPY), order)
 
 
 def is_watched(pagemap: int, address: int) -> bool:

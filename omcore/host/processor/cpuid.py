@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 
+from omcore.common.libc import libc
 from omcore.host.processor.features import ALL, BITS, EAX, EBX, WORDS
 from omcore.host.processor.kind import Kind
 
@@ -16,17 +17,15 @@ _XGETBV = bytes.fromhex("4989d0 31c9 0f01d0 418900 c3")
 """The same call, which stores the components that the kernel has switched on."""
 _PAGE, _READ_WRITE, _READ_EXECUTE, _PRIVATE_ANONYMOUS = 4096, 3, 5, 0x22
 
-_libc = ctypes.CDLL(None, use_errno=True)
 _pages: list[int] = []
 
 
 def _run(offset: int, leaf: int, subleaf: int) -> list[int]:
     if not _pages:
-        _libc.mmap.restype = ctypes.c_long
-        page = _libc.mmap(None, ctypes.c_size_t(_PAGE), _READ_WRITE, _PRIVATE_ANONYMOUS, -1, ctypes.c_long(0))
+        page = libc.mmap(0, _PAGE, _READ_WRITE, _PRIVATE_ANONYMOUS, -1, 0)
         if page != -1:
             ctypes.memmove(page, _CPUID + _XGETBV, len(_CPUID + _XGETBV))
-        if page == -1 or _libc.mprotect(ctypes.c_void_p(page), ctypes.c_size_t(_PAGE), _READ_EXECUTE):
+        if page == -1 or libc.mprotect(ctypes.c_void_p(page), ctypes.c_size_t(_PAGE), _READ_EXECUTE):
             raise OSError(ctypes.get_errno(), "no code can be mapped")
         _pages.append(page)
     out = (ctypes.c_uint * 4)()
@@ -59,4 +58,4 @@ def this_kind() -> Kind | None:
 
 def can_fault() -> bool:
     """Whether the kernel can make CPUID fault in a thread; x86-64 only."""
-    return bool(_libc.syscall(_ARCH_PRCTL, ARCH_SET_CPUID, ctypes.c_long(1)) == 0)
+    return bool(libc.syscall(_ARCH_PRCTL, ARCH_SET_CPUID, ctypes.c_long(1)) == 0)

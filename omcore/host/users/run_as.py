@@ -7,7 +7,6 @@ the kernel decides what is allowed.  A step is a function that takes one questio
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
 import pkgutil
 import signal
@@ -20,6 +19,7 @@ import msgspec
 
 from omcore import errors
 from omcore.cluster.protocol.codec import pack, unpack
+from omcore.common.libc import libc
 from omcore.errors import OmError, Refused
 from omcore.host.linux import syscalls
 from omcore.host.users import cgroups
@@ -149,7 +149,7 @@ def _enter(terms: Terms, task: dict[str, Any], become: Callable[[Any], None]) ->
     if terms.capable:
         syscalls.pass_on(*_criu_needs())
     if terms.recovery:
-        ctypes.CDLL(None).prctl(_PDEATHSIG, signal.SIGKILL)
+        libc.prctl(_PDEATHSIG, signal.SIGKILL)
 
 
 def _criu_needs() -> tuple[int, ...]:

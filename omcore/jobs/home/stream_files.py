@@ -10,13 +10,13 @@ from pathlib import Path
 
 from omcore.cluster.protocol.frames import ALONE
 from omcore.common.file_server import Stalled, bounded, deferred, patiently
+from omcore.common.libc import libc
 from omcore.jobs.held_file import HeldFile
 
 MOST_SIGNALS = 256
 """Signals that may wait for the owner."""
 
 _PUNCH_HOLE_KEEP_SIZE = 0x03
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class LogFile:
@@ -65,7 +65,7 @@ class LogFile:
         if limit - self.floor < self._keep // 4:
             return
         with contextlib.suppress(Stalled):  # the hole may still come, and must not be read as output
-            if self.file.call(_libc.fallocate, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), ctypes.c_long(limit)):
+            if self.file.call(libc.fallocate, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), ctypes.c_long(limit)):
                 return
         self.floor = limit
 

@@ -14,11 +14,11 @@ import stat as st
 
 import msgspec
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 
 _KCMP = {"x86_64": 312, "aarch64": 272}  # numbers of the system call
 _DELETED = " (deleted)"
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -87,6 +87,6 @@ def is_shared(position: Position, pid: int, fd: int) -> bool:
     number = _KCMP.get(os.uname().machine)
     if number is None:
         return True
-    result = _libc.syscall(number, position.pid, pid, 0, ctypes.c_ulong(position.fd), ctypes.c_ulong(fd))
+    result = libc.syscall(number, position.pid, pid, 0, ctypes.c_ulong(position.fd), ctypes.c_ulong(fd))
     # Where the kernel does not tell, the same name has to do: rather one program too many that stays.
     return result == 0 or (result < 0 and ctypes.get_errno() in (errno.ENOSYS, errno.EPERM))

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import read_bytes
 from omcore.moves.preflight.job_facts import Findings
@@ -13,7 +13,6 @@ from omcore.pods.shim.carried import inotify
 
 _OF_EACH_POD = ("/proc/", "/sys/", "/dev/", "/run/")
 _WATCH, _DELETED = "anon_inode:inotify", b" (deleted)"
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def add_watched(found: Findings, pids: list[int]) -> None:
@@ -66,7 +65,7 @@ def _is_there(pid: int, device: int, fields: dict[bytes, bytes]) -> bool:
         except OSError:
             continue
         try:
-            fd = _libc.open_by_handle_at(mount, handle, os.O_PATH | os.O_CLOEXEC)
+            fd = libc.open_by_handle_at(mount, handle, os.O_PATH | os.O_CLOEXEC)
             if fd < 0:
                 return False
             name = os.readlink(f"/proc/self/fd/{fd}".encode())

@@ -6,10 +6,10 @@ which makes each with its content and without a fault.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
 from omcore.host.linux import ptrace, written_pages
 from omcore.host.linux.file_maps import FileMap
 from omcore.pods.shim.ahead import line, memory, threads
@@ -28,10 +28,6 @@ if TYPE_CHECKING:
 _SHARE = 4 << 20  # taken by a thread at a time
 _MOST_THREADS = 8
 _VECTOR = struct.Struct("2Q")
-
-_libc, _long = ctypes.CDLL(None, use_errno=True), ctypes.c_long
-_libc.process_vm_writev.restype = _long
-_libc.process_vm_writev.argtypes = (_long, ctypes.c_char_p, _long, ctypes.c_char_p, _long, _long)
 
 
 class Store:
@@ -120,5 +116,5 @@ def _expect_pages(pid: int, mappings: list[Mapping]) -> int:
 def _write(store: FileMap, batch: list[line.Run]) -> None:
     for pid, address, length, offset in batch:
         ours, theirs = _VECTOR.pack(store.at + offset, length), _VECTOR.pack(address, length)
-        if _libc.process_vm_writev(pid, ours, 1, theirs, 1, 0) != length:
+        if libc.process_vm_writev(pid, ours, 1, theirs, 1, 0) != length:
             raise OSError(f"process {pid} does not take its memory at {address:#x}")

@@ -11,6 +11,7 @@ import ctypes
 import os
 import struct
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
@@ -32,7 +33,6 @@ _VECTOR = 1 << 20  # pages that one mincore() is asked about
 _PRESENT, _SWAPPED, _OF_FILE, _GUARD = 1 << 63, 1 << 62, 1 << 61, 1 << 58  # of an entry in /proc/PID/pagemap
 _OF_DEVICES = {"io", "pf"}  # words of VmFlags
 _LOWEST_BIT = bytes(number & 1 for number in range(256))
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class View:
@@ -197,7 +197,7 @@ def _swapped(view: View) -> bool:
 
 def _own_vector(start: int, size: int) -> bytes:
     vector = ctypes.create_string_buffer(size // PAGE)
-    if _libc.mincore(ctypes.c_void_p(start), ctypes.c_size_t(size), vector):
+    if libc.mincore(ctypes.c_void_p(start), ctypes.c_size_t(size), vector):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "mincore")
     return vector.raw
 

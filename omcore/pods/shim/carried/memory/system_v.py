@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.pods.shim import images as podimages
 from omcore.pods.shim.carried.memory import nameless, page_images
@@ -29,8 +30,6 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 _ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # for madvise(), by the word in VmFlags
 _VMAS, _START, _SHMID, _STATUS, _OF_MEMFD = 14, 1, 4, 7, 1 << 14  # of mm_entry and vma_entry in CRIU's images/*.proto
 _FILE_ID, _MEMFD, _ITS_INODE, _INODE_SHMID, _INODE_ID = 2, 20, 5, 5, 7  # of file_entry and the entries of memfd.proto
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.shmat.restype = ctypes.c_void_p
 
 
 def segments() -> list[list[int]]:
@@ -67,7 +66,7 @@ class Attached:
 
     def __init__(self, number: int) -> None:
         self.size = {known: size for _, known, size, _ in segments()}.get(number, 0)
-        self.start: int = _libc.shmat(number, None, 0)
+        self.start: int = libc.shmat(number, None, 0)
         if self.start == 2**64 - 1:
             raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be attached")
 
@@ -75,7 +74,7 @@ class Attached:
         return self
 
     def __exit__(self, *_: object) -> None:
-        _libc.shmdt(ctypes.c_void_p(self.start))
+        libc.shmdt(ctypes.c_void_p(self.start))
 
 
 def restore(images: int, saved: Any, pids: list[int]) -> None:
@@ -102,7 +101,7 @@ def restore(images: int, saved: Any, pids: list[int]) -> None:
                 _attach(agent, number, 0 if writes else _READ_ONLY, sizes[number], pieces)
     for _, number, _, mode in known:
         if mode & _DESTROYED:
-            _libc.shmctl(number, _REMOVE, None)
+            libc.shmctl(number, _REMOVE, None)
 
 
 def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procfs.Mapping]) -> None:
@@ -126,7 +125,7 @@ def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procf
 def _make(key: int, number: int, size: int, mode: int) -> None:
     with open("/proc/sys/kernel/shm_next_id", "w", encoding="ascii") as file:
         file.write(str(number))
-    got = _libc.shmget(int(key), ctypes.c_size_t(size), _CREATE | _EXCLUSIVE | mode)
+    got = libc.shmget(int(key), ctypes.c_size_t(size), _CREATE | _EXCLUSIVE | mode)
     if got != number:
         raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be made again")
 

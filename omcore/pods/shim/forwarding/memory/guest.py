@@ -7,6 +7,7 @@ import errno
 import os
 import time
 
+from omcore.common.libc import libc
 from omcore.pods.shim.forwarding.line import OUT, RESULT, Call, Line
 from omcore.pods.shim.forwarding.memory import directory
 from omcore.pods.shim.forwarding.memory.blocks import Blocks
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.memory.directory import Block
 
 _PUNCH_HOLE = 3
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Guest:
@@ -76,7 +76,7 @@ class Guest:
         store, offset = self.pager.stores[block[0]], block[1]
         self._outgoing.append(directory.pack(kind, block, os.pread(store, BLOCK, offset) if changed else b""))
         # A block comes without the zeros at its end, so it must find a hole.
-        if kind == GIVE and _libc.fallocate(store, _PUNCH_HOLE, ctypes.c_long(offset), ctypes.c_long(BLOCK)):
+        if kind == GIVE and libc.fallocate(store, _PUNCH_HOLE, ctypes.c_long(offset), ctypes.c_long(BLOCK)):
             raise OSError(ctypes.get_errno(), "fallocate")
 
     def _written(self, result: int, _: bytes) -> None:

@@ -12,6 +12,7 @@ import os
 import struct
 import time
 
+from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding.memory import regions
@@ -24,12 +25,10 @@ GONE = b"y"
 _WRITE_AT, _MAP, _PRESENT, _FUTEX = 18, 9, 27, 202  # system calls of x86-64
 _WAITS, _REAL_TIME, _WAKE, _EVERYBODY = (0, 9), 256, 1, 0x7FFFFFFF  # of futex(), without its flag for private ones
 _LEAST_PAUSE_S, _PAUSE_FOR_WORK = 0.02, 30
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.syscall.restype = ctypes.c_long
 
 
 def _call(*words: int) -> int:
-    return int(_libc.syscall(*map(ctypes.c_long, words)))
+    return int(libc.syscall(*map(ctypes.c_long, words)))
 
 
 class Helper:
