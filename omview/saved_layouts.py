@@ -14,6 +14,7 @@ import msgspec
 
 from omcore.common import stored
 from omcore.common.paths import make_private
+from omcore.common.stored import replace_file
 from omcore.errors import OmError
 
 Value = str | int | bool | list[str]
@@ -90,10 +91,8 @@ class Memory(msgspec.Struct):
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 views = self._merged(Memory.read(self.path).views)
                 states = self.states if self._stored is None else self._stored
-                new = self.path.with_suffix(".new")
-                with open(new, "wb", opener=_private) as file:
-                    file.write(stored.encode({"theme": self.theme, "states": states, "views": views}))
-                os.replace(new, self.path)
+                data = stored.encode({"theme": self.theme, "states": states, "views": views})
+                replace_file(self.path, data, sync=False)
             self.views, self._read_views = views, dict(views)
 
     def _merged(self, theirs: dict[str, View]) -> dict[str, View]:

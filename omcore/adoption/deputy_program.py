@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption.steps import runs
+from omcore.common.stored import replace_file
 from omcore.errors import PodError
 from omcore.host.users.run_as import Owner
-from omcore.jobs.store import replace_file
 
 DEPUTY = Path(__file__).with_name("deputystart.py")
 _FILES = (
@@ -75,5 +75,5 @@ def _lay_out(copy: Path) -> None:
             (copy / folder).mkdir(exist_ok=True)
             (copy / folder).chmod(0o755)
         if not path.exists() or path.read_bytes() != data:
-            replace_file(path, data)
+            replace_file(path, data, sync=False)
             path.chmod(0o644)

@@ -20,12 +20,13 @@ import msgspec
 from omcore.adoption.deputy_program import DEPUTY
 from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.common.file_server import bounded, deferred
+from omcore.common.stored import replace_file
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.host.linux import freezer, procfs, systemd
 from omcore.host.linux.proc import read_bytes, stat
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import replace_file, valid_job_id
+from omcore.jobs.store import valid_job_id
 from omcore.moves.preflight.preflight import DEPUTY as SMALL
 from omcore.moves.state_machine.records import FIRST
 from omcore.pods.control.pod import Pod
@@ -194,7 +195,7 @@ class DeputyRegistry:
     @bounded
     def write(self, job: JobId, adopted: Adopted) -> None:
         """Write it down; raises OSError."""
-        replace_file(self._jobs.homes_store.directory(job) / ADOPTED, to_json(adopted))
+        replace_file(self._jobs.homes_store.directory(job) / ADOPTED, to_json(adopted), sync=False)
 
 
 def deputy_stands(pid: int, start: int, job: JobId) -> bool:

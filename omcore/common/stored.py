@@ -55,6 +55,21 @@ def read(path: Path, kind: type[T]) -> T | None:
     return None
 
 
+def replace_file(path: Path, data: bytes, *, sync: bool, mode: int = 0o600) -> None:
+    """Write a file completely or not at all; raises OSError.
+
+    With `sync` the content is on the disk before it gets its name.  The umask applies to `mode`.  Only one process may
+    write a path at a time, because the temporary name is always PATH.new.
+    """
+    temporary = path.with_name(path.name + ".new")
+    with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+        file.write(data)
+        if sync:
+            file.flush()
+            os.fdatasync(file.fileno())
+    os.replace(temporary, path)
+
+
 def put_aside(path: Path, reason: str) -> None:
     """Rename a file to NAME.TIME.REASON, so that nothing overwrites it."""
     try:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from omcore.cluster.keys.private_files import sync_path
 from omcore.common.file_server import bounded
+from omcore.common.stored import replace_file
 from omcore.moves.state_machine.records import Epoch
 from omcore.types import JobId
 
@@ -74,15 +75,9 @@ class Grants:
         return []
 
     def _write(self, job: JobId, lines: list[str]) -> bool:
-        path = self.root / job
-        temporary = path.with_name(f"{job}.new")
         try:
             self.root.mkdir(mode=0o700, exist_ok=True)
-            with open(temporary, "w", encoding="ascii") as file:
-                file.write("".join(f"{line}\n" for line in lines[-KEPT:]))
-                file.flush()
-                os.fdatasync(file.fileno())
-            os.replace(temporary, path)
+            replace_file(self.root / job, "".join(f"{line}\n" for line in lines[-KEPT:]).encode("ascii"), sync=True)
             sync_path(self.root)
         except OSError:
             return False

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 
 from omcore.cluster.protocol.codec import pack, unpack
+from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.config import address_range
 from omcore.errors import Refused, RemoteProtocolError
@@ -13,7 +14,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.network_options import Ties
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import Meta, replace_file, valid_job_id
+from omcore.jobs.store import Meta, valid_job_id
 from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
 
 CGROUPS = "cgroups"
@@ -54,7 +55,7 @@ def keep_cgroups(jobs: Jobs, job: JobId, account: Account | None) -> None:
     """Note at a job's home which control groups limit it, so that a trip does not free it.  Raises OSError."""
     if account is not None and account.cgroups:
         lasting = job in jobs.homes and jobs.homes[job].meta.checkpoints is not None  # it outlives a power cut
-        replace_file(jobs.homes_store.directory(job) / CGROUPS, pack(account.cgroups), lasting)
+        replace_file(jobs.homes_store.directory(job) / CGROUPS, pack(account.cgroups), sync=lasting)
 
 
 def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:

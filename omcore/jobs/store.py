@@ -21,6 +21,7 @@ from omcore.cluster.keys.private_files import sync_path
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common import stored
 from omcore.common.file_server import bounded, deferred
+from omcore.common.stored import replace_file
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
@@ -163,7 +164,7 @@ class HomeStore:
     def save(self, meta: Meta, sync: bool = False) -> None:
         """Write what the job is; wait for the disk with `sync`, and for a job that shall outlive a power failure."""
         sync = sync or meta.lasting or meta.checkpoints is not None
-        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync)
+        replace_file(self.directory(meta.id) / META, stored.encode(meta), sync=sync)
 
     def meta(self, job: JobId) -> Meta | None:
         """What is written of a job, where it can be read."""
@@ -289,13 +290,13 @@ class RecordStore:
         """Replace the job's record; no sync: it dies with the node, as its pod does."""
         directory = self.root / record.job
         directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / RECORD, pack(record))
+        replace_file(directory / RECORD, pack(record), sync=False)
 
     def write_ties(self, job: JobId, ties: Ties) -> None:
         """Note for the job's pods here how it is tied to the network; raises OSError."""
         directory = self.root / job
         directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / TIES, pack(ties))
+        replace_file(directory / TIES, pack(ties), sync=False)
 
     def ties(self, job: JobId) -> Ties:
         """Return the job's network options; the defaults if none were written."""
@@ -310,7 +311,7 @@ class RecordStore:
         if epoch is None:
             path.unlink(missing_ok=True)
         else:
-            replace_file(path, pack(epoch))
+            replace_file(path, pack(epoch), sync=False)
 
     def parks(self, job: JobId) -> Epoch | None:
         """Return the move whose images are to be parked at home, if any."""
@@ -326,7 +327,7 @@ class RecordStore:
             path.unlink(missing_ok=True)
         else:
             path.parent.mkdir(mode=0o700, exist_ok=True)
-            replace_file(path, pack(account))
+            replace_file(path, pack(account), sync=False)
 
     def owner(self, job: JobId) -> Account | None:
         """As whom it runs here."""
@@ -343,7 +344,7 @@ class RecordStore:
         """Note what a guest is; raises OSError."""
         directory = self.root / job
         directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / ABOUT, pack(about))
+        replace_file(directory / ABOUT, pack(about), sync=False)
 
     def about(self, job: JobId) -> About:
         """Return what a guest's home told of it; empty if that cannot be read."""
@@ -355,7 +356,7 @@ class RecordStore:
     def write_gpus(self, job: JobId, gpus: tuple[str, ...]) -> None:
         """Note which cards a job has got; raises OSError."""
         (self.root / job).mkdir(mode=0o700, exist_ok=True)
-        replace_file(self.root / job / GPUS, pack(gpus))
+        replace_file(self.root / job / GPUS, pack(gpus), sync=False)
 
     def gpus(self, job: JobId) -> tuple[str, ...]:
         """Return the cards of a job."""
@@ -369,7 +370,7 @@ class RecordStore:
         path = self.root / job / FILES
         if files.names or files.home or files.apart:
             path.parent.mkdir(mode=0o700, exist_ok=True)
-            replace_file(path, pack(files))
+            replace_file(path, pack(files), sync=False)
         else:
             path.unlink(missing_ok=True)
 
@@ -403,14 +404,3 @@ def incarnation(runtime: Path) -> str:
         path.write_text(word)
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return f"{boot}/{word}"
-
-
-def replace_file(path: Path, data: bytes, sync: bool = False) -> None:
-    """Write a private file whole or not at all, with `sync` wait for the disk; raises OSError."""
-    temporary = path.with_name(path.name + ".new")
-    with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(data)
-        if sync:
-            file.flush()
-            os.fdatasync(file.fileno())
-    os.replace(temporary, path)

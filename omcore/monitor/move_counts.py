@@ -11,11 +11,11 @@ import msgspec
 from omcore.cluster.protocol import messages, requests
 from omcore.common import stored
 from omcore.common.file_server import deferred
+from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.host.users.visibility import Sight
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import replace_file
 from omcore.moves.driver.migrate import Migrator
 from omcore.types import KNOWS_NEWS, MoveView, Step, replace
 
@@ -70,7 +70,7 @@ class MoveCounts:
             self._count(move)
         self._rows = dict(list(self._rows.items())[-MOST_ROWS:])
         try:
-            deferred(replace_file)(self._path, stored.encode(Stored(tuple(self._rows.values()))))
+            deferred(replace_file)(self._path, stored.encode(Stored(tuple(self._rows.values()))), sync=False)
         except OSError as error:
             log.warning("move counts not written error=%s", error)
 

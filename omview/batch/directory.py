@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.common import stored
+from omcore.common.stored import replace_file
 from omcore.errors import Refused, UsageError
 
 
@@ -48,18 +49,14 @@ class BatchDirectory:
                 f"{self._facts} is damaged, or was written by a newer omview.", f"omview resume {self.saved}"
             ) from error
         except FileNotFoundError:
-            if self.path.exists() and set(os.listdir(self.path)) - {"batch.new"}:
+            if self.path.exists() and set(os.listdir(self.path)) - {f"{self._facts.name}.new"}:
                 raise UsageError(f"{self.path} has other files in it.", "Name a new directory with --dir.") from None
             return None
 
     def take(self, facts: Facts) -> None:
         """Make it this allocation's, and delete what a killed one has left."""
         self.path.mkdir(0o700, parents=True, exist_ok=True)
-        with open(new := self._facts.with_suffix(".new"), "wb") as file:
-            file.write(stored.encode(facts))
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(self._facts)
+        replace_file(self._facts, stored.encode(facts), sync=True, mode=0o666)
         self._delete(".omview-images-*", self.next.name, "token-*")
 
     def commit(self) -> None:

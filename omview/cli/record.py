@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import signal
 import time
 from pathlib import Path
@@ -13,6 +12,7 @@ import click
 
 from omcore.client import Client
 from omcore.cluster.protocol.codec import to_json
+from omcore.common.stored import replace_file
 from omcore.errors import UsageError
 from omcore.scheduling.sim import Recorder, Recording
 from omview import format as fmt
@@ -73,9 +73,7 @@ async def _follow(client: Client, recorder: Recorder, path: Path) -> None:
 
 
 def _save(path: Path, made: Recording) -> None:
-    temporary = path.with_name(path.name + ".new")
     try:
-        temporary.write_bytes(to_json(made))
-        os.replace(temporary, path)
+        replace_file(path, to_json(made), sync=False, mode=0o666)
     except OSError as error:
         raise UsageError(f"{path} cannot be written: {error.strerror}.") from error

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from omcore.jobs.store import replace_file
+from omcore.common.stored import replace_file
 from tools.machines import directory_scenes, installed, nfs_scenes, qemu, queue_scenes, scenes, service_scenes
 from tools.machines.ahead_scene import ahead
 
@@ -77,7 +77,7 @@ def play(site: str, names: set[str], keep: bool, version: str) -> list[bool]:
             machines = machines or qemu.up(site, 2)
             passed[name] = passes(scene, *machines) and passed.get(name, True)
             if not names:
-                replace_file(note, json.dumps({version: passed}).encode())
+                replace_file(note, json.dumps({version: passed}).encode(), sync=False)
         elif name in passed:
             print(f"{'ok  ' if passed[name] else 'FAIL'}  earlier  {name}: {scene.__doc__}", flush=True)
     if passed and not keep:

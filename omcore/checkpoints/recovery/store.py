@@ -23,8 +23,8 @@ from omcore.cluster.keys.vault import seal, unseal, vault_key
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages import Base, Manifest, Serial
 from omcore.common.file_server import bounded, deferred
+from omcore.common.stored import replace_file
 from omcore.errors import OmError
-from omcore.jobs.store import replace_file
 from omcore.types import JobId, NodeId
 
 log = logging.getLogger(__name__)

@@ -12,6 +12,7 @@ from pathlib import Path
 from omcore.cluster.protocol.codec import FIRST_KINDS, PROTO, from_json, to_json, understands
 from omcore.cluster.protocol.messages import PEER, Hello
 from omcore.common.file_server import deferred
+from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.host.linux.firewall import FIREWALLS, PORTS, firewall_here, opening
@@ -43,10 +44,7 @@ def load_known(state: Path) -> tuple[NodeInfo, ...]:
 
 def save_known(state: Path, infos: Iterable[NodeInfo]) -> None:
     """Store what is known of nodes."""
-    path = state / KNOWN_FILE
-    temporary = path.with_suffix(".new")
-    temporary.write_bytes(to_json(tuple(infos)))
-    os.replace(temporary, path)
+    replace_file(state / KNOWN_FILE, to_json(tuple(infos)), sync=False, mode=0o666)
 
 
 def too_old(name: str, version: str) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 from omcore.cluster.protocol.frames import ALONE
 from omcore.common.file_server import Stalled, bounded, deferred, patiently
 from omcore.common.libc import libc
+from omcore.common.stored import replace_file
 from omcore.jobs.held_file import HeldFile
 
 MOST_SIGNALS = 256
@@ -97,6 +98,4 @@ class SignalFile:
     @deferred
     def save(self, signals: Iterable[tuple[int, int]]) -> None:
         """Write them; no sync, for what is meant is the death of an engine.  Raises OSError."""
-        temporary = self._path.with_name(self._path.name + ".new")
-        temporary.write_text("".join(f"{seq} {signum}\n" for seq, signum in signals), "ascii")
-        os.replace(temporary, self._path)
+        replace_file(self._path, "".join(f"{seq} {signum}\n" for seq, signum in signals).encode(), sync=False)

@@ -23,9 +23,10 @@ from omcore.adoption.steps import Stood, stand
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages.parts import BeginPart
 from omcore.common import faults
+from omcore.common.stored import replace_file
 from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, PodError
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import RecordStore, replace_file
+from omcore.jobs.store import RecordStore
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.steps import Look, Seen
 from omcore.moves.preflight.surroundings import Standing
@@ -76,7 +77,7 @@ class Leaver:
     def write_down(self) -> None:
         """Write what a starting engine must know; raises OSError."""
         origin = Origin(self.pid, self._stood.standing.start, self.gone)
-        replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin))
+        replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin), sync=False)
 
     async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
         """Have it stopped and its images written; raises OmError, and then it runs on."""
@@ -147,7 +148,7 @@ def recovered(records: RecordStore, record: Record) -> Record:
     origin = unpack(path.read_bytes(), Origin)
     if origin.gone or record.state is CopyState.SEALED or deputy_stands(origin.pid, origin.start, record.job):
         with contextlib.suppress(OSError):
-            replace_file(path, pack(replace(origin, gone=True)))
+            replace_file(path, pack(replace(origin, gone=True)), sync=False)
         return part_record(record)
     shutil.rmtree(records.images(record.job, record.move), ignore_errors=True)  # they would make a second copy
     return record

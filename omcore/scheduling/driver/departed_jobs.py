@@ -13,7 +13,7 @@ import msgspec
 
 from omcore.common import stored
 from omcore.common.file_server import deferred
-from omcore.jobs.store import replace_file
+from omcore.common.stored import replace_file
 from omcore.types import Actor, JobId, NodeId
 
 log = logging.getLogger(__name__)
@@ -82,6 +82,6 @@ class Departed:
         """Keep it; a full disk keeps no job from leaving."""
         written = Written(tuple(self.jobs.values()), self.what, self.until, self.stayed, tuple(self.sent.values()))
         try:
-            deferred(replace_file)(self._path, stored.encode(written))
+            deferred(replace_file)(self._path, stored.encode(written), sync=False)
         except OSError as error:
             log.error("drained jobs not written down path=%s error=%s", self._path, error)

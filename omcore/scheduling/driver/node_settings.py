@@ -14,11 +14,11 @@ from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.protocol import messages, requests
 from omcore.common import stored
 from omcore.common.file_server import deferred
+from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import Refused, UsageError
-from omcore.jobs.store import replace_file
 from omcore.language.node_settings import changed, checked
 from omcore.types import NodeId, NodeSettings, replace
 
@@ -136,7 +136,7 @@ class NodeSettingsStore:
     def _write(self, settings: NodeSettings) -> None:
         path = self._context.paths.state / FILE
         try:
-            deferred(replace_file)(path, stored.encode(settings))
+            deferred(replace_file)(path, stored.encode(settings), sync=False)
         except OSError as error:
             text = f"That cannot be written down in {path.parent}: {error.strerror}."
             raise UsageError(text, "Is the disk full, or not yours?") from error
