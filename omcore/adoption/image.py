@@ -15,8 +15,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import visible_pids
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.moves.preflight.surroundings import End, Standing
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import outsider, processes
+from omcore.pods.shim import criu_images, outsider, processes
 from omcore.pods.shim.carried import clocks, interrupted_calls, settings, stops
 from omcore.pods.shim.carried.descriptors import terminal_files
 from omcore.pods.shim.carried.state import CarriedState, criu_words
@@ -56,7 +55,7 @@ def finish(
         papers = processes.papers(found)
         if shut_in:
             for path in images.glob("core-*.img"):
-                podimages.rewrite_credentials(directory, path.name, _without_rights)
+                criu_images.rewrite_credentials(directory, path.name, _without_rights)
             for paper in papers.values():
                 paper[_PAPER:] = ["1"] if paper else []
         clock = clocks.Clock(clocks.offset(), standing.pid)
@@ -114,7 +113,7 @@ def front_group(standing: Standing) -> int:
     return standing.tty_group if standing.tty_fds and standing.tty_group in groups else 0
 
 
-def _without_rights(credentials: podimages.Fields) -> podimages.Fields:
+def _without_rights(credentials: criu_images.Fields) -> criu_images.Fields:
     """An empty bounding set and no_new_privs: the thread cannot gain privileges, as in all pods of ordinary users."""
     kept = [(field, 0 if field == _BOUNDING else value) for field, value in credentials if field != _NO_NEW_PRIVS]
     return [*kept, (_NO_NEW_PRIVS, 1)]

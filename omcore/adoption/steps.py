@@ -26,8 +26,8 @@ from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
 from omcore.moves.preflight.steps import Look, Seen, judged
 from omcore.moves.preflight.surroundings import End, Standing, has_ended, look_at, neighbours
 from omcore.pods.shim.carried import interrupted_calls
+from omcore.pods.shim.criu_images import log_of
 from omcore.pods.shim.exec import CRIU_ENVIRONMENT
-from omcore.pods.shim.images import log_of
 from omcore.types import Check, replace
 
 

@@ -30,7 +30,7 @@ from omcore.moves.files.placement import Places
 from omcore.moves.state_machine.journal import FILE_BYTES, Slots, decode_file, encode_slot
 from omcore.moves.state_machine.records import NEVER, Epoch, Journal, Record
 from omcore.pods.control.spawn import is_alive
-from omcore.pods.shim.images import RELAY
+from omcore.pods.shim.criu_images import RELAY
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources
 
 META = "job.json"

@@ -12,11 +12,11 @@ from omcore.cluster.keys.keys import generate_node_key
 from omcore.cluster.transport import dials
 from omcore.cluster.transport.base import MAX_PACKET_BYTES, Failure, Transport
 from omcore.cluster.transport.inbound import Inbound
-from omcore.cluster.transport.memory import MemoryNetwork, MemoryTransport
 from omcore.cluster.transport.sockets import plain_host
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import TransportError
 from omcore.types import Drop, LinkState, NodeId
+from tests.memory_transport import MemoryNetwork, MemoryTransport
 
 
 class Room:

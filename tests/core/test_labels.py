@@ -4,7 +4,7 @@ import os
 import struct
 from pathlib import Path
 
-from omcore.pods.shim import images
+from omcore.pods.shim import criu_images as images
 from omcore.pods.shim.carried import labels
 
 

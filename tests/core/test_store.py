@@ -21,7 +21,7 @@ from omcore.jobs.store import (
 )
 from omcore.moves.state_machine.journal import FILE_BYTES, SLOT_BYTES, is_newer
 from omcore.moves.state_machine.records import Journal, first_journal, first_record
-from omcore.pods.shim.images import RELAY
+from omcore.pods.shim.criu_images import RELAY
 from omcore.types import JobId, NodeId, replace
 
 JOB = JobId("a" * 32)

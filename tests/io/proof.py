@@ -10,7 +10,7 @@ import sys
 import tempfile
 
 from omcore.errors import CheckpointFailed, CopyDiffers
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.proof import fingerprint
 from tests.io.carried import says
 from tests.io.podkit import home
@@ -41,7 +41,7 @@ _UMASK = 3  # of fs_entry in CRIU's images/fs.proto
 def change_umask(images):
     fd = os.open(images, os.O_RDONLY)
     for path in images.glob("fs-*.img"):
-        podimages.rewrite(fd, path.name, lambda field, value: 0o77 if field == _UMASK else value)
+        criu_images.rewrite(fd, path.name, lambda field, value: 0o77 if field == _UMASK else value)
     os.close(fd)
 
 

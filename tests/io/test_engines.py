@@ -12,13 +12,13 @@ import pytest
 from omcore.client import connect
 from omcore.cluster.gossip import Output
 from omcore.cluster.protocol import messages
-from omcore.cluster.transport.memory import MemoryNetwork, MemoryTransport
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, OmError, PeerUnreachable, UsageError
 from omcore.types import NodeId, NodeState
 from tests.io.enginekit import Engine, ash, birch, root
+from tests.memory_transport import MemoryNetwork, MemoryTransport
 
 __all__ = ["ash", "birch", "root"]
 

@@ -19,7 +19,7 @@ from omcore.moves.state_machine import messages
 from omcore.moves.state_machine.records import CopyState, How
 from omcore.moves.transfer.stream import BulkSender
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.types import JobId, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.proof import change_umask
@@ -289,7 +289,7 @@ def lose_memory_map(images: Path) -> None:
 
 def damage_timers(images: Path) -> None:
     fd = os.open(images, os.O_RDONLY)
-    podimages.write_relay(fd, podimages.read_relay(fd) | {"timers": [[1]]})
+    criu_images.write_relay(fd, criu_images.read_relay(fd) | {"timers": [[1]]})
     os.close(fd)
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images
+from omcore.pods.shim import criu_images as images
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.pods.shim.carried.clocks import Clock
 

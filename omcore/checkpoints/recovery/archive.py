@@ -27,7 +27,7 @@ from omcore.common.file_server import bounded
 from omcore.errors import NotTrusted, Refused, RemoteProtocolError
 from omcore.host.linux import syscalls
 from omcore.moves.transfer import compression
-from omcore.pods.shim.images import RELAY
+from omcore.pods.shim.criu_images import RELAY
 from omcore.types import replace
 
 ARCHIVE, BASE = "archive.img", "base.img"

@@ -37,7 +37,7 @@ from omcore.moves.preflight.elf import build_id
 from omcore.moves.preflight.file_positions import position
 from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
-from omcore.pods.shim.images import read_relay
+from omcore.pods.shim.criu_images import read_relay
 from omcore.pods.shim.scratch.files import PLACES, RUN, leased_by, place_of
 from omcore.types import replace
 

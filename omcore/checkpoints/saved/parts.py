@@ -23,7 +23,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta
 from omcore.moves.state_machine.records import Record, first_journal
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.scratch.files import RUN, place_of
 from omcore.types import replace
 
@@ -34,7 +34,7 @@ _AS_REGULAR, _ID, _NAME, _SIZE, _MODE = 3, 1, 6, 8, 10  # a field of CRIU's file
 def describe(part: HomeJob, of: int, needs: bytes, apart: tuple[str, ...], images: Path) -> SavedPart:
     """Call when the part and its deputy are both frozen.  Adds the output that the deputy may lack to the images."""
     with workspace.opened(images) as fd:
-        signals = part.terminal.signals_after(podimages.read_relay(fd)["relay"]["signals"])
+        signals = part.terminal.signals_after(criu_images.read_relay(fd)["relay"]["signals"])
     starts = []
     for stream in STREAMS:
         start, data = part.terminal.unread(stream)
@@ -59,10 +59,10 @@ def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
     CRIU would then refuse to restore the part.
     """
     with workspace.opened(images) as fd:
-        remaps = podimages.messages(fd, "remap-fpath.img") if (images / "remap-fpath.img").exists() else []
-        entries = [dict(entry).get(_AS_REGULAR) for entry in podimages.messages(fd, "files.img")]
+        remaps = criu_images.messages(fd, "remap-fpath.img") if (images / "remap-fpath.img").exists() else []
+        entries = [dict(entry).get(_AS_REGULAR) for entry in criu_images.messages(fd, "files.img")]
     deleted = {dict(remap)[_ID] for remap in remaps}
-    for file in (dict(podimages.fields(entry)) for entry in entries if entry):
+    for file in (dict(criu_images.fields(entry)) for entry in entries if entry):
         path = os.fsdecode(bytes(file[_NAME]))
         if file[_ID] in deleted or place_of(path) in (*in_image, RUN) or path.startswith(("/proc/", "/dev/pts/")):
             continue

@@ -46,7 +46,7 @@ from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.records import End, Epoch, How
 from omcore.pods.control.pod import Pod, Scratch
 from omcore.pods.shim.caches import image as network_paths
-from omcore.pods.shim.images import read_relay
+from omcore.pods.shim.criu_images import read_relay
 from omcore.pods.shim.scratch.files import PLACES, RUN
 from omcore.types import PACE, SAVED_STATUS, SavedView, replace
 

@@ -30,7 +30,7 @@ from omcore.moves.state_machine.inputs import NotParked
 from omcore.moves.state_machine.messages import Held
 from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
 from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket, reserve_bytes
-from omcore.pods.shim.images import RELAY
+from omcore.pods.shim.criu_images import RELAY
 from omcore.types import JobId, NodeId, replace
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from omcore.moves.transfer.memory import Room
 MAX_FILES = 4096
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")
 _LARGE = 1 << 20
-_RELAY = "relay.img"  # as `omcore.pods.shim.images` calls it
+_RELAY = "relay.img"  # as `omcore.pods.shim.criu_images` calls it
 
 
 def check_name(name: object) -> str:

@@ -67,7 +67,7 @@ from omcore.pods.control.spawn import (
     PodSpec,
     short_name,
 )
-from omcore.pods.shim.images import MAX_RELAY, RELAY
+from omcore.pods.shim.criu_images import MAX_RELAY, RELAY
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import RunSpec
 

@@ -8,8 +8,7 @@ import time
 
 from omcore.common import faults
 from omcore.host.linux import procfs, ptrace, syscalls
-from omcore.pods.shim import exec, part, processes
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images, exec, part, processes
 from omcore.pods.shim.ahead.skipping import Skipping
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.watch import FINISH_S
@@ -244,7 +243,7 @@ class Dumping(JobCopy):
             tcp_windows.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
         tcp_windows.keep_open(work.images, (one.inode for one in kept if one.state != tcp.ESTABLISHED))
         terminal_files.correct(work.images, (task.pid for task in found), relay.pty.key if relay.pty else "")
-        podimages.free_terminal(work.images)
+        criu_images.free_terminal(work.images)
         self.carried.fix_images(work.images, found)
         if work.call["scratch"]:
             wanted = Wanted(**work.call["scratch"])

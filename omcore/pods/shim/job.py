@@ -9,8 +9,7 @@ import time
 from omcore.cluster.protocol.frames import ALONE
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.processor.kind import Kind
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.ahead.fill import Store
 from omcore.pods.shim.ahead.rounds import Rounds
 from omcore.pods.shim.ahead.skipping import Skipping
@@ -257,7 +256,7 @@ class JobCopy:
     def _criu_failed(self, work: CriuRun, log: str, text: str) -> None:
         if work.expired:
             text = f"criu took longer than {work.call['timeout']:g} s"
-        self._answer(work.call, ok=False, text=text, hint="", log=podimages.log_of(work.images, log))
+        self._answer(work.call, ok=False, text=text, hint="", log=criu_images.log_of(work.images, log))
 
     def _fetch_kdat(self) -> None:
         """Copy CRIU's cache of kernel features into this pod's /run, unless it is there."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 _PLACE = "/run/shipped-libraries"
 _LIBC = "libc.so.6"
@@ -33,10 +33,12 @@ class OldLibraries:
     def lay_out(self, images: int) -> None:
         """Copy those that the image names, and have it name the copies; raises OSError, ValueError."""
         if self.files:
-            podimages.rewrite(images, "files.img", lambda field, one: self._renamed(one) if field == _REGULAR else one)
+            criu_images.rewrite(
+                images, "files.img", lambda field, one: self._renamed(one) if field == _REGULAR else one
+            )
 
     def _renamed(self, entry: int | bytes) -> int | bytes:
-        fields = podimages.fields(entry)
+        fields = criu_images.fields(entry)
         about = dict(reversed(fields))
         name = about[_NAME]
         if not isinstance(name, bytes) or (fd := self.files.get(os.path.realpath(os.fsdecode(name)))) is None:
@@ -52,7 +54,7 @@ class OldLibraries:
             with open(copy, "xb") as new:
                 new.write(data)
             os.chmod(copy, os.fstat(fd).st_mode & 0o777)
-        return podimages.message((field, os.fsencode(copy) if field == _NAME else value) for field, value in fields)
+        return criu_images.message((field, os.fsencode(copy) if field == _NAME else value) for field, value in fields)
 
 
 def _release(libc: str) -> int:

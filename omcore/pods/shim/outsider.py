@@ -11,7 +11,7 @@ import struct
 import termios
 
 from omcore.host.linux import syscalls
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.terminal import pack_terminal
 
 _TREE = "pstree.img"
@@ -25,8 +25,8 @@ def join_pod(images: int, root: int, session: int, group: int) -> None:
 
     `session`, `group`: those of the root when it was saved.  Raises OSError, or ValueError for what is no image.
     """
-    podimages.write(images, _TREE, own_session(podimages.read(images, _TREE), root, session, group))
-    podimages.free_terminal(images)
+    criu_images.write(images, _TREE, own_session(criu_images.read(images, _TREE), root, session, group))
+    criu_images.free_terminal(images)
 
 
 def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
@@ -47,7 +47,7 @@ def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
         entry = tree[at + 4 : at + 4 + length]
         if len(entry) != length:
             raise ValueError(f"{_TREE} is cut off")
-        changed = podimages.message((field, own(field, value)) for field, value in podimages.fields(entry))
+        changed = criu_images.message((field, own(field, value)) for field, value in criu_images.fields(entry))
         out += struct.pack("<I", len(changed)) + changed
         at += 4 + length
     return bytes(out)

@@ -19,8 +19,7 @@ from omcore.host.linux import ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import Seizure
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim import exec, outsider, processes
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images, exec, outsider, processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.watch import Watch
 from omcore.pods.shim.carried import (
@@ -275,7 +274,7 @@ class Departure:
                 self.stopping = True
                 os.write(told, b"\n")
             if self._status(criu):
-                raise Refused("criu could not save it", podimages.log_of(images, "dump.log"))
+                raise Refused("criu could not save it", criu_images.log_of(images, "dump.log"))
             self.pids = [task.pid for task in self._found()]
             self.held.take_stopped(self.pids, _STOPS_S * patience)
             for pid in reversed(self.pids):

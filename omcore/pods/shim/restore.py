@@ -11,8 +11,7 @@ from omcore.common import faults
 from omcore.host.linux import ptrace
 from omcore.host.processor.kind import kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
-from omcore.pods.shim import exec, network, processes
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images, exec, network, processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.network_mounts import NetworkMounts
 from omcore.pods.shim.caches.watch import SKEW_S
@@ -48,7 +47,7 @@ class Restoring(JobCopy):
             if call.get("rehearsal"):
                 real, images = images, rehearsal.lay_out(images)
                 os.close(real)
-            saved = podimages.read_relay(images)
+            saved = criu_images.read_relay(images)
             if arrival := self._arrival(call, saved):
                 arrival.check_images(images)
             changed, self.named = network_paths.load(images, same_files=not call.get("last_copy"))
@@ -62,7 +61,7 @@ class Restoring(JobCopy):
             if "worker" in saved:
                 self._serve_worker(saved)
             self.hardening.old_libraries.lay_out(images)
-            named_pipes.prepare(images, podimages.rows(saved.get("readers", []), named_pipes.SAVED))
+            named_pipes.prepare(images, criu_images.rows(saved.get("readers", []), named_pipes.SAVED))
             self.deleted_parents = deleted_files.prepare(images)
             unnamed_files.prepare(images, self.stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
@@ -71,7 +70,7 @@ class Restoring(JobCopy):
                 clocks.go_on(images)
             if self.hardening.tap >= 0:
                 round_trips.teach(saved.get("peers", []))
-            busy = podimages.rows(saved.get("busy_ports", []), 2)
+            busy = criu_images.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
             self.carried.before_restore(images, saved, call.get("last_copy", False))
         except (ValueError, LookupError, TypeError) as error:
@@ -223,7 +222,7 @@ class Restoring(JobCopy):
         inner_terminals.hang_up(self.unread)
         if not self._proven(work, comparison, found):
             return
-        vdso.give(podimages.rows(saved.get("vdso", []), vdso.SAVED), work.call.get("last_copy", False))
+        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), work.call.get("last_copy", False))
         if arrival := self._arrival(work.call, saved):
             self.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
         if self.forwarder.pid and self.tracer.wanted:

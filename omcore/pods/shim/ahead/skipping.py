@@ -11,7 +11,7 @@ import struct
 import sys
 
 from omcore.host.linux import written_pages
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.ahead import line
 from omcore.pods.shim.carried.memory import spans
 
@@ -64,7 +64,7 @@ class Skipping:
 def _saved(images: int, pid: int) -> spans.Spans:
     """The pages of a process that CRIU has saved."""
     found = []
-    for entry in map(dict, podimages.messages(images, f"pagemap-{pid}.img")[1:]):
+    for entry in map(dict, criu_images.messages(images, f"pagemap-{pid}.img")[1:]):
         start, pages = int(entry[_ADDRESS]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2])
         found.append((start, start + pages * written_pages.PAGE))
     return spans.joined(found)

@@ -6,7 +6,7 @@ import errno
 import os
 
 from omcore.cluster.protocol.frames import pack, unpack
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.caches import used
 from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
 
@@ -33,14 +33,14 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
     }
     if not any(saved.values()):
         return 0
-    podimages.write(images, FILE, data := pack(saved))
+    criu_images.write(images, FILE, data := pack(saved))
     return len(data)
 
 
 def forget_inodes(images: int) -> None:
     """Let the job resume with files that were put back as new ones; raises OSError."""
     if os.access(FILE, os.F_OK, dir_fd=images):
-        podimages.write(images, FILE, pack(unpack(podimages.read(images, FILE)) | {"inodes": []}))
+        criu_images.write(images, FILE, pack(unpack(criu_images.read(images, FILE)) | {"inodes": []}))
 
 
 def load(images: int, same_files: bool = True) -> tuple[list[str], list[str]]:
@@ -49,7 +49,7 @@ def load(images: int, same_files: bool = True) -> tuple[list[str], list[str]]:
     Raises OSError if a path now leads to another file than the job has open; ValueError, KeyError or TypeError.
     """
     try:
-        saved = unpack(podimages.read(images, FILE))
+        saved = unpack(criu_images.read(images, FILE))
     except FileNotFoundError:
         return [], []
     mounts = NetworkMounts()

@@ -11,7 +11,7 @@ import struct
 
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried import stops
 
 TYPE_CHECKING = False
@@ -55,22 +55,22 @@ class _Process:
         def in_task(field: int, value: int | bytes) -> int | bytes:
             if field != _TIMERS:
                 return value
-            return podimages.message((one, self._timer(one, timer)) for one, timer in podimages.fields(value))
+            return criu_images.message((one, self._timer(one, timer)) for one, timer in criu_images.fields(value))
 
         def in_core(field: int, value: int | bytes) -> int | bytes:
             if field != _TASK:
                 return value
-            return podimages.message((one, in_task(one, part)) for one, part in podimages.fields(value))
+            return criu_images.message((one, in_task(one, part)) for one, part in criu_images.fields(value))
 
-        podimages.rewrite(self._images, f"core-{self._pid}.img", in_core)
+        criu_images.rewrite(self._images, f"core-{self._pid}.img", in_core)
 
     def _timer(self, field: int, entry: int | bytes) -> int | bytes:
-        timer = dict(podimages.fields(entry))
+        timer = dict(criu_images.fields(entry))
         seconds, fraction = _POSIX_LEFT if field == _POSIX else _INTERVAL_LEFT
         if timer[seconds] or timer[fraction]:
             return entry  # it ran out later, and will again in the copy
         lost = self._was_lost(timer) if field == _POSIX else _SIGNALS.get(field) in self._unsaved
-        return podimages.message((timer | {fraction: 1}).items()) if lost else entry
+        return criu_images.message((timer | {fraction: 1}).items()) if lost else entry
 
     def _was_lost(self, timer: dict[int, int | bytes]) -> bool:
         """Many POSIX timers may share a signal, so the kernel must say which of them have sent it."""

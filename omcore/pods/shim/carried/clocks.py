@@ -11,7 +11,7 @@ import os
 import time
 
 from omcore.host.linux import syscalls
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ def go_on(images: int) -> None:
 
     Raises OSError where the kernel cannot, ValueError for a damaged image.
     """
-    saved = dict(next(iter(podimages.messages(images, _SAVED)), ()))
+    saved = dict(next(iter(criu_images.messages(images, _SAVED)), ()))
     wanted = {name: _nanoseconds(saved[field]) for name, (field, _) in _CLOCKS.items()}
     ours = dict(_offsets())
     syscalls.unshare(syscalls.CLONE_NEWTIME)
@@ -73,15 +73,15 @@ def advance_boot_clock(images: int, moment: int) -> None:
     def later(field: int, value: int | bytes) -> int | bytes:
         if field != _CLOCKS["boottime"][0] or _nanoseconds(value) >= moment:
             return value
-        return podimages.message(zip((_SECONDS, _NANOSECONDS), divmod(moment, _SECOND), strict=True))
+        return criu_images.message(zip((_SECONDS, _NANOSECONDS), divmod(moment, _SECOND), strict=True))
 
     for name in os.listdir(images):
         if name.startswith("timens-"):
-            podimages.rewrite(images, name, later)
+            criu_images.rewrite(images, name, later)
 
 
 def _nanoseconds(timespec: int | bytes) -> int:
-    found = dict(podimages.fields(timespec))
+    found = dict(criu_images.fields(timespec))
     seconds, rest = found.get(_SECONDS, 0), found.get(_NANOSECONDS, 0)
     if not isinstance(seconds, int) or not isinstance(rest, int):
         raise ValueError(f"{_SAVED}: no moment")

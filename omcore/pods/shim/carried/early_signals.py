@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import stops
 
 SAVED = 3
@@ -38,11 +37,11 @@ def block(images: int, masks: list[Mask]) -> None:
     def blocked(part: int, value: int | bytes) -> int | bytes:
         if part not in _MASKS:
             return value
-        fields = podimages.fields(value)
-        return podimages.message((field, int(one) | _HELD if field == _MASKS[part] else one) for field, one in fields)
+        fields = criu_images.fields(value)
+        return criu_images.message((field, int(one) | _HELD if field == _MASKS[part] else one) for field, one in fields)
 
     for _, thread, _ in masks:
-        podimages.rewrite(images, f"core-{thread}.img", blocked)
+        criu_images.rewrite(images, f"core-{thread}.img", blocked)
 
 
 def unblock(masks: list[Mask]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ def write(images: int, found: dict[Key, str]) -> None:
     out = bytearray(_MAGIC)
     for (device, inode), path in found.items():
         name = os.fsencode(path)
-        entry = b"\x08" + podimages.number(device) + b"\x10" + podimages.number(inode)
-        entry += b"\x1a" + podimages.number(len(name)) + name
+        entry = b"\x08" + criu_images.number(device) + b"\x10" + criu_images.number(inode)
+        entry += b"\x1a" + criu_images.number(len(name)) + name
         out += len(entry).to_bytes(4, "little") + entry
-    podimages.write(images, _CACHE, bytes(out))
+    criu_images.write(images, _CACHE, bytes(out))

@@ -15,8 +15,7 @@ import os
 import struct
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import short_calls
 
 TYPE_CHECKING = False
@@ -365,7 +364,7 @@ def note(images: int, waits: Waits) -> list[int]:
     if os.uname().machine != "x86_64":
         return []
     threads = [int(name[5:-4]) for name in os.listdir(images) if name.startswith("core-")]
-    return [thread for thread in threads if _note(podimages.read(images, f"core-{thread}.img"), thread, waits)]
+    return [thread for thread in threads if _note(criu_images.read(images, f"core-{thread}.img"), thread, waits)]
 
 
 def _note(core: bytes, thread: int, waits: Waits) -> bool:
@@ -373,7 +372,7 @@ def _note(core: bytes, thread: int, waits: Waits) -> bool:
     place = _fields(core, *part).get(_REGISTERS) if part else None
     if place is None:
         return False
-    values = {number: podimages.varint(core, at)[0] for number, (at, _) in _fields(core, *place).items()}
+    values = {number: criu_images.varint(core, at)[0] for number, (at, _) in _fields(core, *place).items()}
     asked, result, pc, rcx = (values.get(number, 0) for number in (_ASKED, _AX, _IP, _CX))
     arguments = [values.get(number, 0) for number in _ARGUMENTS]
     call: Call | None = asked, arguments
@@ -407,9 +406,9 @@ def _fields(data: bytes, at: int, end: int) -> dict[int, tuple[int, int]]:
     """Where the value of each field of a message begins and ends; raises ValueError for fields of unknown kind."""
     found = {}
     while at < end:
-        tag, at = podimages.varint(data, at)
+        tag, at = criu_images.varint(data, at)
         start = at
-        value, at = podimages.varint(data, at)
+        value, at = criu_images.varint(data, at)
         if tag & 7 == 2:
             start, at = at, at + value
         elif tag & 7:

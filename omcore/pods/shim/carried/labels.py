@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 _LABEL = 15  # of creds_entry in CRIU's images/creds.proto
 
@@ -27,7 +27,9 @@ def drop(images: int, label: bytes) -> None:
     """Take this label from all threads of an image that have it."""
     if not label:
         return
-    saved = podimages.message([(_LABEL, label)])
+    saved = criu_images.message([(_LABEL, label)])
     for name in os.listdir(images):
-        if name.startswith("core-") and saved in podimages.read(images, name):
-            podimages.rewrite_credentials(images, name, lambda found: [one for one in found if one != (_LABEL, label)])
+        if name.startswith("core-") and saved in criu_images.read(images, name):
+            criu_images.rewrite_credentials(
+                images, name, lambda found: [one for one in found if one != (_LABEL, label)]
+            )

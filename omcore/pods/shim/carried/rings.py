@@ -10,8 +10,7 @@ import os
 import time
 
 from omcore.host.linux import io_uring, procfs, ptrace
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.pods.shim.carried.holding import have_it_call
@@ -74,7 +73,7 @@ class Rings:
     def restore(self, saved: list[list[Any]]) -> None:
         """Give a restored job its rings."""
         self._lacking = [
-            Ring(io_uring.State.load(*state), podimages.rows([descriptor], 3)[0], podimages.rows(places, 4))
+            Ring(io_uring.State.load(*state), criu_images.rows([descriptor], 3)[0], criu_images.rows(places, 4))
             for *state, descriptor, places in saved
         ]
         self.put_back()

@@ -22,7 +22,7 @@ from omcore.host.linux.thread_settings import (
     scheduler,
     usual,
 )
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.holding import have_it_call
 
 TYPE_CHECKING = False
@@ -54,11 +54,11 @@ def hold_back_priorities(images: int, found: dict[int, Settings], tasks: Iterabl
     def without(part: int, value: int | bytes) -> int | bytes:
         if part != _THREAD:
             return value
-        return podimages.message(one for one in podimages.fields(value) if one[0] not in _SCHEDULING)
+        return criu_images.message(one for one in criu_images.fields(value) if one[0] not in _SCHEDULING)
 
     for task in tasks:
         if task.threads > 1 and SCHEDULER in found.get(task.pid, {}):
-            podimages.rewrite(images, f"core-{task.pid}.img", without)
+            criu_images.rewrite(images, f"core-{task.pid}.img", without)
 
 
 class Missing:

@@ -19,7 +19,7 @@ import stat
 import sys
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,8 +44,8 @@ def look(images: int, pids: list[int]) -> Names:
 
 def _paths(images: int) -> Iterator[tuple[str, bool]]:
     """The path of each named socket in the images, and whether its file was deleted."""
-    for file in podimages.entries(images, "files.img"):
-        entry = podimages.unix_socket(file)
+    for file in criu_images.entries(images, "files.img"):
+        entry = criu_images.unix_socket(file)
         name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
         if name:
             yield os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name)), bool(entry.get(_DELETED))

@@ -16,7 +16,7 @@ import time
 
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried import aside, clocks
 
 TYPE_CHECKING = False
@@ -73,7 +73,7 @@ def prepare(images: int, saved: Any) -> None:
         return
     from omcore.pods.shim.carried import stat_files
 
-    ((boot,),) = podimages.rows([[saved["boot"]]], 1)
+    ((boot,),) = criu_images.rows([[saved["boot"]]], 1)
     clocks.advance_boot_clock(images, time.time_ns() - boot * _SECOND - _SECOND // 10)
     stat_files.start()
 
@@ -84,7 +84,7 @@ def give(saved: Any) -> None:
         return
     from omcore.pods.shim.carried import stat_files
 
-    starts = dict(map(tuple, podimages.rows(saved["starts"], 2)))  # type: ignore[arg-type,var-annotated]
+    starts = dict(map(tuple, criu_images.rows(saved["starts"], 2)))  # type: ignore[arg-type,var-annotated]
     try:
         stat_files.cover(starts)
     except OSError as error:  # leases may be switched off; that is no reason to lose a checkpoint

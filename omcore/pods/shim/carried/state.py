@@ -11,8 +11,7 @@ What only a whole job can have (connections, io_uring, terminals of its own) sta
 from __future__ import annotations
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import limits, processes, socket_options
+from omcore.pods.shim import criu_images, limits, processes, socket_options
 from omcore.pods.shim.carried import (
     alarms,
     early_signals,
@@ -194,8 +193,8 @@ class CarriedState:
         state |= _finished_connections(found, state)
         if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
             state["version"] = max(4, state["version"])  # an older pod would leave these pages and pipes empty
-        podimages.write_relay(images, state)
-        return podimages.sum_of_images(images)
+        criu_images.write_relay(images, state)
+        return criu_images.sum_of_images(images)
 
     def roll_back(self) -> None:
         """Undo what the dump, or the restore of a copy, has changed for the original."""
@@ -212,7 +211,7 @@ class CarriedState:
         `last_copy`: to refuse the restore would lose the job.
         """
         self.memory.exits.disarm_images(images, saved)
-        self._masks = podimages.rows(saved.get("masks", []), early_signals.SAVED)
+        self._masks = criu_images.rows(saved.get("masks", []), early_signals.SAVED)
         early_signals.block(images, self._masks)
         self._socket_names = socket_names.load(saved.get("socket_names", {}))
         if not last_copy:
@@ -231,20 +230,20 @@ class CarriedState:
     def load(self, saved: dict[str, Any], clock: Clock) -> None:
         """Take over what `save` wrote; an older engine writes fewer entries."""
         self.asleep = saved["asleep"]
-        self.owed = [pid for (pid,) in podimages.rows(saved.get("owed", []), 1)]
-        self.trapless = [pid for (pid,) in podimages.rows(saved.get("trapless", []), 1)]
-        self.waits = Waits.load(podimages.rows(saved.get("waits", []), interrupted_calls.SAVED), clock)
+        self.owed = [pid for (pid,) in criu_images.rows(saved.get("owed", []), 1)]
+        self.trapless = [pid for (pid,) in criu_images.rows(saved.get("trapless", []), 1)]
+        self.waits = Waits.load(criu_images.rows(saved.get("waits", []), interrupted_calls.SAVED), clock)
         self.settings = settings.load(saved.get("settings", {}))
-        self._limits = podimages.rows(saved.get("limits", []), limits.SAVED)
-        self._timers = podimages.rows(saved.get("timers", []), timers.SAVED)
-        self._listings = podimages.rows(saved.get("listings", []), listings.SAVED)
-        self._reuse = podimages.rows(saved.get("reuse", []), reuse.SAVED)
+        self._limits = criu_images.rows(saved.get("limits", []), limits.SAVED)
+        self._timers = criu_images.rows(saved.get("timers", []), timers.SAVED)
+        self._listings = criu_images.rows(saved.get("listings", []), listings.SAVED)
+        self._reuse = criu_images.rows(saved.get("reuse", []), reuse.SAVED)
         self._options = saved.get("socket_options", [])
         self.reports.load(saved.get("reports", {}))
-        self._epolls = podimages.rows(saved.get("epolls", []), epoll_sets.SAVED)
-        self._leases = podimages.rows(saved.get("leases", []), leases.SAVED)
+        self._epolls = criu_images.rows(saved.get("epolls", []), epoll_sets.SAVED)
+        self._leases = criu_images.rows(saved.get("leases", []), leases.SAVED)
         self._attributes = saved.get("attributes", {})
-        self._readers = podimages.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
+        self._readers = criu_images.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
         self._unread_pipes = saved.get("unread_pipes", [])
         self._datagrams = saved.get("datagrams", [])
         self._starts = saved.get("starts")

@@ -14,8 +14,7 @@ import time
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import holding, stops
 from omcore.pods.shim.processes import SIGCHLD, SIGSTOP
 
@@ -65,11 +64,11 @@ class StopReports:
         """Take over what `save` returned; raises ValueError."""
         if not isinstance(saved, dict):
             raise ValueError("the stop reports are damaged")
-        self._stopped = podimages.rows(saved.get("stopped", []), 3)
+        self._stopped = criu_images.rows(saved.get("stopped", []), 3)
         self.continued, self.news.heard, self.news.unread = (
-            [pid for (pid,) in podimages.rows(saved.get(name, []), 1)] for name in ("continued", "heard", "unread")
+            [pid for (pid,) in criu_images.rows(saved.get(name, []), 1)] for name in ("continued", "heard", "unread")
         )
-        self.pending = podimages.rows(saved.get("pending", []), 2)
+        self.pending = criu_images.rows(saved.get("pending", []), 2)
         if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
             raise ValueError("the stop reports are damaged")
 

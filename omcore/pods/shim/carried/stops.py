@@ -14,8 +14,7 @@ import sys
 import time
 
 from omcore.host.linux import procfs, ptrace, syscalls
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import interrupted_calls, short_calls
 from omcore.pods.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
@@ -48,24 +47,24 @@ def drop_continue(images: int) -> None:
     `waking.go_on` leaves another one pending in its place.
     """
     for name in os.listdir(images):
-        if name.startswith("core-") and _CONT in podimages.read(images, name):
-            podimages.rewrite(images, name, _without_continue)
+        if name.startswith("core-") and _CONT in criu_images.read(images, name):
+            criu_images.rewrite(images, name, _without_continue)
 
 
 def _without_continue(field: int, value: int | bytes) -> int | bytes:
     for part, queue in _CORE_SIGNALS:
         if field == part:
-            found = podimages.fields(value)
-            return podimages.message((one, _quiet(data) if one == queue else data) for one, data in found)
+            found = criu_images.fields(value)
+            return criu_images.message((one, _quiet(data) if one == queue else data) for one, data in found)
     return value
 
 
 def _quiet(signals: int | bytes) -> bytes:
-    found = podimages.fields(signals)
-    return podimages.message(
+    found = criu_images.fields(signals)
+    return criu_images.message(
         (field, one)
         for field, one in found
-        if not dict(podimages.fields(one))[1].startswith(_CONT)  # type: ignore[union-attr]
+        if not dict(criu_images.fields(one))[1].startswith(_CONT)  # type: ignore[union-attr]
     )
 
 
@@ -76,9 +75,9 @@ def saved_signals(images: int, pid: int) -> list[int]:
 
 def saved_infos(images: int, thread: int) -> list[bytes]:
     """The same for any thread, as the kernel has described them."""
-    core = dict(podimages.messages(images, f"core-{thread}.img")[0])
-    queues = (dict(podimages.fields(core.get(part, b""))).get(queue, b"") for part, queue in _CORE_SIGNALS)
-    return [bytes(dict(podimages.fields(one))[1]) for queue in queues for _, one in podimages.fields(queue)]
+    core = dict(criu_images.messages(images, f"core-{thread}.img")[0])
+    queues = (dict(criu_images.fields(core.get(part, b""))).get(queue, b"") for part, queue in _CORE_SIGNALS)
+    return [bytes(dict(criu_images.fields(one))[1]) for queue in queues for _, one in criu_images.fields(queue)]
 
 
 def parent_listens(found: list[processes.Task]) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import struct
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,9 +50,9 @@ def _correct(images: int, inodes: Iterable[int], change: Callable[[Numbers], Num
     for name in {f"tcp-stream-{inode:x}.img" for inode in inodes}.intersection(os.listdir(images)):
         with open(os.open(name, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, dir_fd=images), "r+b") as file:
             magic, length = _HEAD.unpack(file.read(_HEAD.size))
-            found = podimages.fields(file.read(length))
+            found = criu_images.fields(file.read(length))
             if changed := change({field: value for field, value in found if isinstance(value, int)}):
-                entry = podimages.message((field, changed.get(field, value)) for field, value in found)
+                entry = criu_images.message((field, changed.get(field, value)) for field, value in found)
                 queues = file.read()
                 file.seek(0)
                 file.write(_HEAD.pack(magic, len(entry)) + entry + queues)

@@ -8,8 +8,7 @@ import os
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.forwarding import fuse, holdings, images, semaphores, server, sockets
 from omcore.pods.shim.forwarding.memory import direct_reads, pager, worker_memory
 from omcore.pods.shim.forwarding.nodes import top_name
@@ -73,7 +72,7 @@ class Forwarder:
             if int(pid) not in pids:
                 raise ValueError("it names a process that is not the job's")
             try:
-                semaphores.wrap(int(pid), bytes(saved["code"]), podimages.rows(far, 2))
+                semaphores.wrap(int(pid), bytes(saved["code"]), criu_images.rows(far, 2))
             except SeizeError as error:
                 raise ValueError(f"its semaphores cannot be forwarded: {error}") from error
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.forwarding import holdings
 from omcore.pods.shim.scratch.files import SEMAPHORES, SERVED
 
@@ -23,7 +23,7 @@ _FILE, _KIND, _NUMBER = 1, 3, 4  # fdinfo_entry
 _VMAS, _START, _OFFSET, _MAPPED, _PROTECTION, _STATUS, _ACCESS = 14, 1, 3, 4, 5, 7, 10  # mm_entry, vma_entry
 _REGULAR, _SHARED_FILE = 1, 1 | 1 << 7  # a kind of file, and the status of a mapping
 _NO_POSITION = 2**64 - 1  # CRIU then does not seek, which a pipe would refuse
-_NOBODY = podimages.message((field, 0) for field in range(1, 6))  # gets SIGIO
+_NOBODY = criu_images.message((field, 0) for field in range(1, 6))  # gets SIGIO
 _OF_OPENING = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOFOLLOW
 
 
@@ -40,37 +40,41 @@ def redirect(
     None if it is not forwarded; and for a PID and mapping.  `carried`: see `Shared.save`.  Raises OSError, ValueError
     or KeyError.
     """
-    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, "files.img"))}
+    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, "files.img"))}
     directories = []
     for pid in pids:
         _descriptors(images, pid, files, of_descriptor)
         _mappings(images, pid, files, of_mapping)
         if holdings.is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")):
-            number = dict(podimages.messages(images, f"fs-{pid}.img")[0])[1]
+            number = dict(criu_images.messages(images, f"fs-{pid}.img")[0])[1]
             files[number] = _regular(number, cwd, os.O_RDONLY, 0)
             directories.append(cwd)
     _keep_deleted_files_local(images, files, carried)
-    podimages.write_entries(images, "files.img", [podimages.message(entry.items()) for entry in files.values()])
+    criu_images.write_entries(images, "files.img", [criu_images.message(entry.items()) for entry in files.values()])
     return directories
 
 
 def add_state(images: int, state: dict[str, Any]) -> None:
     """Add a worker's entry to relay.img.  Its version keeps an older pod from trying to restore it."""
     version = 7 if state["memory"] else 6
-    podimages.write_relay(images, podimages.read_relay(images) | {"version": version, "worker": state})
+    criu_images.write_relay(images, criu_images.read_relay(images) | {"version": version, "worker": state})
 
 
 def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> Entry:
     """A file of which CRIU checks neither size nor mode."""
     about = {1: number, _FLAGS: int(flags) & ~_OF_OPENING, _POSITION: position, _OWNER: _NOBODY}
-    return {_TYPE: _REGULAR, _ID: number, _AS_REGULAR: podimages.message((about | {_NAME: os.fsencode(path)}).items())}
+    return {
+        _TYPE: _REGULAR,
+        _ID: number,
+        _AS_REGULAR: criu_images.message((about | {_NAME: os.fsencode(path)}).items()),
+    }
 
 
 def _descriptors(
     images: int, pid: int, files: dict[int | bytes, Entry], in_deputy: Callable[[int, int, str, int], int | None]
 ) -> None:
-    name = podimages.descriptor_table(images, pid)
-    table = [dict(entry) for entry in podimages.messages(images, name)]
+    name = criu_images.descriptor_table(images, pid)
+    table = [dict(entry) for entry in criu_images.messages(images, name)]
     for entry in table:
         fd, number = int(entry[_NUMBER]), int(entry[_FILE])
         if (kept := in_deputy(pid, fd, os.readlink(f"/proc/{pid}/fd/{fd}"), number)) is None:
@@ -79,7 +83,7 @@ def _descriptors(
         position = int(info["pos"]) or _NO_POSITION
         flags = int(info["flags"], 8) & ~os.O_CLOEXEC
         files[number], entry[_KIND] = _regular(number, f"{SERVED}/{kept}", flags, position), _REGULAR
-    podimages.write_entries(images, name, [podimages.message(entry.items()) for entry in table])
+    criu_images.write_entries(images, name, [criu_images.message(entry.items()) for entry in table])
 
 
 def _mappings(
@@ -97,12 +101,12 @@ def _mappings(
             changes[one.start] = {_MAPPED: number}
 
     def changed(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS or (vma := dict(podimages.fields(value)))[_START] not in changes:
+        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in changes:
             return value
-        return podimages.message((vma | changes[vma[_START]] | {_STATUS: _SHARED_FILE, _ACCESS: os.O_RDONLY}).items())
+        return criu_images.message((vma | changes[vma[_START]] | {_STATUS: _SHARED_FILE, _ACCESS: os.O_RDONLY}).items())
 
     if changes:
-        podimages.rewrite(images, f"mm-{pid}.img", changed)
+        criu_images.rewrite(images, f"mm-{pid}.img", changed)
 
 
 def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
@@ -113,13 +117,13 @@ def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carr
     if "remap-fpath.img" not in os.listdir(images):
         return
     kept = []
-    for remap in podimages.entries(images, "remap-fpath.img"):
-        entry = files[dict(podimages.fields(remap))[1]]
-        about = dict(podimages.fields(entry[_AS_REGULAR]))
+    for remap in criu_images.entries(images, "remap-fpath.img"):
+        entry = files[dict(criu_images.fields(remap))[1]]
+        about = dict(criu_images.fields(entry[_AS_REGULAR]))
         if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))):
             if path[1:] in carried:
                 continue
             about[_NAME] = os.fsencode(f"/run/{os.path.basename(path)}")
-            entry[_AS_REGULAR] = podimages.message(about.items())
+            entry[_AS_REGULAR] = criu_images.message(about.items())
         kept.append(remap)
-    podimages.write_entries(images, "remap-fpath.img", kept)
+    criu_images.write_entries(images, "remap-fpath.img", kept)

@@ -9,8 +9,7 @@ import _socket  # `socket` would load much more into every pod
 import os
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import tcp
 
 TYPE_CHECKING = False
@@ -57,17 +56,17 @@ def disconnect(images: int, pids: list[int], rows: list[list[Any]]) -> list[list
     if not connections.isdisjoint(places):
         if not connections <= places.keys():  # CRIU has left all of them out
             raise ValueError("it has TCP connections both with its job and with others")
-        podimages.write_relay(images, {"loopback": []} | podimages.read_relay(images) | {"tcp": "inner"})
-    files = [(file, podimages.unix_socket(file)) for file in podimages.entries(images, "files.img")]
+        criu_images.write_relay(images, {"loopback": []} | criu_images.read_relay(images) | {"tcp": "inner"})
+    files = [(file, criu_images.unix_socket(file)) for file in criu_images.entries(images, "files.img")]
     kept = []
     for file, sock in files:
         if sock.get(_INODE) in places:
             if sock.get(_SHUTDOWN):
                 raise ValueError(CLOSING)
-            kept.append(podimages.with_unix_socket(file, (sock | {_STATE: tcp.CLOSED, _FLAGS: 0, _PEER: 0}).items()))
+            kept.append(criu_images.with_unix_socket(file, (sock | {_STATE: tcp.CLOSED, _FLAGS: 0, _PEER: 0}).items()))
         elif not int(sock.get(_FLAGS, 0)) & _EXTERNAL:
             kept.append(file)
-    podimages.write_entries(images, "files.img", kept)
+    criu_images.write_entries(images, "files.img", kept)
     return [[*places[inode], *rest] for inode, *rest in rows]
 
 

@@ -13,7 +13,7 @@ from omcore.host.linux import ptrace
 from omcore.host.processor import cpuid
 from omcore.host.processor.kind import LEGACY_BYTES, PKRU, Kind
 from omcore.host.processor.rules import COMMON, Unfit
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 USUAL_RIGHTS = struct.pack("<I", 0x55555554)
 """The PKRU with which Linux starts a program."""
@@ -37,7 +37,7 @@ def uses(component: int) -> Unfit:
 def check_images(images: int, source: Kind, dest: Kind) -> None:
     """Raise Unfit if a saved thread would lose registers, or have too little room for them."""
     for name in sorted(name for name in os.listdir(images) if name.startswith("core-")):
-        (core,) = podimages.messages(images, name)
+        (core,) = criu_images.messages(images, name)
         try:
             _check_thread(core, source, dest)
         except Unfit as error:
@@ -45,7 +45,7 @@ def check_images(images: int, source: Kind, dest: Kind) -> None:
             raise Unfit(f"{who} {name[5:-4]} {error.text}", error.hint) from error
 
 
-def _check_thread(core: podimages.Fields, source: Kind, dest: Kind) -> None:
+def _check_thread(core: criu_images.Fields, source: Kind, dest: Kind) -> None:
     saved = _below(core, *_FLOATING, _XSAVE)
     for component in source.layout.keys() - {PKRU}:
         if component not in _WORDS:
@@ -63,7 +63,7 @@ def check_copy(images: int, threads: list[int], source: Kind) -> None:
     """Raise Unfit unless these held threads have the registers of their images."""
     layout = _layout()
     for thread in threads:
-        (core,) = podimages.messages(images, f"core-{thread}.img")
+        (core,) = criu_images.messages(images, f"core-{thread}.img")
         before, now = dict(_below(core, *_GENERAL)), struct.unpack("<27Q", ptrace.registers(thread, _X86))
         if any(before.get(index + 1) != now[index] for index in _COMPARED):
             raise Unfit("would have other values in its general registers", IN_A_MOMENT)  # a handler may have begun
@@ -93,13 +93,13 @@ def _layout() -> dict[int, tuple[int, int]]:
     return here.layout if here else {}
 
 
-def _below(message: podimages.Fields, *path: int) -> podimages.Fields:
+def _below(message: criu_images.Fields, *path: int) -> criu_images.Fields:
     for field in path:
-        message = podimages.fields(dict(message).get(field, b""))
+        message = criu_images.fields(dict(message).get(field, b""))
     return message
 
 
-def _packed(message: podimages.Fields, field: int, word: str) -> bytes:
+def _packed(message: criu_images.Fields, field: int, word: str) -> bytes:
     values = [value for number, value in message if number == field]
     try:
         return struct.pack(f"<{len(values)}{word}", *values)

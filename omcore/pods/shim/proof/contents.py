@@ -13,7 +13,7 @@ import zlib
 
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.proof import descriptors
 from omcore.pods.shim.scratch.files import SEMAPHORES
 
@@ -76,13 +76,13 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]
 
 def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int, str]]:
     """PID and place wherever the copy has other bytes; raises OSError, SeizeError or ValueError."""
-    for pid, fd, total in podimages.rows(saved.get("files", []), 3):
+    for pid, fd, total in criu_images.rows(saved.get("files", []), 3):
         nameless = "size" in copy.processes[pid].descriptors[str(fd)]  # not if a part's output has become a pipe
         if nameless and _of_file(pid, fd) not in (0, total):
             yield pid, f"the file without a name at descriptor {fd}"
     everything = saved.get("everything") is True
     spans: dict[int, list[list[int]]] = {pid: [] for pid in copy.mapped} if everything else {}
-    for pid, *row in podimages.rows(saved.get("memory", []), 4):
+    for pid, *row in criu_images.rows(saved.get("memory", []), 4):
         if not 0 < row[1] - row[0] <= _CHUNK or row[1] >> 63:
             raise ValueError("the fingerprint sums no piece of memory")
         spans.setdefault(pid, []).append(row)

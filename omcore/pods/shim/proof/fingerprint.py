@@ -7,8 +7,7 @@ import zlib
 
 from omcore.cluster.protocol.frames import pack, unpack
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import vdso
+from omcore.pods.shim import criu_images, vdso
 from omcore.pods.shim.proof import descriptors
 
 TYPE_CHECKING = False
@@ -154,13 +153,13 @@ def write(images: int, taken: Fingerprint) -> None:
             for fd, facts in process.descriptors.items()
         }
         rows[str(pid)] = [process.facts, process.threads, opened, "\0".join(process.mappings), files]
-    podimages.write(images, FILE, zlib.compress(pack({"processes": rows, "contents": taken.contents}), 1))
+    criu_images.write(images, FILE, zlib.compress(pack({"processes": rows, "contents": taken.contents}), 1))
 
 
 def read(images: int) -> Fingerprint | None:
     """The original's fingerprint; None if an older omview wrote the images.  Raises OSError or ValueError."""
     try:
-        packed = podimages.read(images, FILE)
+        packed = criu_images.read(images, FILE)
     except FileNotFoundError:
         return None
     taken = Fingerprint()

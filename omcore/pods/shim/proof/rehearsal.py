@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 _PLACE = "rehearsal"
 _LEFT_OUT = ("filelocks.img", "fifo-data.img")
@@ -22,20 +22,20 @@ _LOCK_KIND, _LEASE = 1, 8  # of file_lock_entry in images/file-lock.proto
 def lay_out(images: int) -> int:
     """Make the rehearsal's images in a directory below the real ones, and open it; raises OSError or ValueError."""
     names = [name for name in os.listdir(images) if name.endswith(".img")]
-    remaps = podimages.messages(images, "remap-fpath.img") if "remap-fpath.img" in names else []
+    remaps = criu_images.messages(images, "remap-fpath.img") if "remap-fpath.img" in names else []
     if any(dict(remap).get(_REMAP_TYPE, _LINKED) == _LINKED for remap in remaps):
         raise ValueError("a restore would remove the link that CRIU has made for a deleted file")
-    locks = podimages.messages(images, "filelocks.img") if "filelocks.img" in names else []
-    if podimages.read_relay(images).get("leases") or any(dict(lock).get(_LOCK_KIND) == _LEASE for lock in locks):
+    locks = criu_images.messages(images, "filelocks.img") if "filelocks.img" in names else []
+    if criu_images.read_relay(images).get("leases") or any(dict(lock).get(_LOCK_KIND) == _LEASE for lock in locks):
         raise ValueError("opening its files would break the original's lease")
     os.mkdir(_PLACE, 0o770, dir_fd=images)
     place = os.open(_PLACE, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
     try:
         for name in names:
-            if name.startswith(_ONLY_READ) or os.stat(name, dir_fd=images).st_size > podimages.MAX_RELAY:
+            if name.startswith(_ONLY_READ) or os.stat(name, dir_fd=images).st_size > criu_images.MAX_RELAY:
                 os.link(name, name, src_dir_fd=images, dst_dir_fd=place, follow_symlinks=False)
             else:
-                podimages.write(place, name, podimages.read(images, name)[: _HEADER if name in _LEFT_OUT else None])
+                criu_images.write(place, name, criu_images.read(images, name)[: _HEADER if name in _LEFT_OUT else None])
     except (OSError, ValueError):
         remove(place)
         os.close(place)

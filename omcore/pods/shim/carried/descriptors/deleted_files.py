@@ -13,7 +13,7 @@ import os
 import stat
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.scratch.state import ACLS, attributes_of
 
 TYPE_CHECKING = False
@@ -34,22 +34,22 @@ def prepare(images: int) -> list[bytes]:
     Returns the directories that CRIU will make and leave behind, for `remove_parents`.
     """
     try:
-        remaps = map(dict, podimages.messages(images, _REMAPS))
+        remaps = map(dict, criu_images.messages(images, _REMAPS))
         deleted = {one[_ORIGINAL]: one[_REMAP] for one in remaps if one.get(_KIND) == _GHOST}
     except FileNotFoundError:
         return []
     if not deleted:
         return []
     needed_by: dict[bytes, set[int | bytes]] = {}  # the deleted things at or below each path
-    for file in map(dict, podimages.messages(images, _FILES)):
-        about = dict(podimages.fields(file.get(_AS_REGULAR, b"")))
+    for file in map(dict, criu_images.messages(images, _FILES)):
+        about = dict(criu_images.fields(file.get(_AS_REGULAR, b"")))
         if about.get(_ID) in deleted:
             for path in _upwards(bytes(about[_NAME])):
                 needed_by.setdefault(path, set()).add(deleted[about[_ID]])
     parents: list[bytes] = []
 
     def renamed(field: int, entry: int | bytes) -> int | bytes:
-        found = podimages.fields(entry) if field == _AS_REGULAR else []
+        found = criu_images.fields(entry) if field == _AS_REGULAR else []
         about = dict(found)
         if about.get(_ID) not in deleted:
             return entry
@@ -59,9 +59,9 @@ def prepare(images: int) -> list[bytes]:
             parents.extend(above for above in _upwards(name)[1:] if not os.path.lexists(above))
         else:
             name = _file_name(path)
-        return podimages.message((one, name if one == _NAME else value) for one, value in found)
+        return criu_images.message((one, name if one == _NAME else value) for one, value in found)
 
-    podimages.rewrite(images, _FILES, renamed)
+    criu_images.rewrite(images, _FILES, renamed)
     return parents
 
 

@@ -19,8 +19,7 @@ import termios
 
 from omcore.host.linux import epoll, procfs, syscalls
 from omcore.host.linux.epoll import Entry
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import aside
 
 TYPE_CHECKING = False
@@ -68,18 +67,18 @@ def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> 
                     [pid, fd, entry.number, entry.fd, entry.events, entry.data, kinds, quiet.get(entry.data, 0)]
                 )
     if any(row[6] & _RENUMBERED for row in rows):
-        files = podimages.entries(images, "files.img")
-        podimages.write_entries(images, "files.img", [_once(one) if one[:2] == _IS_SET else one for one in files])
+        files = criu_images.entries(images, "files.img")
+        criu_images.write_entries(images, "files.img", [_once(one) if one[:2] == _IS_SET else one for one in files])
     return rows
 
 
 def _once(file: bytes) -> bytes:
     """A set of the image with one entry for each descriptor: CRIU could not add the second."""
-    outer = dict(podimages.fields(file))
-    inner = podimages.fields(outer[_AS_SET])
-    targets = {dict(podimages.fields(one))[_TARGET]: (field, one) for field, one in inner if field == _TARGETS}
-    outer[_AS_SET] = podimages.message([*(one for one in inner if one[0] != _TARGETS), *targets.values()])
-    return podimages.message(outer.items())
+    outer = dict(criu_images.fields(file))
+    inner = criu_images.fields(outer[_AS_SET])
+    targets = {dict(criu_images.fields(one))[_TARGET]: (field, one) for field, one in inner if field == _TARGETS}
+    outer[_AS_SET] = criu_images.message([*(one for one in inner if one[0] != _TARGETS), *targets.values()])
+    return criu_images.message(outer.items())
 
 
 def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable[int]]) -> dict[int, int]:

@@ -10,8 +10,7 @@ import fcntl
 import os
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 
 SAVED = 3
 Lease = list[int]
@@ -25,7 +24,7 @@ _SETOWN_EX, _GETOWN_EX, _NOBODY = 15, 16, bytes(8)
 def take_out(images: int) -> list[Lease]:
     """Make the breaking leases of an image unbroken ones, and return them; raises OSError or ValueError."""
     try:
-        locks = [dict(entry) for entry in podimages.messages(images, _LOCKS)]
+        locks = [dict(entry) for entry in criu_images.messages(images, _LOCKS)]
     except FileNotFoundError:
         return []
     found = []
@@ -35,7 +34,7 @@ def take_out(images: int) -> list[Lease]:
             found.append([pid, fd, target := kind & ~_BREAKING])
             lock[_TYPE] = fcntl.F_WRLCK if target == fcntl.F_RDLCK or _keeps_readers_out(pid, fd) else fcntl.F_RDLCK
     if found:
-        podimages.write_entries(images, _LOCKS, [podimages.message(lock.items()) for lock in locks])
+        criu_images.write_entries(images, _LOCKS, [criu_images.message(lock.items()) for lock in locks])
     return found
 
 

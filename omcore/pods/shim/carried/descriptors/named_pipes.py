@@ -12,8 +12,7 @@ import select
 import stat
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 
 SAVED = 4
 Reader = list[int]
@@ -29,7 +28,7 @@ _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
 
 def look(images: int, pids: list[int]) -> list[Reader]:
     """The readers of each named pipe of these stopped processes that is empty and has not had a writer."""
-    if not any(entry.startswith(bytes((_KIND << 3, _FIFO))) for entry in podimages.entries(images, _FILES)):
+    if not any(entry.startswith(bytes((_KIND << 3, _FIFO))) for entry in criu_images.entries(images, _FILES)):
         return []
     pipes: dict[tuple[int, int], list[Reader | None]] = {}
     for pid, fd, target in procfs.descriptors(pids):
@@ -73,24 +72,24 @@ def prepare(images: int, readers: list[Reader]) -> None:
     """Call before the restore; raises OSError, ValueError or KeyError."""
     if not readers:
         return
-    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, _FILES))}
+    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, _FILES))}
     places: dict[str, set[int]] = {}
     for pid, fd, _, _ in readers:
-        places.setdefault(podimages.descriptor_table(images, pid), set()).add(fd)
+        places.setdefault(criu_images.descriptor_table(images, pid), set()).add(fd)
     paths = {}
     for table, numbers in places.items():
-        rows = [dict(row) for row in podimages.messages(images, table)]
+        rows = [dict(row) for row in criu_images.messages(images, table)]
         for row in rows:
             if row[_FD_NUMBER] in numbers and row[_FD_KIND] == _FIFO:
-                path = paths[row[_FD_ID]] = dict(podimages.fields(files[row[_FD_ID]][_AS_FIFO]))[_PATH_ID]
+                path = paths[row[_FD_ID]] = dict(criu_images.fields(files[row[_FD_ID]][_AS_FIFO]))[_PATH_ID]
                 row |= {_FD_ID: path, _FD_KIND: _REGULAR}
-        podimages.write_entries(images, table, [podimages.message(row.items()) for row in rows])
+        criu_images.write_entries(images, table, [criu_images.message(row.items()) for row in rows])
     for pipe, path in paths.items():
         del files[pipe]
-        found = podimages.fields(files[path][_AS_REGULAR])
+        found = criu_images.fields(files[path][_AS_REGULAR])
         changed = {_FLAGS: int(dict(found)[_FLAGS]) | os.O_NONBLOCK, _POSITION: _NO_POSITION}
-        files[path][_AS_REGULAR] = podimages.message((field, changed.get(field, value)) for field, value in found)
-    podimages.write_entries(images, _FILES, [podimages.message(entry.items()) for entry in files.values()])
+        files[path][_AS_REGULAR] = criu_images.message((field, changed.get(field, value)) for field, value in found)
+    criu_images.write_entries(images, _FILES, [criu_images.message(entry.items()) for entry in files.values()])
 
 
 def give(readers: list[Reader]) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
 _ORIGINAL, _REMAP, _KIND, _LINKED = 1, 2, 3, 0  # in CRIU's images/remap-file-path.proto
@@ -24,11 +24,13 @@ def make_unique(images: int) -> list[bytes]:
     def renamed(field: int, entry: int | bytes) -> int | bytes:
         if field != _AS_REGULAR:
             return entry
-        found = podimages.fields(entry)
-        return podimages.message((one, new.get(bytes(value), value) if one == _NAME else value) for one, value in found)
+        found = criu_images.fields(entry)
+        return criu_images.message(
+            (one, new.get(bytes(value), value) if one == _NAME else value) for one, value in found
+        )
 
     if new:
-        podimages.rewrite(images, _FILES, renamed)
+        criu_images.rewrite(images, _FILES, renamed)
     return list(new.values())
 
 
@@ -52,11 +54,11 @@ def prepare(images: int) -> list[bytes]:
 def _links(images: int) -> dict[bytes, bytes]:
     """Each link, and the name that NFS has given to its file; raises OSError, ValueError or KeyError."""
     try:
-        remaps = [one for one in map(dict, podimages.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
+        remaps = [one for one in map(dict, criu_images.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
     except FileNotFoundError:
         return {}
-    files = map(dict, podimages.messages(images, _FILES) if remaps else [])
-    regular = (dict(podimages.fields(file[_AS_REGULAR])) for file in files if _AS_REGULAR in file)
+    files = map(dict, criu_images.messages(images, _FILES) if remaps else [])
+    regular = (dict(criu_images.fields(file[_AS_REGULAR])) for file in files if _AS_REGULAR in file)
     names = {file[_ID]: bytes(file[_NAME]) for file in regular}
     links = {names[remap[_REMAP]]: names[remap[_ORIGINAL]] for remap in remaps}
     return {link: file for link, file in links.items() if os.path.basename(file).startswith(b".nfs")}

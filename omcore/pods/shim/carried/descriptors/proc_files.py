@@ -10,8 +10,7 @@ from __future__ import annotations
 import os
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
 _NOTE = "ended-processes.img"  # the PIDs taken out of the remaps, for another restore from the same images
@@ -41,9 +40,9 @@ def correct_names(images: int, pids: list[int]) -> None:
     def in_file(field: int, value: int | bytes) -> int | bytes:
         if field != _AS_REGULAR:
             return value
-        return podimages.message((one, corrected(one, data)) for one, data in podimages.fields(value))
+        return criu_images.message((one, corrected(one, data)) for one, data in criu_images.fields(value))
 
-    podimages.rewrite(images, _FILES, in_file)
+    criu_images.rewrite(images, _FILES, in_file)
 
 
 class StandIns:
@@ -55,19 +54,19 @@ class StandIns:
     def begin(self, images: int, used: list[int]) -> None:
         """Call in an empty pod; `used`: the numbers that the restore needs.  Raises OSError or ValueError."""
         try:
-            remaps = [dict(entry) for entry in podimages.messages(images, _REMAPS)]
+            remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
         except FileNotFoundError:
             return
         wanted = {int(one[_REMAP_ID]) for one in remaps if one.get(_REMAP_KIND) == _OF_PROCESS}
         if _NOTE in os.listdir(images):
-            wanted.update(map(int, podimages.read(images, _NOTE).split()))
+            wanted.update(map(int, criu_images.read(images, _NOTE).split()))
         for pid in wanted.difference(used):
             processes.count_from(pid - 1)
             self.hold([])
         left = [one for one in remaps if one.get(_REMAP_KIND) != _OF_PROCESS or one[_REMAP_ID] not in self._pids]
         if len(left) < len(remaps):
-            podimages.write(images, _NOTE, " ".join(map(str, wanted)).encode())
-            podimages.write_entries(images, _REMAPS, [podimages.message(one.items()) for one in left])
+            criu_images.write(images, _NOTE, " ".join(map(str, wanted)).encode())
+            criu_images.write_entries(images, _REMAPS, [criu_images.message(one.items()) for one in left])
 
     def hold(self, files: list[int]) -> int:
         """Start one that has these of our descriptors open, and return its PID."""

@@ -12,8 +12,7 @@ import os
 import struct
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,12 +52,12 @@ def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) 
     types will reach that terminal.
     """
     try:
-        infos = {info[1]: info for info in map(dict, podimages.messages(images, _INFO))}
+        infos = {info[1]: info for info in map(dict, criu_images.messages(images, _INFO))}
     except FileNotFoundError:
         return
-    files = podimages.entries(images, _FILES)
+    files = criu_images.entries(images, _FILES)
     terminals = {
-        at: dict(podimages.fields(dict(podimages.fields(entry))[_AS_TERMINAL]))
+        at: dict(criu_images.fields(dict(criu_images.fields(entry))[_AS_TERMINAL]))
         for at, entry in enumerate(files)
         if entry.startswith(bytes((_KIND << 3, _TERMINAL)))
     }
@@ -84,12 +83,12 @@ def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) 
                 name = ALIAS
         files[at] = _regular(file, int(file[1]), name)
         regular.add(file[1])
-    podimages.write_entries(images, _FILES, files)
-    podimages.write_entries(images, _INFO, [podimages.message(info.items()) for info in infos.values()])
+    criu_images.write_entries(images, _FILES, files)
+    criu_images.write_entries(images, _INFO, [criu_images.message(info.items()) for info in infos.values()])
     for table in (name for name in os.listdir(images) if name.startswith("fdinfo-")):
-        rows = [dict(row) for row in podimages.messages(images, table)]
+        rows = [dict(row) for row in criu_images.messages(images, table)]
         rows = [row | {_FD_KIND: _REGULAR} if row[_FD_ID] in regular else row for row in rows]
-        podimages.write_entries(images, table, [podimages.message(row.items()) for row in rows])
+        criu_images.write_entries(images, table, [criu_images.message(row.items()) for row in rows])
 
 
 def _holders(images: int, pids: Iterable[int]) -> dict[int, list[tuple[int, int]]]:
@@ -98,7 +97,7 @@ def _holders(images: int, pids: Iterable[int]) -> dict[int, list[tuple[int, int]
     for pid in pids:
         if procfs.state(pid) in "ZX":
             continue
-        for row in map(dict, podimages.messages(images, podimages.descriptor_table(images, pid))):
+        for row in map(dict, criu_images.messages(images, criu_images.descriptor_table(images, pid))):
             if row[_FD_KIND] == _TERMINAL:
                 found.setdefault(int(row[_FD_ID]), []).append((pid, int(row[_FD_NUMBER])))
     return found
@@ -121,7 +120,7 @@ def _regular(file: Entry, number: int, name: str) -> bytes:
     """A file_entry that opens a path, or opens the pod's terminal anew if `name` is CRIU's name for that."""
     flags, inherited = file[_FLAGS] | os.O_NOCTTY, int(not name.startswith("/"))
     inner = [(1, number), (2, flags), (3, _NO_POSITION), (5, file[_OWNER]), (6, name.encode()), (9, inherited)]
-    return podimages.message([(_KIND, _REGULAR), (_ID, number), (_AS_REGULAR, podimages.message(inner))])
+    return criu_images.message([(_KIND, _REGULAR), (_ID, number), (_AS_REGULAR, criu_images.message(inner))])
 
 
 def _inner_slave(file: Entry, device: int, infos: dict[Any, Entry], files: list[bytes]) -> bytes:
@@ -135,7 +134,7 @@ def _inner_slave(file: Entry, device: int, infos: dict[Any, Entry], files: list[
         raise ValueError(f"it has {ALIAS} open in a terminal that does not move with it")
     own = {1: index << 1, _TYPE: _IS_PTY, _RDEV: device, _PTY: master[_PTY], _DEV: master[_DEV]}
     infos.setdefault(index << 1, infos[file[_INFO_ID]] | own)
-    path = 1 + max(podimages.varint(entry, 3)[0] for entry in files)  # each begins with its kind and its number
+    path = 1 + max(criu_images.varint(entry, 3)[0] for entry in files)  # each begins with its kind and its number
     files.append(_regular(file, path, f"/dev/pts/{index}"))
-    slave = podimages.message((file | {_INFO_ID: index << 1, _PATH_ID: path}).items())
-    return podimages.message([(_KIND, _TERMINAL), (_ID, file[1]), (_AS_TERMINAL, slave)])
+    slave = criu_images.message((file | {_INFO_ID: index << 1, _PATH_ID: path}).items())
+    return criu_images.message([(_KIND, _TERMINAL), (_ID, file[1]), (_AS_TERMINAL, slave)])

@@ -8,7 +8,7 @@ The other has lost both its peer and the file of its name.  CRIU would wait for 
 
 from __future__ import annotations
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 _FILES = "files.img"
 _TYPE, _STATE, _PEER, _NAME, _DELETED = 3, 4, 8, 11, 15  # of unix_sk_entry in images/sk-unix.proto
@@ -18,15 +18,15 @@ _CONNECTED, _LISTENS, _DATAGRAMS = 1, 10, 2
 
 def fix_images(images: int) -> None:
     """Correct the images of a dump; raises OSError or ValueError."""
-    entries = podimages.entries(images, _FILES)
-    ordered = sorted(entries, key=lambda entry: podimages.unix_socket(entry).get(_STATE) != _LISTENS)
+    entries = criu_images.entries(images, _FILES)
+    ordered = sorted(entries, key=lambda entry: criu_images.unix_socket(entry).get(_STATE) != _LISTENS)
     if (fixed := list(map(_without_lost_name, ordered))) != entries:
-        podimages.write_entries(images, _FILES, fixed)
+        criu_images.write_entries(images, _FILES, fixed)
 
 
 def _without_lost_name(entry: bytes) -> bytes:
-    sock = podimages.unix_socket(entry)
+    sock = criu_images.unix_socket(entry)
     if not sock.get(_DELETED) or sock.get(_PEER) or sock[_STATE] != _CONNECTED or sock[_TYPE] == _DATAGRAMS:
         return entry
     kept = ((field, b"" if field == _NAME else value) for field, value in sock.items() if field not in _OF_ITS_FILE)
-    return podimages.with_unix_socket(entry, kept)
+    return criu_images.with_unix_socket(entry, kept)

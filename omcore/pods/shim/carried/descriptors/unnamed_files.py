@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,15 +36,15 @@ def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
         return
     if _BEFORE.format(_REMAPS) in names:
         for name in (_FILES, _REMAPS):
-            podimages.write(images, name, podimages.read(images, _BEFORE.format(name)))
-    remaps = [dict(entry) for entry in podimages.messages(images, _REMAPS)]
+            criu_images.write(images, name, criu_images.read(images, _BEFORE.format(name)))
+    remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
     if not any(remap.get(_KIND) == _GHOST for remap in remaps):
         return
-    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, _FILES))}
+    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, _FILES))}
     made: dict[int | bytes, int] = {}  # by the number of the saved file
     try:
         for remap in (remap for remap in remaps if remap.get(_KIND) == _GHOST):
-            path = os.fsdecode(bytes(dict(podimages.fields(files[remap[_ORIGINAL]][_AS_REGULAR]))[_NAME]))
+            path = os.fsdecode(bytes(dict(criu_images.fields(files[remap[_ORIGINAL]][_AS_REGULAR]))[_NAME]))
             place, name = os.path.split(path)
             unnamed = name.startswith("#") and name[1:].isdigit()  # the kernel's name for such a file
             wanted = unnamed and remap[_REMAP] not in made and len(made) < _MOST
@@ -59,15 +59,15 @@ def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
     ours = [remap for remap in remaps if remap.get(_KIND) == _GHOST and remap[_REMAP] in made]
     for remap in ours:
         file = files[remap[_ORIGINAL]]
-        found = podimages.fields(file[_AS_REGULAR])
+        found = criu_images.fields(file[_AS_REGULAR])
         changed: dict[int, int | bytes] = {
             _NAME: b"/proc/%d/fd/%d" % (holder, made[remap[_REMAP]]),
             _FLAGS: int(dict(found)[_FLAGS]) & ~os.O_NOFOLLOW,
         }
-        file[_AS_REGULAR] = podimages.message((field, changed.get(field, value)) for field, value in found)
+        file[_AS_REGULAR] = criu_images.message((field, changed.get(field, value)) for field, value in found)
     for name, entries in ((_FILES, files.values()), (_REMAPS, [remap for remap in remaps if remap not in ours])):
-        podimages.write(images, _BEFORE.format(name), podimages.read(images, name))
-        podimages.write_entries(images, name, [podimages.message(entry.items()) for entry in entries])
+        criu_images.write(images, _BEFORE.format(name), criu_images.read(images, name))
+        criu_images.write_entries(images, name, [criu_images.message(entry.items()) for entry in entries])
 
 
 def _make(images: int, number: int, place: str) -> int:
@@ -101,7 +101,7 @@ def _fill(fd: int, ghost: BufferedReader) -> None:
         os.fchown(fd, int(about[_UID]), int(about[_GID]))
     os.fchmod(fd, stat.S_IMODE(int(about[_MODE])))
     if _WRITTEN in about:
-        read, written = (dict(podimages.fields(about[field])) for field in (_READ, _WRITTEN))
+        read, written = (dict(criu_images.fields(about[field])) for field in (_READ, _WRITTEN))
         os.utime(fd, ns=(_nanoseconds(read), _nanoseconds(written)))
 
 
@@ -110,7 +110,7 @@ def _nanoseconds(timeval: dict[int, int | bytes]) -> int:
 
 
 def _next(ghost: BufferedReader) -> dict[int, int | bytes]:
-    return dict(podimages.fields(ghost.read(min(int.from_bytes(ghost.read(4), "little"), 1 << 16))))
+    return dict(criu_images.fields(ghost.read(min(int.from_bytes(ghost.read(4), "little"), 1 << 16))))
 
 
 def _copy(ghost: BufferedReader, fd: int, offset: int, length: int) -> None:

@@ -12,7 +12,7 @@ import os
 import sys
 
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, CallFailed
 from omcore.pods.shim.carried.memory import keys
 from omcore.pods.shim.carried.memory.calls import Helpers, Inside
@@ -41,15 +41,15 @@ def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
     def fixed(field: int, value: int | bytes) -> int | bytes:
         if field != _VMAS:
             return value
-        vma = dict(podimages.fields(value))
+        vma = dict(criu_images.fields(value))
         if vma[_START] in read_only:
             vma[_ACCESS] = os.O_RDONLY
         if vma[_START] in on_fault:
             vma[_FLAGS] = int(vma[_FLAGS]) & ~_MAP_LOCKED
-        return podimages.message(vma.items())
+        return criu_images.message(vma.items())
 
     if read_only or on_fault:
-        podimages.rewrite(images, f"mm-{pid}.img", fixed)
+        criu_images.rewrite(images, f"mm-{pid}.img", fixed)
 
 
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
@@ -118,19 +118,19 @@ def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
 
 def has_keys(saved: dict[str, Any]) -> bool:
     """Whether what `save` has returned for a process names protection keys."""
-    return any(allocated for allocated, _, _ in podimages.rows(saved.get("process", []), 3))
+    return any(allocated for allocated, _, _ in criu_images.rows(saved.get("process", []), 3))
 
 
 def give(pid: int, saved: dict[str, Any]) -> None:
     """Give them to a restored process; raises OSError, and ValueError, KeyError or TypeError for a bad image."""
-    rows, ((allocated, rights, future),) = podimages.rows(saved["mappings"], 5), podimages.rows(saved["process"], 3)
+    rows, ((allocated, rights, future),) = criu_images.rows(saved["mappings"], 5), criu_images.rows(saved["process"], 3)
     try:
         with Inside(pid) as agent:
-            for row in podimages.rows(saved.get("rights", []), 3):
+            for row in criu_images.rows(saved.get("rights", []), 3):
                 agent.call("mprotect", *row)
             keys.give(agent, allocated, rights, [row[:4] for row in rows if row[3]])
             for start, size, name in saved["names"]:
-                ((start, size),) = podimages.rows([[start, size]], 2)
+                ((start, size),) = criu_images.rows([[start, size]], 2)
                 text = agent.argument(os.fsencode(name)[:_LONGEST_NAME] + b"\0")
                 _fails(errno.EINVAL, agent, "prctl", _SET_VMA, 0, start, size, text)  # on a kernel without names
             for start, size, _, _, marks in rows:
@@ -142,7 +142,7 @@ def give(pid: int, saved: dict[str, Any]) -> None:
                     _fails(errno.ENOSYS, agent, "mseal", start, size, 0)
             if future:
                 agent.call("mlockall", future & _FUTURE_ON_FAULT)
-            for (denied,) in podimages.rows(saved.get("mdwe", []), 1):
+            for (denied,) in criu_images.rows(saved.get("mdwe", []), 1):
                 if denied:  # last, because it forbids some of the calls above
                     _fails(errno.EINVAL, agent, "prctl", _SET_MDWE, denied, 0, 0, 0)
     except SeizeError as error:

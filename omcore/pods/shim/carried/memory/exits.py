@@ -11,7 +11,7 @@ import sys
 
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.memory.calls import Inside
 
 TYPE_CHECKING = False
@@ -57,8 +57,8 @@ class Exits:
 
     def disarm_images(self, images: int, saved: dict[str, Any]) -> None:
         """Have CRIU restore a disarmed copy; raises OSError or ValueError."""
-        self._lists = podimages.rows(saved.get("robust_lists", []), robust_lists.SAVED)
-        self._words = podimages.rows(saved.get("exit_words", []), 2)
+        self._lists = criu_images.rows(saved.get("robust_lists", []), robust_lists.SAVED)
+        self._words = criu_images.rows(saved.get("exit_words", []), 2)
         if any(row[0] < 2 or row[0] not in saved["pids"] for row in self._lists + self._words):
             raise ValueError("it names a thread that is not the job's")
         self._emptied = saved.get("lazy") is True  # its pages come from the disarmed original
@@ -102,17 +102,17 @@ def _asked_word(thread: int) -> int:
 
 
 def _word(images: int, thread: int) -> int:
-    (core,) = map(dict, podimages.messages(images, f"core-{thread}.img"))
+    (core,) = map(dict, criu_images.messages(images, f"core-{thread}.img"))
     # It is the first field, and decoding all the registers behind it would lengthen the freeze.
-    return next((podimages.varint(bytes(core[part]), 1)[0] for part, _ in _WORDS if part in core), 0)
+    return next((criu_images.varint(bytes(core[part]), 1)[0] for part, _ in _WORDS if part in core), 0)
 
 
 def _clear(images: int, thread: int, places: tuple[tuple[int, int], ...]) -> None:
     def cleared(part: int, value: int | bytes) -> int | bytes:
         if part not in dict(places):
             return value
-        return podimages.message(
-            (field, 0 if (part, field) in places else one) for field, one in podimages.fields(value)
+        return criu_images.message(
+            (field, 0 if (part, field) in places else one) for field, one in criu_images.fields(value)
         )
 
-    podimages.rewrite(images, f"core-{thread}.img", cleared)
+    criu_images.rewrite(images, f"core-{thread}.img", cleared)

@@ -11,8 +11,7 @@ import os
 
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import images as podimages
-from omcore.pods.shim import processes
+from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.carried.memory.contents import PAGE
 
@@ -57,11 +56,11 @@ def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[proc
 
 def _make_executable(images: int, pid: int, starts: set[int]) -> None:
     def corrected(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS or (vma := dict(podimages.fields(value)))[_START] not in starts:
+        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in starts:
             return value
-        return podimages.message((vma | {_PROTECTION: int(vma[_PROTECTION]) | _EXECUTE}).items())
+        return criu_images.message((vma | {_PROTECTION: int(vma[_PROTECTION]) | _EXECUTE}).items())
 
-    podimages.rewrite(images, f"mm-{pid}.img", corrected)
+    criu_images.rewrite(images, f"mm-{pid}.img", corrected)
 
 
 def _follow_the_file(pid: int, start: int) -> None:

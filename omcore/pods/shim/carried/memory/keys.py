@@ -10,7 +10,7 @@ import os
 
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.agent import Agent, CallFailed
 from omcore.pods.shim.carried.memory.calls import Helpers
 
@@ -48,11 +48,11 @@ def rights(images: int, thread: int) -> int:
     """The PKRU register in a thread's image; 0 on a processor without keys."""
     if os.uname().machine != "x86_64":
         return 0
-    (found,) = podimages.messages(images, f"core-{thread}.img")
+    (found,) = criu_images.messages(images, f"core-{thread}.img")
     value: int | bytes = b""
     for field in _TO_PKRU:
         value = next((one for number, one in found if number == field), b"")
-        found = podimages.fields(value) if isinstance(value, bytes) else []
+        found = criu_images.fields(value) if isinstance(value, bytes) else []
     return value if isinstance(value, int) else 0
 
 

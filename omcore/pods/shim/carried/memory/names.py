@@ -13,7 +13,7 @@ import os
 import stat
 import struct
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.memory import nameless, page_images
 
 _REMAPS = "remap-fpath.img"
@@ -27,12 +27,12 @@ _HEADER = struct.Struct("<8sI")
 def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool) -> None:
     """`links`: a real name for each link that CRIU only believes it has made.  Raises OSError or ValueError."""
     try:
-        remaps = [dict(entry) for entry in podimages.messages(images, _REMAPS)]
+        remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
     except FileNotFoundError:
         return
     if not remaps:
         return
-    files = {entry[_ID]: entry for entry in map(dict, podimages.messages(images, "files.img"))}
+    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, "files.img"))}
     kept, ghosts = [], dict[int, list[dict[int, int | bytes]]]()
     for remap in remaps:
         original = files[remap[_ORIGINAL]]
@@ -74,13 +74,13 @@ def _make_ours(images: int, name: str) -> bool:
     """Give a saved regular file to the pod's user, the only one who can own files there; False for other kinds."""
     with open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as old:
         magic, length = _HEADER.unpack(old.read(_HEADER.size))
-        about = dict(podimages.fields(old.read(length)))
+        about = dict(criu_images.fields(old.read(length)))
         if not stat.S_ISREG(int(about[_MODE])):
             return False
         if (about[_UID], about[_GID]) != (os.getuid(), os.getgid()):
-            head = podimages.message((about | {_UID: os.getuid(), _GID: os.getgid()}).items())
+            head = criu_images.message((about | {_UID: os.getuid(), _GID: os.getgid()}).items())
             os.unlink(name, dir_fd=images)
-            podimages.write(images, name, _HEADER.pack(magic, len(head)) + head)
+            criu_images.write(images, name, _HEADER.pack(magic, len(head)) + head)
             with open(os.open(name, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "ab") as new:
                 while data := old.read(1 << 20):
                     new.write(data)
@@ -88,9 +88,9 @@ def _make_ours(images: int, name: str) -> bool:
 
 
 def _name(file: dict[int, int | bytes]) -> str:
-    return os.fsdecode(bytes(dict(podimages.fields(file[_REGULAR]))[_NAME]))
+    return os.fsdecode(bytes(dict(criu_images.fields(file[_REGULAR]))[_NAME]))
 
 
 def _rename(file: dict[int, int | bytes], name: str) -> None:
-    found = podimages.fields(file[_REGULAR])
-    file[_REGULAR] = podimages.message((field, os.fsencode(name) if field == _NAME else one) for field, one in found)
+    found = criu_images.fields(file[_REGULAR])
+    file[_REGULAR] = criu_images.message((field, os.fsencode(name) if field == _NAME else one) for field, one in found)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import struct
 
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class Writer:
 
     def __exit__(self, *_: object) -> None:
         self._pages.close()
-        entries: list[podimages.Fields] = [[(_PAGES_ID, self._id)]]
+        entries: list[criu_images.Fields] = [[(_PAGES_ID, self._id)]]
         for offset, size in self._runs:
             pages = size // _PAGE
             entries.append([(_OFFSET, offset), (_PAGES_BEFORE_4_2, pages), (_FLAGS, _PRESENT), (_PAGES, pages)])
@@ -56,12 +56,12 @@ class Writer:
 
 def runs(images: int, shmid: int) -> tuple[str, Iterator[tuple[int, int]]]:
     """The name of the image with a file's pages, and offset and size of each run in it; raises OSError, ValueError."""
-    head, *entries = map(dict, podimages.messages(images, f"pagemap-shmem-{shmid}.img"))
+    head, *entries = map(dict, criu_images.messages(images, f"pagemap-shmem-{shmid}.img"))
     found = ((int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries)
     return f"pages-{int(head[_PAGES_ID])}.img", found
 
 
-def write_messages(images: int, name: str, entries: list[podimages.Fields], magic: bytes = b"") -> None:
+def write_messages(images: int, name: str, entries: list[criu_images.Fields], magic: bytes = b"") -> None:
     """Write an image file with these messages; without `magic` it must exist, and keeps its own."""
-    encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(podimages.message, entries))
-    podimages.write(images, name, (magic or podimages.read(images, name)[: len(_MAGIC)]) + encoded)
+    encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(criu_images.message, entries))
+    criu_images.write(images, name, (magic or criu_images.read(images, name)[: len(_MAGIC)]) + encoded)

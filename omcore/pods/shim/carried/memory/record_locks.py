@@ -14,7 +14,7 @@ import struct
 import time
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.agent import Agent, CallFailed
 from omcore.pods.shim.carried.memory.calls import Inside
 
@@ -35,24 +35,24 @@ def add_missing(images: int, pids: list[int]) -> None:
     if not held:
         return
     if _IMAGE not in os.listdir(images):
-        podimages.write(images, _IMAGE, _MAGIC)
-    entries = podimages.entries(images, _IMAGE)
-    for lock in map(dict, map(podimages.fields, entries)):
+        criu_images.write(images, _IMAGE, _MAGIC)
+    entries = criu_images.entries(images, _IMAGE)
+    for lock in map(dict, map(criu_images.fields, entries)):
         if int(lock[_KIND]) & _POSIX:
             held.pop((int(lock[_PID]), int(lock[_FD])), None)
     for (pid, fd), locks in held.items():
         for _, _, _, kind, *_, first, last in locks:
             length = 0 if last == "EOF" else int(last) - int(first) + 1
             values = _POSIX, fcntl.F_WRLCK if kind == "WRITE" else fcntl.F_RDLCK, pid, fd, int(first), length
-            entries.append(podimages.message(enumerate(values, _KIND)))
+            entries.append(criu_images.message(enumerate(values, _KIND)))
     if held:
-        podimages.write_entries(images, _IMAGE, entries)
+        criu_images.write_entries(images, _IMAGE, entries)
 
 
 def take_again(images: int, pids: list[int]) -> None:
     """Give restored processes the locks that they lack; raises OSError, SeizeError, KeyError or ValueError."""
     try:
-        saved = [dict(entry) for entry in podimages.messages(images, _IMAGE)]
+        saved = [dict(entry) for entry in criu_images.messages(images, _IMAGE)]
     except FileNotFoundError:
         return
     lost: dict[int, list[list[int]]] = {}
@@ -63,7 +63,7 @@ def take_again(images: int, pids: list[int]) -> None:
     until = time.monotonic() + _WAIT_S
     for pid, locks in lost.items():
         with Inside(pid) as agent:
-            for fd, kind, start, length in podimages.rows(locks, 4):
+            for fd, kind, start, length in criu_images.rows(locks, 4):
                 _take(agent, fd, _FLOCK.pack(kind, os.SEEK_SET, start, length, 0), until)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.memory import contents, nameless, page_images
 from omcore.pods.shim.carried.memory.calls import Helpers
 
@@ -28,7 +28,7 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
     if not (lookups and lookups.empty):
         return
     in_memory = {memory, *(_spelled(mount.device) for mount in procfs.mounts() if mount.kind in ("tmpfs", "devtmpfs"))}
-    inodes = {entry[_SHMID]: entry for entry in map(dict, podimages.messages(images, "memfd.img"))}
+    inodes = {entry[_SHMID]: entry for entry in map(dict, criu_images.messages(images, "memfd.img"))}
     same: dict[int | bytes, int | bytes] = {}
     number = page_images.last_number(images)
     with Helpers(frozen) as helpers:
@@ -45,7 +45,9 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
             same |= {entry[_INODE_ID]: saved[_INODE_ID] for entry in entries}
     page_images.write_messages(images, "memfd.img", [list(entry.items()) for entry in inodes.values()])
     if same:
-        podimages.rewrite(images, "files.img", lambda field, entry: _joined(entry, same) if field == _MEMFD else entry)
+        criu_images.rewrite(
+            images, "files.img", lambda field, entry: _joined(entry, same) if field == _MEMFD else entry
+        )
 
 
 class Unanswered(ValueError):
@@ -60,8 +62,8 @@ def _needs_no_help(file: nameless.NamelessFile, memory: str) -> bool:
 
 
 def _joined(entry: int | bytes, same: dict[int | bytes, int | bytes]) -> bytes:
-    found = podimages.fields(entry)
-    return podimages.message((field, same.get(one, one) if field == _ITS_INODE else one) for field, one in found)
+    found = criu_images.fields(entry)
+    return criu_images.message((field, same.get(one, one) if field == _ITS_INODE else one) for field, one in found)
 
 
 def _spelled(device: str) -> str:

@@ -11,7 +11,7 @@ import os
 
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.memory import nameless, page_images
 from omcore.pods.shim.carried.memory.calls import Inside
 
@@ -80,7 +80,7 @@ class Attached:
 def restore(images: int, saved: Any, pids: list[int]) -> None:
     """Make what `save` returned; raises OSError, SeizeError, and ValueError, KeyError or TypeError for a bad image."""
     known, places = saved
-    places = [place for place in podimages.rows(places, 5) if place[0] in pids]
+    places = [place for place in criu_images.rows(places, 5) if place[0] in pids]
     if not places:
         return
     restored = {pid: procfs.smaps(pid) for pid in {place[0] for place in places}}
@@ -132,15 +132,15 @@ def _make(key: int, number: int, size: int, mode: int) -> None:
 
 def _shmid(images: int, pid: int, start: int) -> int:
     """CRIU's number for the memory that a process has mapped at this address."""
-    (memory,) = podimages.messages(images, f"mm-{pid}.img")
-    vma = {one[_START]: one for one in (dict(podimages.fields(data)) for field, data in memory if field == _VMAS)}[
+    (memory,) = criu_images.messages(images, f"mm-{pid}.img")
+    vma = {one[_START]: one for one in (dict(criu_images.fields(data)) for field, data in memory if field == _VMAS)}[
         start
     ]
     if not int(vma[_STATUS]) & _OF_MEMFD:
         return int(vma[_SHMID])  # an older pod has saved it as anonymous memory
-    file = {one[_FILE_ID]: one for one in map(dict, podimages.messages(images, "files.img"))}[vma[_SHMID]]
-    inodes = {one[_INODE_ID]: one for one in map(dict, podimages.messages(images, "memfd.img"))}
-    return int(inodes[dict(podimages.fields(file[_MEMFD]))[_ITS_INODE]][_INODE_SHMID])
+    file = {one[_FILE_ID]: one for one in map(dict, criu_images.messages(images, "files.img"))}[vma[_SHMID]]
+    inodes = {one[_INODE_ID]: one for one in map(dict, criu_images.messages(images, "memfd.img"))}
+    return int(inodes[dict(criu_images.fields(file[_MEMFD]))[_ITS_INODE]][_INODE_SHMID])
 
 
 def _fill(number: int, images: int, shmid: int) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import images as podimages
+from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.memory.contents import PAGE, View
 
 TYPE_CHECKING = False
@@ -61,7 +61,7 @@ def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[p
                 own = View(pid, one.start, one.size, one.start, shared=False).own_pages(one.size)
                 runs += ([pid, start, end - start] for start, end in own)
     if runs:
-        podimages.write(images, _PAGES, b"")
+        criu_images.write(images, _PAGES, b"")
         with open(os.open(_PAGES, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "wb") as pages:
             for pid, start, size in runs:
                 with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
@@ -72,7 +72,7 @@ def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[p
 
 def restore(images: int, saved: Any, pids: list[int]) -> None:
     """Put the pages into the restored processes; raises OSError or ValueError."""
-    if not (runs := podimages.rows(saved, 3)):
+    if not (runs := criu_images.rows(saved, 3)):
         return
     with open(os.open(_PAGES, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as pages:
         for pid, start, size in runs:
@@ -86,8 +86,8 @@ def restore(images: int, saved: Any, pids: list[int]) -> None:
 
 def _unmask(images: int, pid: int, starts: set[int]) -> None:
     def unmasked(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS or (vma := dict(podimages.fields(value)))[_START] not in starts:
+        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in starts:
             return value
-        return podimages.message((vma | {_STATUS: int(vma[_STATUS]) & ~_VSYSCALL | _REGULAR}).items())
+        return criu_images.message((vma | {_STATUS: int(vma[_STATUS]) & ~_VSYSCALL | _REGULAR}).items())
 
-    podimages.rewrite(images, f"mm-{pid}.img", unmasked)
+    criu_images.rewrite(images, f"mm-{pid}.img", unmasked)
