@@ -1,1 +1,1 @@
-"""What people type: filters, alert rules, lists of hosts, settings of nodes and jobs.  Pure."""
+"""Parsers for user input: filters, alert rules, host lists, node settings and job settings.  Pure."""

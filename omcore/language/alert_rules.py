@@ -1,8 +1,8 @@
-"""Alert rules: `load>4 for 60s -> notify, migrate best`.  Pure: what a rule means, and when it has held long enough.
+"""Parses alert rules such as `load>4 for 60s -> notify, migrate best`, and decides when they fire.  Pure.
 
     [nodes|jobs|processes] FILTER [for TIME] -> ACTION[, ACTION]...
 
-A rule is about nodes unless it says otherwise.  Its filter must match at every look for the whole time.  Then the rule
+A rule is about nodes unless it says otherwise.  Its filter must match at every check for the whole time.  Then the rule
 fires once, and again only after a minute without a match.  Only moves are repeated while the filter goes on matching,
 one job at a time, because moving one job may not be enough.
 """
@@ -23,9 +23,9 @@ from omcore.types import JobId, NodeView, PastAlert
 About = Literal["nodes", "jobs", "processes"]
 DEEDS = ("notify", "mark", "lock", "migrate best")
 CHANGING = ("lock", "migrate best")
-"""What is done only where `alerts_act` says so."""
-CALM_S = 60.0  # untrue for so long: the next time counts as a new one
-GAP_S = 20.0  # nobody looked for so long: what held before proves nothing
+"""Actions that are carried out only if `alerts_act` is set."""
+CALM_S = 60.0  # after this long without a match, a rule can fire again
+GAP_S = 20.0  # after this long without a check, earlier matches no longer count
 MOVE_EVERY_S = 60.0
 MOST_THINGS = 1000
 MOST_CHARS = 400
@@ -46,27 +46,27 @@ class Rule(msgspec.Struct, frozen=True):
 
     @property
     def moves(self) -> bool:
-        """True if the rule moves jobs."""
+        """Return True if the rule moves jobs."""
         return "migrate best" in self.deeds
 
 
 def parse_rule(text: str) -> Rule:
     """Parse a rule.  Raises `UsageError` that says what is expected."""
     if len(text) > MOST_CHARS:
-        raise UsageError(f"An alert rule may have {MOST_CHARS} characters.")
+        raise UsageError(f"An alert rule can have at most {MOST_CHARS} characters.")
     condition, arrow, told = text.rpartition("->")
     if not arrow:
         raise UsageError(f"{text.strip() or 'An empty rule'}: after the condition an arrow is expected.", EXAMPLE)
     deeds = tuple(dict.fromkeys(" ".join(deed.split()) for deed in re.split(r"[,|]", told)))
     for deed in deeds:
         if deed not in DEEDS:
-            raise UsageError(f"{deed or 'Nothing'} is no deed of an alert; there are {', '.join(DEEDS)}.", EXAMPLE)
+            raise UsageError(f"Unknown alert action '{deed}'. Use one of: {', '.join(DEEDS)}.", EXAMPLE)
     condition, for_s = _lasting(condition)
     first, _, rest = condition.partition(" ")
     about: About = cast(About, first) if first in {"nodes", "jobs", "processes"} else "nodes"
     words = rest if first == about else condition
     if about == "processes" and any(deed in CHANGING for deed in deeds):
-        raise UsageError("A process that is no job can only be notified of and marked.", "Begin with: jobs")
+        raise UsageError("A rule about processes can only notify and mark.", "Begin with: jobs")
     of_node = parse(words, NODES) if about == "nodes" else None
     of_process = parse(words, PROCESSES) if about != "nodes" else None
     if of_node is None and of_process is None:
@@ -114,7 +114,7 @@ class Watch:
     def __init__(self, rule: Rule) -> None:
         self.rule = rule
         self._since: dict[Thing, float] = {}
-        self._calm: dict[Thing, float] = {}  # spoken of, and untrue since
+        self._calm: dict[Thing, float] = {}  # fired already; the time since which it no longer matches
         self._spoken: dict[Thing, float] = {}
         self._looked = float("-inf")
 

@@ -10,7 +10,7 @@ from omcore.language.query import Number, Vocabulary
 from omcore.types import Gauges, JobState, JobView, LoadSample, Movable, NodeState, NodeView, ProcKey, ProcView
 
 UNKNOWN = -1
-"""Of whole numbers that cannot be negative, in `root_of`."""
+"""Stands for an unknown non-negative integer in `root_of`."""
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -82,7 +82,7 @@ PROCESSES: Vocabulary[Seen] = Vocabulary(
     },
     search=_found,
 )
-"""Of processes, and of jobs by way of `root_of`."""
+"""The filter vocabulary for processes, and for jobs through `root_of`."""
 
 
 def root_of(job: JobView) -> ProcView:
@@ -105,7 +105,7 @@ def root_of(job: JobView) -> ProcView:
 
 
 def _told(get: Callable[[LoadSample], float | None], unit: str = "") -> Number[NodeView]:
-    """Make a field of a figure in the node's sample; unknown if the node was never heard of or is lost."""
+    """Make a filter field from a node's load sample; unknown if the node never reported or is lost."""
     return Number(
         lambda node: None if node.age_s is None or node.state is NodeState.LOST else get(node.sample),
         unit,

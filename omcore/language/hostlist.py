@@ -21,7 +21,7 @@ def expand(text: str) -> tuple[str, ...]:
     `[01-16]` counts with leading zeros, `[1-16]` without.
     """
     if len(text) > MOST_CHARS:
-        raise UsageError(f"A list of nodes may have {MOST_CHARS} characters.", "Use ranges: gpu[1-64]")
+        raise UsageError(f"A list of nodes can have at most {MOST_CHARS} characters.", "Use ranges: gpu[1-64]")
     found: dict[str, None] = {}
     for part in _parts(text):
         names = [""]
@@ -65,7 +65,7 @@ def spans(piece: str, part: str) -> list[tuple[range, int]]:
         match = _RANGE.fullmatch(one.strip())
         first, last = (match[1], match[2] or match[1]) if match else ("", "")
         if not match or int(first) > int(last) or int(last) - int(first) >= MOST:
-            raise UsageError(f"[{piece[:40]}] in {part[:60]!r} is no range.", "For example: [1-4], [01-16], [1,3,7]")
+            raise UsageError(f"[{piece[:40]}] in {part[:60]!r} is not a range.", "For example: [1-4], [01-16], [1,3,7]")
         width = len(first) if first.startswith("0") else 0
         found.append((range(int(first), int(last) + 1), width))
     return found

@@ -1,4 +1,4 @@
-"""The words of `omview job JOB ...`, by which an owner says where a job may run and how important it is.  Pure.
+"""Parses the arguments of `omview job JOB ...`, which set where a job may run and its priority.  Pure.
 
 only gpu[1-4]   only any   not birch   not none   priority 5   max-moves 2   max-moves any   hint cpu|io|none
 together on|off
@@ -27,7 +27,7 @@ def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -
     Raises `UsageError` for unknown words and nodes, and for settings that leave no node at all.
     """
     if len(words) > MOST_WORDS:
-        raise UsageError("That is too much for one command.", HINT)
+        raise UsageError("The list of settings is too long.", HINT)
     if not words or len(words) % 2:
         raise UsageError("Each job setting needs a value.", HINT)
     said: dict[str, str] = {}
@@ -35,7 +35,7 @@ def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -
         if name not in NAMES:
             raise UsageError(f"Unknown job setting {ascii(clean(name, 40))}.", HINT)
         if said.setdefault(name, value) != value:
-            raise UsageError(f"{name} cannot be two things.", "Give it once.")
+            raise UsageError(f"{name} was given two different values.", "Give it once.")
         wishes = _with(wishes, name, value, nodes)
     if wishes.only and not numbers(wishes.only, nodes) - numbers(wishes.never, nodes):
         raise UsageError(f"only {wishes.only} and not {wishes.never} leave no node.", "omview job JOB not none")
@@ -50,7 +50,7 @@ def numbers(text: str, nodes: Mapping[str, int]) -> frozenset[int]:
 
 
 def may_go(wishes: JobWishes, number: int, nodes: Mapping[str, int]) -> bool:
-    """True if the job's settings allow it to run on that node."""
+    """Return True if the job's settings allow it to run on that node."""
     allowed = not wishes.only or number in numbers(wishes.only, nodes)
     return allowed and number not in numbers(wishes.never, nodes)
 

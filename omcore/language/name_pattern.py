@@ -18,7 +18,7 @@ _DIGITS = re.compile(rf"[0-9]{{0,{MOST_DIGITS}}}")
 
 
 class _Glob:
-    """Characters, `?` and classes: it has one length."""
+    """A fixed-length part of a pattern: literal characters, `?` and character classes."""
 
     count = 1
 
@@ -45,7 +45,7 @@ class _Range:
 
 
 class NamePattern:
-    """Raises `UsageError` for a range that is none."""
+    """A compiled name pattern with wildcards and numeric ranges.  Raises `UsageError` for an invalid range."""
 
     def __init__(self, pattern: str) -> None:
         self._between_stars: list[list[_Glob | _Range]] = [[]]
@@ -61,10 +61,10 @@ class NamePattern:
                     self._between_stars[-1].append(_Glob(list(tokens)))
         self._whole = None if pieces[1:] else re.compile(fnmatch.translate(pattern))
         self.count = math.prod(piece.count for stretch in self._between_stars for piece in stretch)
-        """How many combinations its ranges have."""
+        """The number of combinations of the pattern's ranges."""
 
     def matches(self, text: str) -> bool:
-        """Whether all of the text fits."""
+        """Return True if the pattern matches the whole text."""
         if self._whole is not None:
             return self._whole.match(text) is not None
         first, *others = self._between_stars
@@ -78,7 +78,7 @@ class NamePattern:
 
 
 def _earliest_end(stretch: list[_Glob | _Range], text: str, start: int) -> int:
-    """Before a star, the earliest end leaves all choices open.  Beyond the text if there is none."""
+    """Return the earliest end of a match, which is best before a star; past the end of the text if none."""
     best = len(text) + 1
     while start < best:
         best, start = min((best, *_ends(stretch, text, start))), start + 1

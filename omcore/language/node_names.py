@@ -1,4 +1,4 @@
-"""Names of nodes.  A word has one meaning: digits are a number, 64 hexadecimal digits a key, and neither is a name."""
+"""Validates node names.  A name must not look like a node number or a key (64 hexadecimal digits)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ RESERVED = ("home", "best", "all", "any", "none")
 
 
 def usable_name(name: str) -> str:
-    """Return the name under which a node is known: it means nothing else, and a shell takes it as one plain word."""
+    """Return `name`, adjusted so that it is unambiguous and needs no shell quoting."""
     plain = re.sub(r"[^\w.-]", "-", name[:NODE_LIMIT])
     if plain in RESERVED or re.fullmatch(r"\d*|[0-9a-f]{64}|-.*", plain):
         return f"node-{plain}"[:NODE_LIMIT]
@@ -20,7 +20,7 @@ def usable_name(name: str) -> str:
 
 
 def check_name(name: str) -> None:
-    """Raise `UsageError` for a name that somebody chose and that would mean something else."""
+    """Raise `UsageError` if a node name chosen by the user is reserved or ambiguous."""
     if (usable := usable_name(name)) != name:
         raise UsageError(
             f"A node cannot be called {name}: numbers, keys and the words {', '.join(RESERVED)} mean something else.",

@@ -1,4 +1,4 @@
-"""The words of `omview node NODE ...`: what each changes, and which contradict each other.  Pure.
+"""Parses the arguments of `omview node NODE ...` into node settings, and rejects contradictions.  Pure.
 
     balance on   together on   stay on   lstay off   block on   quiet off
     speed 1.5   speed auto   max-guests 3   max-guests auto
@@ -35,7 +35,7 @@ _DAY = 24 * 60
 def changed(settings: NodeSettings, words: Sequence[str]) -> NodeSettings:
     """Return a node's settings after these words.  Raises `UsageError` for unknown words and contradictions."""
     if len(words) > MOST_WORDS or any(len(word) > MOST_CHARS for word in words):
-        raise UsageError("That is too much for one command.", HINT)
+        raise UsageError("The list of settings is too long.", HINT)
     wishes: dict[str, str] = {}
     for name, value in _pairs(words):
         if wishes.setdefault(name, value) != value:
@@ -57,7 +57,7 @@ def how_to_open(name: str, settings: NodeSettings) -> str:
 
 
 def checked(settings: NodeSettings) -> bool:
-    """True if settings received from another node are within the allowed limits."""
+    """Return True if settings received from another node are within the allowed limits."""
     speed = settings.speed
     if not isfinite(speed) or (speed and not SPEED_LEAST <= speed <= SPEED_MOST):
         return False
@@ -67,7 +67,7 @@ def checked(settings: NodeSettings) -> bool:
 
 
 def is_within(hours: str, minute: int) -> bool:
-    """Whether a minute of the day is within hours such as "19:00-07:00"."""
+    """Return True if a minute of the day is within hours such as "19:00-07:00"."""
     begin, end = _hours(hours) or (0, 0)
     return (minute - begin) % _DAY < (end - begin) % _DAY
 
@@ -90,7 +90,7 @@ def _lend(word: str) -> str:
 
 def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
     if not words:
-        raise UsageError("Nothing to set was named.", HINT)
+        raise UsageError("No setting was given.", HINT)
     pairs, rest = [], list(words)
     while rest:
         name = rest.pop(0)
@@ -99,7 +99,7 @@ def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
         elif name not in (*FLAGS, "speed", "max-guests", "price", "lend"):
             raise UsageError(f"A node has no setting {_shown(name)}.", HINT)
         elif not rest:
-            raise UsageError(f"{name} needs a word after it.", HINT)
+            raise UsageError(f"{name} needs a value.", HINT)
         else:
             pairs.append((name, rest.pop(0)))
     return pairs

@@ -12,13 +12,13 @@ from omcore.types import JobPort
 
 MOST_PORTS = 32
 WORDS = ("port", "no-port")
-"""The settings of `omview job` that add a port and take one back."""
+"""The settings of `omview job` that add and remove a port."""
 _FORM = re.compile(r"(?:(?:\[([0-9A-Fa-f:]+)\]|(\d+\.[\d.]+)):)?(\d{1,5})(?::(\d{1,5}))?", re.ASCII)
 
 
 def parse_port(word: str) -> JobPort:
     """Parse `[ADDRESS:]PORT[:JOB_PORT]`; raises `UsageError`."""
-    wrong = UsageError(f"{ascii(clean(word, 60))} is no port.", "For example: 8080, 8080:80 or 127.0.0.1:8080:80")
+    wrong = UsageError(f"{ascii(clean(word, 60))} is not a port.", "For example: 8080, 8080:80 or 127.0.0.1:8080:80")
     found = _FORM.fullmatch(word)
     if found is None:
         raise wrong
@@ -38,7 +38,7 @@ def parse_ports(words: Iterable[str]) -> tuple[JobPort, ...]:
     _few(ports)
     for at, port in enumerate(ports):
         if any(clash(port, other) for other in ports[:at]):
-            raise UsageError(f"Port {port.home} of the home cannot lead to two places.", "Choose another port.")
+            raise UsageError(f"Port {port.home} of the home cannot be forwarded twice.", "Choose another port.")
     return ports
 
 
@@ -46,12 +46,12 @@ def checked_home_ports(ports: Sequence[int]) -> tuple[int, ...]:
     """Validate the ports of home's 127.0.0.1 that a job may reach; raises `UsageError`."""
     _few(ports)
     if wrong := [port for port in ports if not 0 < port < 65536]:
-        raise UsageError(f"{wrong[0]} is no port.", "For example: --home-port 5432")
+        raise UsageError(f"{wrong[0]} is not a port.", "For example: --home-port 5432")
     return tuple(sorted(set(ports)))
 
 
 def clash(one: JobPort, other: JobPort) -> bool:
-    """True if a machine cannot listen on both."""
+    """Return True if a machine cannot listen on both ports at once."""
     first, second = ipaddress.ip_address(one.address), ipaddress.ip_address(other.address)
     overlap = first == second or first.is_unspecified or second.is_unspecified
     return one.home == other.home and first.version == second.version and overlap
@@ -68,11 +68,11 @@ def changed_ports(ports: tuple[JobPort, ...], words: Sequence[str]) -> tuple[Job
             continue
         gone = [port for port in ports if clash(port, named) or str(port.home) == value]
         if not gone:
-            raise UsageError(f"Port {named.home} does not lead to this job.", "omview jobs shows its ports.")
+            raise UsageError(f"Port {named.home} is not forwarded to this job.", "omview jobs shows its ports.")
         ports = tuple(port for port in ports if port not in gone)
     return ports
 
 
 def _few(ports: Sequence[object]) -> None:
     if len(ports) > MOST_PORTS:
-        raise UsageError(f"A job has at most {MOST_PORTS} ports.", "With --net host it listens where it likes.")
+        raise UsageError(f"A job has at most {MOST_PORTS} ports.", "With --net host it can listen on any port.")

@@ -74,7 +74,7 @@ def parse(text: str, words: Vocabulary[T]) -> Test[T] | None:
     Raises `UsageError` that names the wrong word and says what is expected.
     """
     if len(text) > MOST_CHARS:
-        raise UsageError(f"A filter may have {MOST_CHARS} characters")
+        raise UsageError(f"A filter can have at most {MOST_CHARS} characters")
     groups: list[list[Test[T]]] = [[]]
     for word in split(text):
         if word.plain.lower() == "or" and not word.turned:
@@ -108,7 +108,7 @@ def split(text: str) -> list[Word]:
 
 def _word(raw: str) -> Word:
     turned = False
-    # "-bash" is turned round, "--out" and "-9" are text: so people search for options.
+    # "-bash" is negated, but "--out" and "-9" are text, so that users can search for options.
     while raw[:1] == "!" or (raw[:1] == "-" and raw[1:2] != "-" and not raw[1:2].isdigit()):
         raw, turned = raw[1:], not turned
     quoted = raw[:1] in {'"', "'"}
@@ -133,7 +133,7 @@ def _test(word: Word, words: Vocabulary[T]) -> Test[T]:
         return _named(word.text, name, words.texts[name], sign, value)
     near = difflib.get_close_matches(name, words.fields, n=1)
     meant = f"did you mean {near[0]}?" if near else f"there are {', '.join(words.fields)}"
-    raise UsageError(f"{word.text}: there is no field {name}; {meant}", "Text with a sign in it goes into quotes.")
+    raise UsageError(f"{word.text}: there is no field {name}; {meant}", "Quote text that contains <, > or =.")
 
 
 def _compared(word: str, field: Number[T], sign: str, value: str) -> Test[T]:
@@ -166,7 +166,7 @@ def _named(word: str, name: str, get: Callable[[T], str | tuple[str, ...]], sign
 
 
 def _pattern(word: str, value: str) -> Callable[[str], bool]:
-    """True if a text matches a pattern such as `gpu[1-12],birch,at*`."""
+    """Return a function that matches text against a pattern such as `gpu[1-12],birch,at*`."""
     parts = re.split(r",(?![^\[]*\])", value)
     exact = frozenset(part for part in parts if not re.search(r"[*?\[]", part))
     wild = [NamePattern(part) for part in parts if part not in exact]

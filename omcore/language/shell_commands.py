@@ -13,7 +13,7 @@ _RESERVED = r"(?:if|then|elif|else|fi|for|select|while|until|do|done|case|esac|f
 _PLAIN = r"""(?>[^\n'"`\\()<;&|\#$]++|\$(?!\{)|\$\{\w++\}|<(?!<)|'[^'\n]*+'|"(?>[^"\n`\\$]|\$(?![({]))*+")"""
 _SIMPLE_COMMAND = rf"[ \t]*+(?!{_RESERVED}){_PLAIN}++"
 _SIMPLE_LINE = re.compile(rf"{_SIMPLE_COMMAND}(?>(?:&&|\|\||[;&|]){_SIMPLE_COMMAND})*+\n")
-"""Most lines are certainly whole commands; one match of this settles that."""
+"""Fast path: matches a line that is certainly a complete command, as most are."""
 _NO_COMMAND = re.compile(r"(?>[^\S\n]*+(?:#.*)?\n)*+")
 _BLANKS = re.compile(r"(?>[ \t]++|\\\n(?!\Z))*+(?:#.*)?")
 _OPERATOR = re.compile(r"\n|;;&?|;&|&&|\|[|&]?|[;&]|<<<|<<-?|[<>][&>|]?|\([ \t]*\)|[()]")

@@ -1,1 +1,1 @@
-"""What people look at: loads, processes, sessions, hardware, history, alerts; other nodes are asked for theirs."""
+"""Monitoring data, collected from all nodes: load, processes, sessions, hardware, history and alerts."""

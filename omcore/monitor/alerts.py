@@ -45,14 +45,14 @@ log = logging.getLogger(__name__)
 LOOK_S: dict[About, float] = {"nodes": 2.0, "jobs": 5.0, "processes": 5.0}
 MOVES_HOUR = 20
 HOUR_S = 3600.0
-NAMED = 3  # of many things in one sentence
-SHOWN = 50  # of what holds, in a view
+NAMED = 3  # names listed in one message
+SHOWN = 50  # matches listed in a view
 PAST_S = 24 * HOUR_S
 PAST_SHOWN = 50
 
 
 class Alerting:
-    """Once a second: is it time to look?"""
+    """Evaluates the alert rules periodically and carries out their actions."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class Alerting:
         if "processes" in due and (self._listing is None or self._listing.done()):
             self._listing = self._context.spawn(self._list())
         if "jobs" in due and any(job.owner != self._context.me for job in self._jobs.homes.values()):
-            await self._overview.poll()  # what its jobs use elsewhere
+            await self._overview.poll()  # fetch the usage of our jobs on other nodes
         for watch in self._watches:
             if watch.rule.about in due:
                 new, again = watch.judge(self._true_of(watch.rule, Sight()), self._context.now())
@@ -127,7 +127,7 @@ class Alerting:
     # -- facts
 
     def _true_of(self, rule: Rule, sight: Sight) -> list[Thing]:
-        """Return what a rule matches.  It sees no more than `sight`, or its answers would spell out the rest."""
+        """Return what a rule matches, limited to `sight` so that the matches cannot reveal hidden data."""
         if rule.of_node is not None:
             return [
                 Thing("", 0, node.number, node.name, node.number)
@@ -164,7 +164,7 @@ class Alerting:
         key = self._context.cluster.numbers.get(number)
         return self._context.cluster.name(key) if key is not None else f"node {number}"
 
-    # -- deeds
+    # -- actions
 
     async def _speak(self, rule: Rule, new: Sequence[Thing], again: Sequence[Thing]) -> None:
         if new:
@@ -232,10 +232,10 @@ class Alerting:
         finally:
             self._at_work = False
 
-    # -- for people
+    # -- views
 
     def holding(self) -> tuple[AlertView, ...]:
-        """Return what the rules have reported and still match."""
+        """Return the alerts that have fired and still match."""
         return tuple(view for watch in self._watches for view in self._views(watch) if view.told)[:SHOWN]
 
     def _views(self, watch: Watch) -> list[AlertView]:

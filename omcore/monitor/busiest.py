@@ -1,4 +1,4 @@
-"""The busiest programs of past minutes.  Each node keeps its own, and tells others who ask."""
+"""History of the busiest programs.  Each node stores its own and serves it to other nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from omcore.types import NodeId, NodeThen, PastEvent, PastProgram, PastView, rep
 
 ANSWER_S = 3.0
 MOST_NODES = 16
-"""Asked at once: more names of programs would say little."""
+"""Maximum number of nodes in one query; a longer list of programs would not be useful."""
 
 
 class LookingBack:
@@ -80,7 +80,7 @@ class LookingBack:
         return NodeThen(self._context.info.number, None if programs is None else programs_seen(eye, programs))
 
     async def of(self, wanted: requests.AskThen, eye: Eye | None) -> requests.ThenSeen:
-        """Ask some nodes; the result names those that did not answer."""
+        """Return the busiest programs of the requested nodes, and the nodes that did not answer."""
         context, asked = self._context, messages.AskThen(wanted.age_s, wanted.span_s)
         here, numbers = context.info.number, wanted.nodes[:MOST_NODES]
         found = {here: await self.here(asked, eye)} if here in numbers else {}
@@ -97,7 +97,7 @@ class LookingBack:
 
 
 def checked(view: NodeThen, number: int) -> NodeThen:
-    """Check another node's answer; raises `RemoteProtocolError` if it cannot be true."""
+    """Check another node's answer; raises `RemoteProtocolError` if it is invalid."""
     programs = view.programs or ()
     good = (
         view.node == number

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 
 class Database:
-    """Blocking; any thread may use it.  Subclasses work inside `with self._trying(), self._lock`."""
+    """Base class for SQLite stores; blocking, thread-safe.  Subclasses use `with self._trying(), self._lock`."""
 
     def __init__(self, path: Path, tables: str) -> None:
         self._path, self._tables = path, tables
@@ -38,7 +38,7 @@ class Database:
         except sqlite3.DatabaseError as error:
             log.warning("history not kept error=%s", error)
             self.close()
-            # The plain SQLITE_ERROR: a statement does not fit the tables.  Others pass, as a full disk does.
+            # Plain SQLITE_ERROR means a schema mismatch. Other operational errors, like a full disk, are transient.
             misfit = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
             if misfit or not isinstance(error, sqlite3.OperationalError):
                 stored.put_aside(self._path, stored.DAMAGED)

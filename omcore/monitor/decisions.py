@@ -65,7 +65,7 @@ def _figures(one: DecisionView) -> object:
 
 
 def plain_decision(one: DecisionView) -> DecisionView:
-    """Return a decision of bounded size with harmless texts; of many nodes those that were asked stay."""
+    """Return a decision with bounded size and sanitized text, preferring the nodes that were asked."""
     nodes = one.considered
     if len(nodes) > MOST_COMPARED:
         nodes = tuple(sorted(nodes, key=lambda seen: seen.thought not in (Thought.ACCEPTED, Thought.REFUSED)))

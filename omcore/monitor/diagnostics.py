@@ -1,4 +1,4 @@
-"""The engine's inside for people: load boards, network traffic, security settings."""
+"""Engine diagnostics: load boards, network traffic and security settings."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from omcore.types import (
 )
 
 ANSWER_S = 1.0
-"""Somebody waits for the whole list. What is asked for is in memory: nodes with five tasks a core answer within 0.1 s,
-and a question that was dropped is repeated after 0.5 s."""
+"""A short timeout, because the user waits for all boards. Boards are in memory: a node with five tasks per core answers
+within 0.1 s, and a dropped request is repeated after 0.5 s."""
 DAY_MS = 86_400_000
 MAX_LOAD = 1_000_000
 STATES = tuple(NodeState)

@@ -1,7 +1,7 @@
 """The cluster's log on disk: events, ended moves and decisions of this node, and copies of those of all others.
 
 Each node numbers its own lines.  Another node asks for those after the last number that it has (`news.py`), so it
-catches up after any time away.  Times in the file are by this machine's clock; between nodes ages travel.
+catches up after any time away.  Times in the file are by this machine's clock; nodes exchange ages instead.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LEAST_ID = 8  # letters; a shorter word would fit some job of 30 days by chance
 
 
 class Kind(IntEnum):
-    """What a line is, as the column `move` has it."""
+    """The kind of a log line, as stored in the column `move`."""
 
     EVENT = 0
     MOVE = 1
@@ -35,7 +35,7 @@ class Kind(IntEnum):
 
 
 MOST_LINES = {Kind.EVENT: 10_000, Kind.MOVE: 5_000, Kind.SENT: 5_000, Kind.LEFT: 2_000}
-"""Of each node and kind, so that none can push out the others."""
+"""Lines kept per node and kind, so that none can push out the others."""
 
 Noted = EventView | MoveView | DecisionView
 _TYPES: dict[int, type[Noted]] = {Kind.EVENT: EventView, Kind.MOVE: MoveView}
@@ -63,7 +63,7 @@ class LogLine(msgspec.Struct, frozen=True):
 
 
 class EventFile(Database):
-    """The file.  Blocking; errors are logged."""
+    """The SQLite file that holds the cluster's log.  Blocking; errors are logged."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / FILE, _TABLES)
@@ -112,7 +112,7 @@ class EventFile(Database):
         found = []
         with self._trying(), self._lock:
             for node, serial, at, kind, what in self._open().execute(f"select * from line where {where}", values):
-                with contextlib.suppress(RemoteProtocolError):  # of another release
+                with contextlib.suppress(RemoteProtocolError):  # written by another release
                     found.append(LogLine(node, serial, at, unpack(what, _TYPES.get(kind, DecisionView))))
         return found
 

@@ -1,4 +1,4 @@
-"""The picture of the cluster as a front end follows it: at once, then on every change."""
+"""Streams the cluster view to a front end: immediately, then on every change."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Follow:
         await asyncio.gather(self._overview.poll(), self._news.poll(programs))
 
     def _view(self) -> ClusterView:
-        """The cluster now, with what would help and what alerts hold."""
+        """Return the current cluster view, including the best move and the active alerts."""
         view = self._overview.view()
         return replace(
             view,
@@ -88,7 +88,7 @@ class Follow:
 
 
 def _shown(view: ClusterView, sight: Sight) -> ClusterView:
-    """The cluster as a user may see it."""
+    """Return the part of the cluster view that a user may see."""
     if sight.whole:
         return view
     return replace(

@@ -1,4 +1,4 @@
-"""This node's GPUs, disks and busiest programs: measured beside the loop, more often while somebody looks."""
+"""Measures this node's GPUs, disks and busiest programs in a thread, more often while a client is watching."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from omcore.monitor import busiest
 from omcore.types import Gauges, JobId, NodeThen, replace
 
 WATCHED_S, IDLE_S = 4.0, 15.0  # between two readings
-LOOK_S = 10.0  # so long after the last question somebody counts as looking
+LOOK_S = 10.0  # a client counts as watching for this long after its last request
 
 
 class Gauging:
@@ -58,7 +58,7 @@ class Gauging:
 
 
 def checked(told: Gauges) -> Gauges:
-    """Check and clean another node's gauges; raises `RemoteProtocolError` if they cannot be true."""
+    """Check and clean another node's gauges; raises `RemoteProtocolError` if they are invalid."""
     figures: list[float | None] = [told.users, told.moves_done, told.moves_failed, told.frozen_s, told.waiting]
     for gpu in told.gpus:
         figures += gpu.mem_used_bytes, gpu.mem_total_bytes, gpu.temperature_c, gpu.power_w

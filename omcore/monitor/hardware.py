@@ -1,4 +1,4 @@
-"""Cores, swap, disks and temperature of any node, asked for while somebody looks at it."""
+"""Serves the core usage, swap, disk I/O and temperature of any node on request."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from omcore.types import HardwareView, LoadSample, NodeId, PastFigures, replace
 
 ANSWER_S = 3.0
 FRESH_S = 0.8
-"""A reading up to this age serves all who ask."""
+"""A hardware reading up to this age is reused."""
 LONG_S = 10.0
-"""Nobody looked for so long: rates since then would say little about now."""
+"""After this long without a reading, rates are measured again, because the average would be stale."""
 FIRST_S = 0.3
-"""What the first rates are measured over."""
+"""The interval over which the first rates are measured."""
 PAST_STEP_S = 10.0
 PAST_STEPS = 60
-"""Ten minutes of all figures, whoever looks: a minute of looking would not say what was."""
-MOST_PAST_BYTES = 32 * 1024  # of very many cores less is told: an answer must fit a message
+"""Ten minutes of metrics are always recorded, so that a client sees history as soon as it starts watching."""
+MOST_PAST_BYTES = 32 * 1024  # with many cores the history is shortened to fit in one message
 MOST_CORES = 8192
 MOST_TASKS = 2**22  # the kernel's limit of PIDs
 MOST_BYTES = 2**60
@@ -57,7 +57,7 @@ class Hardware:
         return messages.Hardware(await self.here())
 
     def tick(self, now: float) -> None:
-        """Note figures now and then; called once a second."""
+        """Record hardware metrics every `PAST_STEP_S`; called once a second."""
         if self._context.sample.mem_total_bytes:  # else nothing is measured yet
             self._seconds.append(self._context.sample)
         if now - self._noted_at < PAST_STEP_S:
@@ -67,7 +67,7 @@ class Hardware:
         own = self._limits.cpu == "machine"
         disks = self._disks.read(now) if own else (None, None)
         shares = bytes(map(round, self._cores.read())) if own else b""
-        if not on_time:  # the machine slept: what was is not the last ten minutes
+        if not on_time:  # the machine was suspended, so the history is stale
             self._figures.clear()
         elif self._seconds:
             self._sensor = self._sensor or HardwareSensor(self._limits)
@@ -76,22 +76,22 @@ class Hardware:
             self._figures.append(replace(means, swap_used_bytes=swap, temperature_c=self._sensor.temperature()))
         self._seconds.clear()
         if self._past and (not on_time or len(shares) != len(self._past[-1])):
-            self._past.clear()  # or it has other cores now
+            self._past.clear()  # stale, or the number of cores changed
         if shares and on_time:
             self._past.append(shares)
 
     @property
     def past(self) -> tuple[bytes, ...]:
-        """Return the past of each core (see `HardwareView.past`)."""
+        """Return the usage history of each core (see `HardwareView.past`)."""
         return tuple(self._past)
 
     @property
     def past_figures(self) -> tuple[PastFigures, ...]:
-        """Return the past of the other figures (see `HardwareView.past_figures`)."""
+        """Return the history of the node-wide metrics (see `HardwareView.past_figures`)."""
         return tuple(self._figures)
 
     async def here(self) -> HardwareView:
-        """Return this node's figures."""
+        """Return this node's hardware metrics."""
         async with for_all(self._one_at_a_time):
             age = self._context.now() - self._read_at
             if self._sensor is None:
@@ -107,7 +107,7 @@ class Hardware:
             return replace(self._view, past=self.past[-steps:], past_step_s=PAST_STEP_S, past_figures=self.past_figures)
 
     async def of(self, number: int) -> HardwareView:
-        """Return the figures of any node; raises `OmError` if it does not answer."""
+        """Return the hardware metrics of any node; raises `OmError` if it does not answer."""
         key = self._context.cluster.numbers.get(number)
         if key is None:
             raise UsageError(f"There is no node {number}.", "See: omview nodes")
@@ -130,7 +130,7 @@ def _means(some: list[LoadSample], read_bps: float | None, written_bps: float | 
 
 
 def checked(view: HardwareView) -> HardwareView:
-    """Check another node's answer; raises `RemoteProtocolError` if it cannot be true."""
+    """Check another node's answer; raises `RemoteProtocolError` if it is invalid."""
     sizes = [view.swap_used_bytes, view.swap_total_bytes, view.disk_read_bps, view.disk_written_bps]
     for one in view.past_figures:
         sizes += one.mem_used_bytes, one.net_in_bps, one.net_out_bps, one.disk_read_bps, one.disk_written_bps

@@ -28,7 +28,7 @@ MOST_BYTES = 64 << 20
 MOST_EVENTS = 20_000
 TOLD_EVENTS = 500
 MOST_COLUMNS = 600
-MOST_PROGRAMS = 10  # told of one time
+MOST_PROGRAMS = 10  # reported for one period
 _NODE = struct.Struct("<HHBBHH")  # number, load in hundredths, CPU and memory in percent, jobs of its own, guests
 _GPU = struct.Struct("<HB")  # number, use in percent
 _NO_LOAD = 0xFFFF
@@ -42,7 +42,7 @@ create index if not exists event_at on event (at);
 
 
 class Figures(msgspec.Struct, frozen=True):
-    """The stored figures of one node; load is None if the node was not heard."""
+    """The stored metrics of one node; `load` is None if the node was not responding."""
 
     node: int
     load: float | None
@@ -54,7 +54,7 @@ class Figures(msgspec.Struct, frozen=True):
 
 
 class Past(Database):
-    """The file.  Blocking; any thread may use it."""
+    """The SQLite file that holds the per-minute history.  Blocking and thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / FILE, _TABLES)
@@ -120,7 +120,7 @@ class Past(Database):
 
     def busiest(self, until: float, span_s: float) -> tuple[PastProgram, ...] | None:
         """Return the busiest programs of `span_s` seconds up to `until`, with their means; None without data."""
-        half = MINUTE_S / 2  # a minute belongs where its middle lies: two clocks are never quite the same
+        half = MINUTE_S / 2  # select minutes by their midpoint, to tolerate clock skew
         kept: list[tuple[PastProgram, ...]] = []
         with self._trying(), self._lock:
             start = until - max(span_s, MINUTE_S)
@@ -128,7 +128,7 @@ class Past(Database):
                 "select programs from busiest where at >= ? and at < ?", (start - half, until - half)
             )
             for (programs,) in rows:
-                with contextlib.suppress(RemoteProtocolError):  # of another release
+                with contextlib.suppress(RemoteProtocolError):  # written by another release
                     kept.append(unpack(programs, tuple[PastProgram, ...]))
         return _busiest(kept) if kept else None
 
@@ -155,7 +155,7 @@ class Past(Database):
 
 
 class Recorder:
-    """Collects the figures of a minute; `due` returns what must be written."""
+    """Aggregates metrics and events by the minute; `add` returns each completed minute."""
 
     def __init__(self) -> None:
         self._minute = 0
@@ -184,7 +184,7 @@ class Recorder:
             self._events.append(event)
 
     def rest(self) -> tuple[int, tuple[Figures, ...], tuple[PastEvent, ...]]:
-        """Return what was collected since the last whole minute."""
+        """Return and clear the metrics and events collected since the last whole minute."""
         minute, nodes, events = self._minute, tuple(map(_minute_of, self._loads.values())), tuple(self._events)
         self._loads, self._events = {}, []
         return minute, nodes, events

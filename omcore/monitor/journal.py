@@ -1,4 +1,4 @@
-"""What happened in the whole cluster: notes events, moves and decisions, takes in those of others, recalls both."""
+"""The cluster journal: records this node's events, moves and decisions, and merges those of other nodes."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from omcore.types import DecisionView, EventView, MoveView, PastEvent, Step, rep
 
 MOVES_SHOWN = 50
 MOVES_READ, LEFT_READ = 200, 50  # from the disk, for one question
-SAME_S = 10.0  # ids of moves begin anew with an engine, so their times must agree, too
+SAME_S = 10.0  # move ids restart with the engine, so start times must match too
 _NOTICED_BY_EACH = frozenset(("lost", "joined", "left", "alert"))
 
 
 class Journal:
-    """The engine's side of `EventFile`."""
+    """Buffers writes to the `EventFile`, and keeps recent moves in memory."""
 
     def __init__(
         self, context: Context, past: Past, recorder: Recorder, moves: Callable[[float], Sequence[MoveView]]
     ) -> None:
-        """`moves`: those of jobs with this home, at a time."""
+        """`moves(now)` returns the moves of the jobs whose home is this node."""
         self._context = context
         self._past, self._recorder, self._own_moves = past, recorder, moves
         self.file = EventFile(context.paths.state)
@@ -37,7 +37,7 @@ class Journal:
         self._moves: list[tuple[float, MoveView]] = []  # with their starts, newest first
 
     def start(self) -> None:
-        """Recall what was before this engine started.  Blocking."""
+        """Load the events and moves from before this engine started.  Blocking."""
         self.serials = self.file.serials()
         noticed = [
             LogLine(OWN, 0, one.at, EventView(0, 0.0, one.kind, one.subject, one.text))
@@ -46,7 +46,7 @@ class Journal:
         self._show([*noticed, *self.file.latest(MAX_EVENTS, Kind.EVENT), *self.file.latest(MOVES_SHOWN, Kind.MOVE)])
 
     def note(self, event: EventView) -> None:
-        """Keep an event of this node.  What it thinks of other nodes is not passed on: each judges for itself."""
+        """Record a local event.  Observations about other nodes are not shared, since each node makes its own."""
         cluster = self._context.cluster
         others = (name for node, name in cluster.names().items() if node != self._context.me)
         if event.kind in _NOTICED_BY_EACH or (event.kind in ("back", "error") and event.subject in others):
@@ -55,22 +55,22 @@ class Journal:
             self._add(time.time(), event)
 
     def decided(self, decision: DecisionView) -> None:
-        """Keep a decision of this node's balancer, once it is known what came of it."""
+        """Record a decision of this node's balancer, once its outcome is known."""
         self._add(time.time() - decision.age_s, decision)
 
     def _add(self, at: float, what: Noted) -> LogLine:
-        # By the clock, so that numbers go on rising when the file was lost.
+        # Serial numbers follow the clock, so that they keep rising if the file is lost.
         self.serials[OWN] = max(self.serials.get(OWN, 0) + 1, time.time_ns() // 1000)
         self._unwritten.append(LogLine(OWN, self.serials[OWN], at, what))
         return self._unwritten[-1]
 
     def tick(self) -> None:
-        """Write what is new beside the loop; called once a second."""
+        """Start writing buffered log lines in the background; called once a second."""
         if self._unwritten and not self._writing.locked():
             self._context.spawn(self.write())
 
     async def write(self) -> None:
-        """Put what was noted on the disk."""
+        """Write the buffered log lines to disk."""
         async with for_all(self._writing):
             if self._unwritten:
                 self._note_moves()  # each ends with an event
@@ -87,7 +87,7 @@ class Journal:
         self._show([self._add(time.time() - move.started_age_s, move) for move in new])
 
     async def take(self, lines: Sequence[LogLine]) -> None:
-        """Keep checked lines of one other node."""
+        """Store validated log lines from one other node."""
         if lines:
             self._show(lines)
             async with for_all(self._writing):  # a slow disk takes one thread, not one for each node
@@ -104,7 +104,7 @@ class Journal:
         self._moves = sorted(self._moves, key=lambda kept: -kept[0])[:MOVES_SHOWN]
 
     def with_kept(self, moves: Sequence[MoveView]) -> tuple[MoveView, ...]:
-        """Return these moves, and the kept ones that their homes tell of no more; newest first."""
+        """Return `moves` plus the stored moves that their homes no longer report, newest first."""
         now = time.time()
         starts = {move.id: now - move.started_age_s for move in moves}
         kept = (_aged(move, at, now) for at, move in self._moves if abs(starts.get(move.id, 0.0) - at) > SAME_S)
@@ -116,7 +116,7 @@ class Journal:
         return tuple(_aged(one.what, one.at, now) for one in lines if isinstance(one.what, MoveView))
 
     async def decisions_until(self, until: float, job: str = "") -> list[DecisionView]:
-        """Return the last decisions before a Unix time.  Jobs that were left alone never crowd out those that went."""
+        """Return the last decisions before a Unix time.  Decisions to stay never crowd out decisions to move."""
         lines = await asyncio.to_thread(self.file.latest, MOVES_READ, Kind.SENT, until, job)
         lines += await asyncio.to_thread(self.file.latest, LEFT_READ, Kind.LEFT, until, job)
         now, here = time.time(), self._context.info.number
@@ -127,7 +127,7 @@ class Journal:
         ]
 
     async def close(self) -> None:
-        """Write the rest."""
+        """Write the buffered log lines and close the file."""
         await self.write()
         self.file.close()
 

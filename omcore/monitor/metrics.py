@@ -1,6 +1,6 @@
-"""The HTTP endpoint for Prometheus.  It asks for no login, so it tells figures of nodes and no names of jobs or users.
+"""The HTTP endpoint for Prometheus.  It is unauthenticated, so it exposes node metrics but no job or user names.
 
-The library's own server gives each connection a thread and waits for ever, so a stranger could use up the engine.
+The library's own server uses a thread per connection and no timeout, so anyone could exhaust the engine with it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ KEEP_S = 1.0
 
 
 class MetricsServer:
-    """Serves at `config.metrics`."""
+    """Serves Prometheus metrics at the address in `config.metrics`."""
 
     def __init__(self, context: Context, news: News) -> None:
         self._context, self._news = context, news
@@ -37,7 +37,7 @@ class MetricsServer:
         self._answers: dict[tuple[str, str], tuple[float, bytes, str]] = {}  # by path and format, with their time
 
     async def run(self) -> None:
-        """Serve until cancelled.  An address that cannot be had is a warning: jobs matter more than metrics."""
+        """Serve metrics until cancelled.  Failure to bind is only a warning: jobs matter more than metrics."""
         address = self._context.config.metrics
         try:
             loop = asyncio.get_running_loop()
@@ -54,7 +54,7 @@ class MetricsServer:
         await asyncio.gather(*map(self._listen, listeners))
 
     async def _listen(self, listener: socket.socket) -> None:
-        """Accept at a pace: a scrape is no user's request, so no share limits a loop of them."""
+        """Accept connections at a limited rate, because per-user request limits do not cover scrapes."""
         with listener:
             while True:
                 with contextlib.suppress(OSError):
@@ -84,7 +84,7 @@ class MetricsServer:
             writer.close()
 
     async def _answer(self, head: str) -> tuple[str, bytes, str]:
-        from omcore.client.metrics import OPENMETRICS, render  # here: the library loads OpenSSL and an HTTP client
+        from omcore.client.metrics import OPENMETRICS, render  # imported late: loads OpenSSL and an HTTP client
 
         asked = re.match(r"GET ([^ ?]+)", head)
         if asked is None or asked[1] not in (NODE, CLUSTER):

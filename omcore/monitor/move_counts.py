@@ -37,7 +37,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The content of the file."""
+    """The content of move-counts.json."""
 
     rows: tuple[Row, ...] = ()
 
@@ -60,7 +60,7 @@ class MoveCounts:
         )
 
     def tick(self, now: float) -> None:
-        """Count what has ended since the last call."""
+        """Count the moves that have ended since the last call."""
         ended = {move.id: move for move in reversed(self._moving.moves(now)) if move.total_s is not None}
         new = [move for key, move in ended.items() if key not in self._counted]
         self._counted = set(ended)
@@ -97,7 +97,7 @@ class MoveCounts:
         context, sight = self._context, caller.sight
         question = messages.AskMoveCount(request.program[:64])
         others = () if sight.hides else context.others()
-        able = [node for node in others if context.cluster.infos[node].knows >= KNOWS_NEWS]  # it came with those
+        able = [node for node in others if context.cluster.infos[node].knows >= KNOWS_NEWS]  # added along with news
         answers = await context.ask_all(able, question, messages.MoveCount, ASK_S)
         told = [one if sight.whole else replace(one, reason="") for one in answers.told.values()]
         total = _sum([self._own(question.program, sight), *told])
@@ -105,7 +105,7 @@ class MoveCounts:
 
 
 def _sum(counts: Iterable[messages.MoveCount]) -> messages.MoveCount:
-    """Add counts up; those of other nodes may be anything."""
+    """Add up move counts, ignoring implausible values from other nodes."""
     moved, failed, reason = 0, 0, ""
     for one in counts:
         if 0 <= one.moved < 1 << 40 and 0 <= one.failed < 1 << 40:

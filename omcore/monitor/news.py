@@ -1,6 +1,6 @@
-"""Asks the other nodes for their gauges and the new lines of their logs, and answers them.
+"""Exchanges gauges and new log lines, which are too big for gossip, with nodes that support it (`NodeInfo.knows`).
 
-While somebody looks, all are asked every two seconds.  Otherwise each is asked twice a minute, at most one a second.
+While a client watches, all nodes are polled every two seconds; otherwise twice a minute, at most one node a second.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class News:
             self._begin(node, programs=False)
 
     async def poll(self, programs: bool = False) -> None:
-        """Hear all nodes that were not asked just now; with `programs` they begin to measure their busiest ones."""
+        """Poll all nodes not polled just now; with `programs` they start measuring their busiest programs."""
         if programs:
             self._gauging.look()
         self._keep(self._context.me, self._own())
@@ -99,7 +99,7 @@ class News:
             self._context.gauges[node] = told
 
     def _due(self, pause_s: float) -> list[NodeId]:
-        """Return the nodes that were not asked for so long, the longest first."""
+        """Return the nodes that were not polled for `pause_s`, most overdue first."""
         context, before = self._context, self._context.now() - pause_s
         asked = {node: self._asked_at.get(node, float("-inf")) for node in context.others() if node not in self._asking}
         due = {node for node, at in asked.items() if at <= before and context.cluster.infos[node].knows >= KNOWS_NEWS}
@@ -156,7 +156,7 @@ class News:
 
 
 def checked_lines(told: messages.News, node: int, after: int, now: float) -> list[LogLine]:
-    """Return the cleaned lines of another node's answer; raises `RemoteProtocolError` if it cannot be true."""
+    """Return the cleaned lines of another node's answer; raises `RemoteProtocolError` if it is invalid."""
     if (
         node == OWN
         or len(told.events) + len(told.moves) + len(told.decisions) > PAGE

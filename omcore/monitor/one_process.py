@@ -1,4 +1,4 @@
-"""One process of any node: what it has, signals to it, its niceness.  Its own node asks the kernel who may."""
+"""Inspects, signals or renices a process on any node.  The kernel of that node decides on permission."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kept output of a job, from any node.  Readers ask again and again, so none can hold the job up."""
+"""Reads a job's saved output from any node.  Readers poll, so they cannot block the job."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class JobOutputs:
 
 
 def read_output(home: HomeJob, offsets: tuple[int, int, int], last_bytes: int) -> JobOutput:
-    """The next piece of each stream, at most `last_bytes` before its end."""
+    """Return the next chunk of each output stream, starting at most `last_bytes` before its end."""
     logs = [home.terminal.logs[name] for name in STREAMS]
     starts = [
         min(log.end, max(offset, log.floor, log.end - last_bytes)) for log, offset in zip(logs, offsets, strict=True)

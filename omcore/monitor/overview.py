@@ -1,4 +1,4 @@
-"""What faces see of the cluster: nodes by the board, jobs and moves of all homes, asked for while somebody looks."""
+"""Builds the cluster view for front ends: nodes from the load board, jobs and moves by polling their homes."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ from omcore.types import (
 
 log = logging.getLogger(__name__)
 
-MOVES_SILENT_S = 10.0  # a move of which nothing was heard for so long is not shown as running
+MOVES_SILENT_S = 10.0  # a move without an update for this long is no longer shown as running
 WATCH_MOVES_S = 0.15
-MOVES_TOLD = 20  # to other nodes, the newest
+MOVES_TOLD = 20  # the newest this many are sent to other nodes
 HOME_SILENT_S = 10.0
-"""A home that told of its jobs in this time is heard of by this node, whatever others say."""
+"""A home that reported its jobs within this time counts as reachable, whatever other nodes say."""
 
 NOWHERE = (JobState.DOUBT, JobState.ENDED, JobState.LOST)
-"""What was measured of a job in these states is of before."""
+"""Job states in which the last measurements are out of date."""
 
 
 class Overview:
@@ -55,9 +55,9 @@ class Overview:
         self._moving = moving
         self._heirs = heirs
         self._remote_jobs: dict[NodeId, messages.Jobs] = {}
-        self._told_at: dict[NodeId, float] = {}  # when each of those came
+        self._told_at: dict[NodeId, float] = {}  # when each of those answers arrived
         self._asking: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._fresh_at: dict[NodeId, float] = {}  # who wanted a node's jobs before this time need not ask again
+        self._fresh_at: dict[NodeId, float] = {}  # polls requested before this time are already answered
         self._serial = 0
 
     def handlers(self) -> Handlers:
@@ -75,23 +75,23 @@ class Overview:
         )
 
     def _figures_for(self, asker: NodeId, sight: Sight, figures: messages.Figures) -> messages.Figures:
-        """A job's home hears all of it, for its owner."""
+        """Return a job's metrics as `asker` may see them.  The job's home gets all, on behalf of the owner."""
         held = self._jobs.held.get(figures.job)
         if sight.whole or (held is not None and held.home() == asker):
             return figures
         return replace(figures, pid=0 if sight.hides else figures.pid, why_not=withheld(figures.why_not))
 
     async def poll(self) -> None:
-        """Ask every living node for its jobs; called while somebody looks."""
+        """Ask every live node for its jobs; called while a client is watching."""
         alive = set(self._context.others()) - self._context.lost()
         for node in [node for node in self._remote_jobs if node not in self._context.cluster.infos]:
             del self._remote_jobs[node], self._told_at[node]
         await asyncio.gather(*(self._poll(node) for node in alive))
 
     async def _poll(self, node: NodeId) -> None:
-        """Wait for the answer to a question sent from now on, or for a failure.  Callers share questions."""
+        """Fetch a node's jobs with a request sent no earlier than now.  Concurrent callers share requests."""
         wanted_at = self._context.now()
-        # The answer serves all users, so one who has to wait does so before others rely on his question.
+        # The answer serves all users, so a throttled user must wait before others depend on the request.
         await self._context.wait_turn(node, messages.AskJobs)
         async with self._asking[node]:
             if self._fresh_at.get(node, wanted_at) > wanted_at:
@@ -101,12 +101,12 @@ class Overview:
                 with working_for(None):
                     self._remote_jobs[node] = await self._context.ask(node, messages.AskJobs(), messages.Jobs, 3)
                 self._fresh_at[node], self._told_at[node] = asked_at, self._context.now()
-            except OmError as error:  # also what it says itself: one node's trouble must not hide the others' jobs
+            except OmError as error:  # remote errors too: one node's failure must not hide the others' jobs
                 self._fresh_at[node] = self._context.now()
                 log.info("no jobs told by=%s error=%s", self._context.cluster.name(node), error)
 
     async def watch_moves(self, home: NodeId) -> None:
-        """Ask this home often, while one of its jobs moves because somebody here wished it."""
+        """Poll a home frequently during a move that was requested on this node."""
         while True:
             await self.ask(home)
             await asyncio.sleep(WATCH_MOVES_S)
@@ -118,7 +118,7 @@ class Overview:
             self._context.changed()
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
-        """Moves of jobs of all homes, newest first; of a home that is silent, those that had ended."""
+        """Return the moves of all homes, newest first; for an unresponsive home, only finished moves."""
         moves = list(self._moving.moves(now))
         for node, answer in self._remote_jobs.items():
             age = now - self._told_at[node]
@@ -130,7 +130,7 @@ class Overview:
         return tuple(sorted(moves, key=lambda move: move.started_age_s))
 
     def jobs(self) -> tuple[JobView, ...]:
-        """Jobs of all homes, with the figures of the nodes that run them."""
+        """Return the jobs of all homes, with metrics from the nodes that run them."""
         now = self._context.now()
         figures = {figure.job: figure for figure in self._examining.figures()}
         found: dict[JobId, JobView] = {}
@@ -144,11 +144,11 @@ class Overview:
                 _keep(found, view)
             if now - self._told_at[node] < HOME_SILENT_S:
                 fresh |= {view.id for view in answer.homes}
-                orphans += answer.orphans  # of a node that is silent itself nobody knows whether it has them still
+                orphans += answer.orphans  # an unresponsive node may no longer have its orphans
             figures.update((figure.job, figure) for figure in answer.held)
         for view in orphans:
             known = found.get(view.id)
-            # Its node may not hear of a home that we hear of well.
+            # The runner may have lost contact with a home that we can still reach.
             if known is None or (view.id not in fresh and known.generation <= view.generation):
                 found[view.id] = view
         lost = self._context.gossip.lost(now)
@@ -159,7 +159,7 @@ class Overview:
         )
 
     def _without_home(self, job: JobView, lost: set[int], now: float) -> JobView:
-        """A job as it is shown where its home is not heard of, nor another node that has it: what that told is old."""
+        """Mark a job as in doubt if both its home and its runner are lost, because their reports are stale."""
         if job.home not in lost or job.node not in lost or job.state in (JobState.ENDED, JobState.LOST):
             return job
         name = self._context.cluster.name(job.home)
@@ -170,7 +170,7 @@ class Overview:
         return replace(job, state=JobState.DOUBT, doubt=homeless_view(name, job.home, job.node, silent_s))
 
     def view(self) -> ClusterView:
-        """All that a face shows, now, but what would help and what alerts hold."""
+        """Return the current cluster view, without the best move and the alerts."""
         now = self._context.now()
         self._serial += 1
         jobs = self.jobs()
@@ -200,14 +200,14 @@ class Overview:
 
 
 def _keep(found: dict[JobId, JobView], view: JobView) -> None:
-    """Of a job that was taken over the later home tells; the older one may not know it yet."""
+    """Add a job to `found`.  After a takeover the newer home wins, since the older may not know of it yet."""
     known = found.get(view.id)
     if known is None or view.generation >= known.generation:
         found[view.id] = view
 
 
 def merge_figures(job: JobView, figures: messages.Figures | None) -> JobView:
-    """A job as its home tells, with what the node that runs it measures."""
+    """Return a job as reported by its home, with the metrics measured by its runner."""
     if figures is None:
         return job
     return replace(

@@ -1,8 +1,7 @@
-"""Process lists of all nodes: read only while somebody looks, and sent as differences.
+"""Process lists of all nodes.  Too big for gossip, they are sent as differences, only while a client watches.
 
-A front end follows some nodes.  This node's list comes from its sensor, another node's from that node: it is asked
-again every two seconds, and stops sending five seconds after the last request.  Pages are numbered; after a gap the
-list begins anew.
+A front end follows some nodes.  The local list comes from the sensor.  A subscription to another node's list is renewed
+every two seconds and expires after five.  Pages are numbered; after a gap the list is sent again in full.
 """
 
 from __future__ import annotations
@@ -25,12 +24,12 @@ MISSING_S = 4.0
 PAGE_BYTES = 128 * 1024
 """Rows in one message, by their estimated size: half of what a message may hold."""
 ROW_BYTES = 420
-"""What a row takes beside its texts, with the names of its fields."""
+"""Encoded size of a process row, including field names but not its strings."""
 KEY_BYTES = 40
 MOST_ROWS = 100_000
-"""Rows kept of another node."""
+"""Maximum number of process rows kept for another node."""
 FRESH_S = 1.5
-"""Our own list is shown as it is up to this age; an older one is taken again first."""
+"""The local process list is reused up to this age; an older one is rescanned first."""
 
 
 class Sensor(Protocol):
@@ -94,11 +93,11 @@ class _Served:
     """Another node that follows our list."""
 
     def __init__(self, watch: int, until: float, have: int) -> None:
-        """`have`: its last page, maybe of our life before; it would drop pages with lower numbers as repeats."""
+        """`have`: the follower's last page, maybe from before our restart.  It drops lower numbers as repeats."""
         self.watch = watch
         self.until = until
         self.serial = max(0, min(have, 2**62))
-        self.renewed = 0  # serial at its last question: at the next one it should have all up to this
+        self.renewed = 0  # serial at the last renewal; by the next, the follower should have reached it
         self.fresh = True
 
 
@@ -129,7 +128,7 @@ class ProcessLists:
         self._sensor = sensor
         self._send = send
         self._own: dict[ProcKey, ProcView] = {}
-        self._scanned = -FRESH_S  # when
+        self._scanned = -FRESH_S  # time of the last scan
         self._scanning = asyncio.Lock()  # a sensor is not thread-safe, and its differences must come in order
         self._followers: set[Follower] = set()
         self._served: dict[NodeId, _Served] = {}
@@ -149,7 +148,7 @@ class ProcessLists:
 
     @property
     def busy(self) -> bool:
-        """True if anybody follows any list."""
+        """Return True if anybody follows any list."""
         return bool(self._followers or self._served)
 
     async def follow(self, nodes: tuple[int, ...], once: bool, eye: Eye | None = None) -> AsyncIterator[ProcDelta]:
@@ -267,7 +266,7 @@ class ProcessLists:
         return False
 
     async def begin(self, node: NodeId, now: float) -> None:
-        """Send our whole list to a new follower at once, because somebody waits there."""
+        """Send the full process list to a new follower immediately, because a user is waiting."""
         await self.scan(now, FRESH_S)
         served = self._served.get(node)
         if served is not None and served.fresh:

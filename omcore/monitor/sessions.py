@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 ANSWER_S, TELL_S = 3.0, 5.0
 FRESH_S = 0.8
-"""A reading up to this age serves all who ask."""
+"""A reading of the sessions up to this age is reused."""
 KEPT_EVENTS = 200
 TOLD_EVENTS = 100
 NAME_S = 2.0
@@ -37,7 +37,7 @@ MOST_NAMES = 256
 ORIGIN_CHARS = 64
 TEXT_CHARS = 1000
 LOOKED_S = 60.0
-"""How long it stays good whether a program could be adopted."""
+"""How long the result of an adoption check is cached."""
 MOST_LOOKING = 4
 
 
@@ -65,8 +65,8 @@ class Sessions:
         self._looking = 0
         self._events: deque[Coming] = deque(maxlen=KEPT_EVENTS)
         self._seats: dict[int, JobId] = {}  # by the PID of the deputy
-        self._adoptable: dict[ProcKey, tuple[float, bool]] = {}  # when it was looked at, and what came out
-        self._names: dict[str, str] = {}  # of far addresses; "" while asked, and where there is none
+        self._adoptable: dict[ProcKey, tuple[float, bool]] = {}  # time and result of the last check
+        self._names: dict[str, str] = {}  # by remote address; "" if pending or unresolved
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -87,7 +87,7 @@ class Sessions:
         own = sessions_seen(seen.sessions, caller.sight.user, self._context.info.number)
         return replace(seen, sessions=own)
 
-    # -- our own
+    # -- local sessions
 
     def users(self) -> int:
         """Return how many people were logged in at the last reading."""
@@ -143,7 +143,7 @@ class Sessions:
             return
         self._names[address] = clean(name, ORIGIN_CHARS)
 
-    # -- what of it can move
+    # -- movable programs
 
     def seat(self, pid: int, job: JobId) -> None:
         """Note that `omview run` or a deputy is attached to a job: its session shows that job."""
@@ -154,7 +154,7 @@ class Sessions:
         return self._deputies.pids() | self._seats
 
     def unseat(self, pid: int) -> None:
-        """Note that it is no longer attached."""
+        """Note that a process is no longer attached to a job."""
         self._seats.pop(pid, None)
 
     def _jobs_in(self, view: SessionView) -> dict[int, JobView]:
@@ -188,7 +188,7 @@ class Sessions:
         known = True
         for proc in view.procs:
             if proc.depth > 1 or proc.key.pid in deputies or (proc.depth == 0 and view.tty):
-                continue  # the login shell stays, and what is deeper goes with what is above
+                continue  # the login shell stays, and deeper processes move with their ancestors
             looked = self._adoptable.get(proc.key)
             if looked is None or self._context.now() - looked[0] > LOOKED_S:
                 self._look_at_process(proc.key, looked is None)
@@ -217,13 +217,13 @@ class Sessions:
         present = {proc.key for view in views for proc in view.procs}
         self._adoptable = {key: looked for key, looked in self._adoptable.items() if key in present}
 
-    # -- a word to a terminal
+    # -- messages to terminals
 
     async def tell(self, key: ProcKey, text: str, actor: Actor, sender: str) -> str:
         """Write a line to a session's terminal, if the user may signal its first process; return a sentence."""
         text = clean(text.strip(), TEXT_CHARS)
         if not text:
-            raise UsageError("There is nothing to say.")
+            raise UsageError("The message is empty.")
         view = next((view for view in await self._look() if view.key == key), None)
         if view is None:
             raise UsageError("That session has ended.", "See: omview sessions")
@@ -237,7 +237,7 @@ class Sessions:
             await asyncio.to_thread(_write, view.tty, line.encode())
         except OSError as error:
             why = os.strerror(error.errno or errno.EIO)
-            raise Refused(f"{view.tty} of {view.user} takes no message: {why}.") from error
+            raise Refused(f"Cannot write to {view.tty} of {view.user}: {why}.") from error
         return f"{view.user} was told on {self._context.info.name}, {view.tty}."
 
     async def _tell_there(self, caller: Caller, request: requests.TellTerminal) -> str:
@@ -256,7 +256,7 @@ class Sessions:
         who = question.actor or self._permissions.actor(os.getuid())
         return messages.Told(await self.tell(question.key, question.text, who, cluster.name(sender)))
 
-    # -- who came and went
+    # -- logins and logouts
 
     def tick(self, now: float) -> None:
         """Read the sessions again if terminals came or went, and now and then anyway; called once a second."""
@@ -273,7 +273,7 @@ class Sessions:
         log.info("session %s user=%s tty=%s from=%s", what, view.user, view.tty, coming.origin)
         self._context.cluster.event("session", view.user, coming.words())
 
-    # -- everybody's
+    # -- sessions of all nodes
 
     async def everywhere(self, only: int = 0) -> requests.SessionsSeen:
         """Return the sessions of all nodes, or of one; the result names nodes that did not answer."""

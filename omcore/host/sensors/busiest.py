@@ -11,7 +11,7 @@ from omcore.common.text import PROGRAM_LIMIT, clean
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, owner, stat, visible_pids
 from omcore.types import JobId, PastProgram
 
-LEAST_PERCENT = 1.0  # of one core: what uses less is not worth a line in the past
+LEAST_PERCENT = 1.0  # of one core; programs that use less are left out of the history
 MOST = 6
 INIT = 1
 
@@ -76,7 +76,7 @@ def _used(last: Mapping[int, _Seen], now: Mapping[int, _Seen]) -> dict[int, int]
     for pid, gone in last.items():
         if pid in before:
             continue
-        heir = gone.parent  # who has its time among that of its children now; what it used before was counted then
+        heir = gone.parent  # inherits the child's CPU time, part of which was already counted
         while heir not in before and heir in last:
             heir = last[heir].parent
         if heir in used and heir != INIT:

@@ -1,7 +1,7 @@
-"""Which processes of a job are busy beside each other, and so could be so on several nodes.
+"""Finds the processes of a job that are busy in parallel, and so could run on separate nodes.  Pure.
 
-Pure: the last readings come in.  A script that waits for four busy programs has four.  Shells and makes around
-them are not counted in: they hold what the processes of a job share, and are best left together.
+A script that waits for four busy programs has four such processes.  The shells and makes above them are excluded: they
+hold the state that the job's processes share, and are best kept together.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Protocol
 import msgspec
 
 BUSY = 0.3
-"""Runnable tasks on average: who has less leaves nobody room by going."""
+"""Minimum average of runnable tasks for a busy process; moving one with less frees no useful CPU."""
 
 
 class Reading(Protocol):
-    """What is known of a process, all it has waited for counted in."""
+    """The measurements of one process, including the children it has waited for."""
 
     ppid: int
     start: int
@@ -28,14 +28,14 @@ class Reading(Protocol):
 
 
 class Unit(msgspec.Struct, frozen=True):
-    """A process with all below it."""
+    """A process and all its descendants."""
 
     pid: int
     start: int  # clock ticks since boot
     load: float
     cpu_s: float
     rss_bytes: int
-    busy_s: float  # for so long it has run or waited for a processor
+    busy_s: float  # time spent running or waiting for a CPU
 
 
 def units(readings: Mapping[int, Reading], root: int) -> tuple[Unit, ...]:
@@ -59,7 +59,7 @@ def unit(pid: int, top: Reading, tree: list[Reading]) -> Unit:
 
 
 def _path(readings: Mapping[int, Reading], root: int, pid: int) -> list[int]:
-    """From the root to this process; empty where it is not below it."""
+    """Return the PIDs from `root` down to `pid`; empty if `pid` is not a descendant."""
     path = [pid]
     while path[-1] != root:
         reading = readings.get(path[-1])

@@ -13,12 +13,12 @@ from omcore.types import DiskView
 
 MOST = 16
 PATH_LIMIT = 120
-WATCHED_S, LEAST_S = 600.0, 60.0  # the forecast rests on at most, and at least, so long a time
+WATCHED_S, LEAST_S = 600.0, 60.0  # longest and shortest observation period for a forecast
 REACH = 12  # times the time watched: a few minutes of writes say nothing about tomorrow
 
 
 class SpaceSensor:
-    """Remembers the free space of the last minutes."""
+    """Measures free disk space, and keeps recent readings to forecast when a disk fills up."""
 
     def __init__(self) -> None:
         self._free: dict[str, deque[tuple[float, int]]] = {}

@@ -23,7 +23,7 @@ _SAMPLES_US = 4_000_000  # how far back NVIDIA's samples of processes count
 
 @cache
 def cuda_devices(chosen: tuple[int, ...] | Literal["auto"]) -> tuple[str, ...]:
-    """The cards that jobs can reserve, numbered as by nvidia-smi: the chosen ones, or else all of NVIDIA's."""
+    """Return the GPUs that jobs can reserve, numbered as by nvidia-smi: the chosen ones, or all NVIDIA cards."""
     found = range(len(list(Path("/proc/driver/nvidia/gpus").glob("*")))) if chosen == "auto" else sorted(set(chosen))
     return tuple(map(str, found))
 
@@ -82,10 +82,10 @@ class GpuSensor:
 
 
 class _Nvidia:
-    """NVML.  Each call may fail by itself: a card lacks a sensor, or has fallen off the bus."""
+    """Wraps NVML.  Any single call can fail: a card may lack a sensor, or have fallen off the bus."""
 
     def __init__(self) -> None:
-        import pynvml  # here: most machines have no use for it
+        import pynvml  # imported late: most machines do not need it
 
         self._nvml = pynvml
         self._call(pynvml.nvmlInit)

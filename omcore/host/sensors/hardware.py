@@ -1,4 +1,4 @@
-"""Details of a node that are read only while somebody looks at it: each core, swap, disks, temperature."""
+"""Hardware metrics that are read on demand: per-core usage, swap, disk I/O and temperature."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SECTOR_BYTES = 512  # of /proc/diskstats, whatever the disk has
 CPU_CHIPS = frozenset(("coretemp", "k10temp", "zenpower", "cpu_thermal", "soc_thermal"))
 CPU_ZONES = frozenset(("x86_pkg_temp", "cpu-thermal", "cpu_thermal", "soc-thermal", "soc_thermal"))
 HOTTEST_C = 150.0
-"""A sensor that says more, or less than nothing, is broken."""
+"""A sensor that reports more than this, or a negative temperature, is broken."""
 
 
 class CoreSensor:
@@ -27,7 +27,7 @@ class CoreSensor:
         """Return percent per core; nothing the first time, and when a core came or went."""
         try:
             lines = self._path.read_text("ascii", "replace").splitlines()
-        except OSError:  # not in this kernel, or not for us
+        except OSError:  # missing in this kernel, or not readable
             return ()
         last = self._ticks
         self._ticks = [_busy_and_all(line) for line in lines if line[:3] == "cpu" and line[3] != " "]
@@ -40,7 +40,7 @@ class CoreSensor:
 
 
 class DiskSensor:
-    """What all disks together read and wrote since the last reading."""
+    """Measures the combined read and write rates of all disks."""
 
     def __init__(self, root: str = "/") -> None:
         """`root`: where `proc` and `sys` are."""
@@ -70,10 +70,10 @@ class DiskSensor:
 
 
 class HardwareSensor:
-    """Reads all of these.  Rates count from the last reading.  Blocking: some thermometers take milliseconds."""
+    """Reads core usage, disk I/O, swap and temperature.  Blocking: some thermometers take milliseconds."""
 
     def __init__(self, limits: Limits, root: str = "/") -> None:
-        """`root`: where `proc` and `sys` are.  What belongs to more than this node is not told as its own."""
+        """`root` contains `proc` and `sys`.  Host-wide metrics are omitted if the node is only part of the host."""
         self._root = Path(root)
         self._own_cpu, self._own_memory = limits.cpu == "machine", limits.memory == "machine"
         self._disks = DiskSensor(root)
@@ -108,7 +108,7 @@ class HardwareSensor:
 def _text(path: Path) -> str:
     try:
         return path.read_text("ascii", "replace")
-    except OSError:  # not in this kernel, or not for us
+    except OSError:  # missing in this kernel, or not readable
         return ""
 
 

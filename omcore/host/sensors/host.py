@@ -1,4 +1,4 @@
-"""The load figures of this node that gossip spreads, measured once a second.
+"""Measures this node's load once a second, for gossip, relative to its cgroup limits if it has any.
 
 The files in /proc are held open from the start, so that an engine which has run out of file descriptors can still
 measure.  One sample costs 0.1 to 1 ms of CPU.
@@ -24,7 +24,7 @@ class HostSensor:
     """Measures one node.  Not thread-safe; blocking, but well under 2 ms a call."""
 
     def __init__(self, limits: Limits | None = None, read: Callable[[str], str] | None = None) -> None:
-        """`read` gives the texts of /proc where they are another machine's; a path without text is "" there."""
+        """`read` replaces file access, to measure another machine's /proc; it returns "" for a missing file."""
         self.limits = limits or detect()
         self.raw_load = 0.0
         """Runnable tasks per effective core over the last interval, not smoothed."""
@@ -125,7 +125,7 @@ class HostSensor:
         return visible_pids()
 
     def units(self, root: int) -> tuple[Unit, ...]:
-        """The processes of a job that are busy beside each other."""
+        """Return the processes of a job that are busy in parallel."""
         return units(self._meter.readings, root)
 
     def runnable_below(self, pid: int) -> float:
@@ -190,12 +190,12 @@ class HostSensor:
         return float(text.split("avg10=", 1)[1].split(None, 1)[0]) if "avg10=" in text else None
 
     def memory_wait(self) -> float | None:
-        """Percent of the last 10 s in which a task waited for memory (PSI); None if the kernel does not tell."""
+        """Return the percentage of the last 10 s in which a task waited for memory (PSI), or None if unavailable."""
         text = self._read(self.limits.memory_pressure_path)
         return float(text.split("avg10=", 1)[1].split(None, 1)[0]) if "avg10=" in text else None
 
     def swap_free(self) -> int:
-        """Bytes of swap that this node can still use; none inside a control group."""
+        """Return the bytes of swap that this node can still use; 0 inside a control group."""
         if self.limits.memory == "cgroup":
             return 0
         _, _, rest = self._read("/proc/meminfo").partition("SwapFree:")

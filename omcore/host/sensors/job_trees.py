@@ -10,9 +10,9 @@ import msgspec
 from omcore.host.linux.proc import cpu_ns, stat, tree
 
 FEW_JOBS = 16
-"""So many are read each time, even if they sleep."""
+"""With up to this many jobs, all are read on every update, even sleeping ones."""
 _LARGE_TREE = 32  # tasks; larger trees are walked every fourth time
-_MOST_SKIPS = 60  # one that sleeps may still lose memory
+_MOST_SKIPS = 60  # a sleeping job can still lose memory
 
 
 class _Tree(msgspec.Struct):
@@ -20,11 +20,11 @@ class _Tree(msgspec.Struct):
     pids: list[int] = []
     clocks: list[int] = []  # read before the walk, so that what happens during it shows the next time
     walked: int = 0
-    still: int = 0  # turns in which none of them ran
+    still: int = 0  # consecutive updates in which no process ran
 
 
 class JobTrees:
-    """The trees below the roots of a node's jobs."""
+    """Caches the process tree of each job on this node."""
 
     def __init__(self) -> None:
         self._trees: dict[int, _Tree] = {}
@@ -44,16 +44,16 @@ class JobTrees:
                 self._trees[root] = _Tree(_shim(root), tree(root), clocks, self._turn)
 
     def pids(self, root: int) -> list[int]:
-        """A job's processes, and the shim above them, whose work moves with the job."""
+        """Return the PIDs of a job and of its shim, whose load moves with the job."""
         known = self._trees.get(root)
         return known.shim + known.pids if known else []
 
     def processes(self, root: int) -> list[int]:
-        """A job's own processes."""
+        """Return the PIDs of a job, without its shim."""
         return self._trees[root].pids if root in self._trees else []
 
     def sleeps(self, root: int) -> bool:
-        """Whether none of a job's processes ran before the last update."""
+        """Return True if none of a job's processes ran between the last two updates."""
         return root in self._trees and self._trees[root].still > 0
 
 

@@ -41,9 +41,9 @@ class JobMeter:
     def __init__(self) -> None:
         self._last: tuple[int, float, float] | None = None
         self.cpu_time_s = 0.0
-        """Of the whole tree, as of the last call."""
+        """CPU time of the whole process tree at the last update."""
         self.cpu_percent: float | None = None
-        """Of one core, over the time between the last two calls; None before the second."""
+        """Percentage of one core between the last two updates; None until the second."""
 
     def update(self, root_pid: int, now: float) -> TreeFigures | None:
         """Measure at `now` (monotonic seconds).  Returns None and no percentage if the job has ended."""

@@ -33,7 +33,7 @@ class Limits(msgspec.Struct, frozen=True):
     memory_dir: str = ""  # control group with memory.current or memory.usage_in_bytes
     pressure_path: str = MACHINE_PRESSURE
     memory_pressure_path: str = MEMORY_PRESSURE
-    words: str = "the whole machine"  # for people
+    words: str = "the whole machine"  # description shown to users
 
 
 class _Group(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ def detect(whole_machine: bool = False) -> Limits:
         quota, directory, version = cpu
         cores = min(quota, float(usable))
         usage = _usage_path(groups, directory, version)
-        # Version 1 keeps no pressure of a group, and the machine's would be that of others too.
+        # cgroup v1 has no per-group pressure, and the machine's value includes other groups.
         pressure = os.path.join(directory, "cpu.pressure")
     else:
         cores, directory, usage = float(usable if private else online), "", ""

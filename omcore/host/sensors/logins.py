@@ -1,4 +1,4 @@
-"""From which host each terminal's user has logged in."""
+"""Finds the remote host that the user of each terminal logged in from."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _by_who(logins: tuple[str, ...]) -> dict[str, str]:
 
 def _by_utmp() -> dict[str, str]:
     """Return the remote host of each terminal by the login records (utmp); nothing if a system keeps none."""
-    import psutil  # here: it would take a fiftieth of the engine's start
+    import psutil  # imported late: it would add 2% to the engine's startup time
 
     try:
         users = psutil.users()

@@ -13,7 +13,7 @@ MOST = 256
 
 
 class LongRunners:
-    """Asks what a process wants, not what it gets: on a crowded machine each gets little."""
+    """Finds long-running busy processes by CPU demand, not usage: on a crowded machine each gets little."""
 
     def __init__(self) -> None:
         self._meter = TaskMeter(MOST)
@@ -21,7 +21,7 @@ class LongRunners:
         self._since: dict[tuple[int, int], float] = {}  # by PID and start: busy at every look since then
 
     def look(self, jobs: Collection[int], now: float) -> list[Unit]:
-        """Return the busy ones, but not those with a busy child; `jobs` are root PIDs.  Blocking."""
+        """Return busy processes outside of jobs that have no busy child; `jobs` are root PIDs.  Blocking."""
         ours = {pid for root in jobs for pid in tree(root)}
         used = {pid: one.utime + one.stime for pid in visible_pids() if pid not in ours and (one := stat(pid))}
         ran = {pid: more for pid, ticks in used.items() if (more := ticks - self._used.get(pid, ticks)) > 0}

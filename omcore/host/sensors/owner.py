@@ -16,14 +16,14 @@ from omcore.host.sensors.processes import KERNEL_THREAD
 SEAT = Path("/run/systemd/seats/seat0")
 BUSY = 0.2  # of a core; the owner's programs compete with the guests at first
 LEAST_BUSY_S = 3.0
-DESKTOP_S = 1.0  # between two questions to logind
+DESKTOP_S = 1.0  # interval between logind queries
 
 
 class OwnerSensor:
-    """Meant to be read twice a second."""
+    """Detects whether the machine's owner is using it.  Read it twice a second."""
 
     def __init__(self, idle_s: float, cores: float) -> None:
-        """Input counts as use for `idle_s`.  Load counts for as long again as it has lasted, and at most as long."""
+        """Input counts as use for `idle_s`.  After load ends, it counts for as long as it lasted, up to `idle_s`."""
         self._idle_s, self._limit = idle_s, BUSY * min(1.0, cores)
         self._processes: dict[int, tuple[int, Stat]] = {}  # with their CPU clocks
         self._read_at = self._busy_since = math.inf
@@ -31,7 +31,7 @@ class OwnerSensor:
         self._was_busy = self._desktop = False
 
     def read(self, now: float) -> str:
-        """Return the sign that the machine is in use, or ""."""
+        """Return the reason why the machine counts as in use, or ""."""
         used_s = self._cpu_of_others()
         busy, self._read_at = 0 < self._limit * (now - self._read_at) < used_s, now
         if busy and self._was_busy:  # one reading alone may be the start of any command
@@ -58,8 +58,8 @@ class OwnerSensor:
         return sum(ns for pid, ns in used_ns.items() if not self._is_ours(pid)) / 1e9
 
     def _is_ours(self, pid: int) -> bool:
-        """The kernel's threads work for guests too."""
-        for _ in self._processes:  # a reused PID could close a circle
+        """Return True for the engine, pods, their descendants, and kernel threads, which also work for guests."""
+        for _ in self._processes:  # bounded: a reused PID could form a cycle
             if (known := self._processes.get(pid)) is None:
                 break
             if pid == os.getpid() or known[1].comm == "omview-pod" or known[1].flags & KERNEL_THREAD:
@@ -68,7 +68,7 @@ class OwnerSensor:
         return False
 
     def _has_input(self) -> bool:
-        """Containers share /dev/pts, so a terminal counts only with a process here, or if /proc may hide that."""
+        """Detect recent input.  Containers share /dev/pts, so skip terminals known to have no process here."""
         here = {found.tty_nr for _, found in self._processes.values()}
         for path in (*glob.glob("/dev/pts/[0-9]*"), *glob.glob("/dev/tty[1-9]")):
             with contextlib.suppress(OSError):
@@ -80,7 +80,7 @@ class OwnerSensor:
 
 
 def desktop_is_used() -> bool:
-    """A desktop that never tells logind that it is idle counts as used until it is locked."""
+    """Return True if the desktop is in use.  One that never reports idleness to logind counts until it is locked."""
     try:
         seat = _fields(SEAT.read_text())
     except OSError:

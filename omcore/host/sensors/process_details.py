@@ -1,6 +1,6 @@
-"""Details of one process for people: environment, files, sockets, limits, control group, threads.
+"""Reads the details of one process: environment, files, sockets, limits, control group and threads.
 
-Blocking, some milliseconds.  What the kernel does not let this user read is left out.  The caller has checked who asks.
+Blocks for a few milliseconds.  Omits what the kernel does not let this user read.  The caller checks permissions.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What each process moves: bytes to disks, bytes over TCP, work on GPUs.  Blocking.
+"""Measures the disk I/O, TCP traffic and GPU usage of each process.  Blocking.
 
-Only processes that ran are looked at, and their descriptors only when an unknown socket carries data, or now and then.
+Only processes that ran are read.  Their descriptors are listed periodically, and when an unknown socket carries data.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from omcore.host.linux.proc import read_bytes
 from omcore.host.sensors.gpus import GpuSensor
 
 STEP_BPS = 10_000  # rates are rounded to this: finer ones would change rows all the time, and show typing
-LIST_S = 20.0  # between two looks at the descriptors of a process
+LIST_S = 20.0  # interval between listings of a process's descriptors
 MOST_DESCRIPTORS = 4096
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _INET_DIAG_INFO = 4, 20, 2
@@ -52,7 +52,7 @@ class _Known(msgspec.Struct):
 
 
 class TrafficSensor:
-    """Rates since the last reading."""
+    """Measures per-process disk, network and GPU rates since the last reading."""
 
     def __init__(self, gpus: GpuSensor | None = None) -> None:
         self._gpus = gpus
@@ -62,7 +62,7 @@ class TrafficSensor:
         self._read_at = 0.0
 
     def read(self, now: float, ran: Collection[int], alive: Container[int]) -> dict[int, Traffic]:
-        """Return the figures by PID; who is not named has moved nothing.  `ran`: since the last reading."""
+        """Return the rates by PID; missing PIDs had no traffic.  `ran`: the PIDs that ran since the last reading."""
         span, self._read_at = max(1e-3, now - self._read_at), now
         self._known = {pid: one for pid, one in self._known.items() if pid in alive}
         carried = self._carried()
@@ -81,7 +81,7 @@ class TrafficSensor:
         return found
 
     def _carried(self) -> dict[int, int]:
-        """Return the bytes since the last reading, of the sockets that had many."""
+        """Return the bytes transferred since the last reading by socket inode, omitting nearly idle sockets."""
         last = self._tcp
         try:
             self._tcp = dict(tcp_bytes())
@@ -98,7 +98,7 @@ def _rate(size: int | None, span_s: float) -> int | None:
 
 
 def _disk_bytes(pid: int, one: _Known) -> int | None:
-    """Return the bytes since the last reading; None where this user may not know."""
+    """Return a process's disk bytes since the last reading; None if this user may not read them."""
     told = read_bytes(f"/proc/{pid}/io", 512)
     if not told:
         return None

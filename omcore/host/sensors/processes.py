@@ -1,4 +1,4 @@
-"""The process list of this node, sent as differences while somebody looks at it.
+"""Scans this node's process list and reports the changes, while a client is watching.
 
 A scan costs one system call a process, and an open, read and close for each that has run since the last scan.  User
 and command line are read when a process is new or runs another program, the user also every minute or so.  The first
@@ -25,13 +25,13 @@ _SAME_CPU = 0.5  # shown without decimals
 _SAME_RSS = 0.01
 _SAME_RSS_BYTES = 512 * 1024
 _REREAD_SCANS = 64
-_LOOK_SCANS = 8  # what has not run is read that often: others may renice it, or take memory from it
+_LOOK_SCANS = 8  # idle processes are still read this often: they can be reniced or lose memory
 _IDLE = 0.1  # percent
 _TRAFFIC_SCANS = 2  # disks, network and GPUs are read that often
 _NO_TRAFFIC = Traffic()
 _NOT_IN_STAT = ("user", "command", "job", "root", "container", *Traffic.__struct_fields__)
 _TICK_NS = 1_000_000_000 // TICKS_PER_S
-_FIRST_S = 0.05  # between the two looks of a first scan
+_FIRST_S = 0.05  # between the two readings of the first scan
 
 
 class _Seen(msgspec.Struct):
@@ -65,7 +65,7 @@ class ProcessSensor:
         self._gpus = gpus
         self._traffic = TrafficSensor(gpus)
         self._ran: set[int] = set()  # since the traffic was read
-        self._container = container_of(os.getpid())  # a node that is one does not say so in every row
+        self._container = container_of(os.getpid())  # if the node itself is a container, rows omit it
         self._node = node
         self._seen: dict[int, _Seen] = {}
         self._roots: Mapping[int, JobId] = {}
@@ -83,7 +83,7 @@ class ProcessSensor:
         return tuple(seen.view for seen in self._seen.values())
 
     def forget(self) -> None:
-        """Drop the list because nobody looks any more.  The next scan reports every process as changed."""
+        """Drop the process list when no client is watching.  The next scan reports every process as changed."""
         if self._seen:
             self._traffic = TrafficSensor(self._gpus)
         self._seen.clear()
@@ -158,7 +158,7 @@ class ProcessSensor:
             return
         finally:
             os.close(fd)
-        if used < 0:  # a kernel that keeps such clocks to itself
+        if used < 0:  # the kernel does not expose this CPU clock
             used = (stat.utime + stat.stime) * _TICK_NS
         if old is not None and old.stat.start != stat.start:  # the PID was used again
             gone.append(old.view.key)
@@ -233,7 +233,7 @@ class ProcessSensor:
 
 
 def differs(view: ProcView, stat: Stat, cpu: float) -> bool:
-    """True if a table would show the two rows differently."""
+    """Return True if a table would show the two rows differently."""
     rss = stat.rss_pages * PAGE_BYTES
     return (
         abs(cpu - view.cpu_percent) >= _SAME_CPU

@@ -1,4 +1,4 @@
-"""How much of a node's memory is in use beside what its jobs have reserved."""
+"""Estimates the memory in use on a node outside of its jobs' reservations."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from omcore.host.linux.proc import tree
 
 
 class UnreservedMemory:
-    """What a job with forks uses lies between its largest process and the sum of all, and an exact count is slow.
+    """Estimates unreserved memory, keeping the last estimate while it stays within the possible bounds.
 
-    So the last figure is kept for as long as it is possible by both bounds.
+    An exact count is slow.  A job that forks uses between the size of its largest process and the sum of all.
     """
 
     def __init__(self, used: Callable[[], int]) -> None:
@@ -19,7 +19,7 @@ class UnreservedMemory:
         self._last = 1 << 60
 
     def measure(self, jobs: Iterable[tuple[int, int]]) -> int:
-        """Return the bytes, given the root PID and the reserved bytes of each job."""
+        """Return the unreserved bytes in use, given the root PID and the reserved bytes of each job."""
         before, least, most = self._used(), 0, 0
         for root, reserved in jobs:
             sizes = [_own_bytes(pid) for pid in tree(root)] if root else []

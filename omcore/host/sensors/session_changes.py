@@ -7,9 +7,9 @@ import msgspec
 from omcore.types import ProcKey, SessionEvent, SessionView
 
 LOOK_S = 30.0
-"""How often is looked for sessions without a terminal; one with a terminal shows at once."""
+"""Polling interval for sessions without a terminal; those with a terminal are noticed at once."""
 SETTLE_S = 2.0
-"""A session is looked at again so long after terminals came or went: the shell comes after its terminal."""
+"""Delay before reading sessions after the terminals change, because a shell starts after its terminal."""
 
 
 class Coming(msgspec.Struct, frozen=True):
@@ -31,7 +31,7 @@ class Coming(msgspec.Struct, frozen=True):
         return SessionEvent(node, now - self.at, view.user, view.tty, self.origin, self.opened, self.lasted_s)
 
     def words(self) -> str:
-        """Return the text for the list of events; the user's name stands before it."""
+        """Return the event text, which follows the user's name."""
         what = f"came from {self.origin or '?'}" if self.opened else "left"
         return f"{what}, {self.view.tty or 'no terminal'}"
 

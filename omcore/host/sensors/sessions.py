@@ -1,8 +1,8 @@
-"""Who is logged in to this host: sessions of sshd and of the console, found by processes and sockets.
+"""Finds the sshd and console sessions of this host from its processes and sockets.
 
-sshd is not asked and no log is read.  An engine without root sees the sessions of its own user in full, and of others
-what /proc shows to everybody.  Processes can choose their names, so names are not trusted: a session belongs to the
-owner of its process, and only processes below an sshd or login of root count, or of the same user if he runs an sshd.
+Neither sshd nor a log is consulted.  An engine without root sees its own user's sessions in full, and of others what
+/proc shows to everybody.  Process names can be forged, so a session belongs to the owner of its process, and counts
+only below an sshd or login run by root, or an sshd run by the same user.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from omcore.types import Connection, ProcKey, SessionProc, SessionView
 
 MOST_SESSIONS = 200
 MOST_PROCS = 24
-"""Processes told of one session."""
+"""Maximum number of processes reported per session."""
 MOST_ALL_PROCS = 400
 COMMAND_CHARS = 160
 SHORTEST_S = 0.2
@@ -36,10 +36,9 @@ TABLE_BYTES = 4 << 20  # of /proc/net/tcp: 27,000 connections
 MOST_DESCRIPTORS = 256
 SSHD = frozenset(("sshd", "sshd-session"))
 LOGINS = SSHD | {"login"}
-"""What the processes are called that hold a session."""
-_TITLE = re.compile(
-    r"sshd(?:-session)?: (\S+?)@(\S+)"
-)  # of the process that serves a session; "[priv]" is its guardian
+"""Names of the processes that hold a session."""
+# The title of the process that serves a session; "[priv]" is its privileged monitor.
+_TITLE = re.compile(r"sshd(?:-session)?: (\S+?)@(\S+)")
 
 
 class Host(Protocol):
@@ -205,7 +204,7 @@ class SessionSensor:
         return tuple(views)
 
     def _measure(self, tree: _Tree, now: float) -> None:
-        """Return the CPU percentage of each process since the last reading."""
+        """Update the CPU percentage of each process since the last reading."""
         span = now - self._at
         if self._ticks and span < SHORTEST_S:
             return
@@ -226,10 +225,7 @@ class SessionSensor:
         members = tree.of(leader)
         known = {pid for pid, _ in members}
         first = tree.stats[leader]
-        terminal = (
-            first.tty_nr,
-            first.session,
-        )  # the number alone may be that of another terminal, in a container or pod
+        terminal = first.tty_nr, first.session  # a terminal in a container or pod may have the same number
         lost = [pid for pid, one in tree.stats.items() if (one.tty_nr, one.session) == terminal and pid not in known]
         return members + [(pid, 0) for pid in lost if first.tty_nr]
 

@@ -19,7 +19,7 @@ from omcore.errors import RemoteProtocolError
 log = logging.getLogger(__name__)
 
 FILE = "speed.json"
-YARDSTICK = 1  # to be raised with every change after which older figures do not compare
+YARDSTICK = 1  # increment whenever a change makes older measurements incomparable
 STANDARD = 900.0  # rounds a second on the standard core
 ROUNDS, LOOKS = 20, 6  # about a tenth of a second in all
 _BASE, _EXPONENT, _MODULUS = 3, (1 << 512) - 1, (1 << 1024) - 105

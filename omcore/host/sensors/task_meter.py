@@ -10,7 +10,7 @@ import msgspec
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, run_wait_ns, stat
 
 _IDLE_RATE = 0.01
-_MOST_SKIPS = 7  # one that sleeps may still get another parent, or lose memory
+_MOST_SKIPS = 7  # a sleeping process can still be reparented, or lose memory
 _PROCESSORS = os.cpu_count() or 1
 
 
@@ -43,7 +43,7 @@ class TaskMeter:
         self._turn = 0
         self._used_s = 0.0
         self.rss_bytes = 0
-        """Resident memory of all, added up at the last call."""
+        """Total resident memory of the processes at the last `measure`."""
 
     def measure(self, pids: Collection[int], now: float) -> float:
         """Read these processes; return the CPU seconds that they and their ended children used since the last call."""
@@ -87,7 +87,7 @@ class TaskMeter:
         reaped: dict[int, float] = {}
         for task in ended.values():
             heir, steps = task.ppid, 0
-            while heir in ended and steps < len(ended):  # a reused number could close a circle
+            while heir in ended and steps < len(ended):  # a reused PID could form a cycle
                 heir, steps = ended[heir].ppid, steps + 1
             reaped[heir] = reaped.get(heir, 0.0) + task.own_s + task.reaped_s
         return reaped
@@ -113,7 +113,7 @@ class TaskMeter:
             span = now - old.read_at
             # Children too short-lived to be seen count once their parent has waited for them.
             unseen_s = min(max(0.0, reaped_s - old.reaped_s - already_counted_s), span * _PROCESSORS)
-            # We may have been held up between reading the clock and the file: no thread runs more than always.
+            # We may have been delayed between reading the clock and the file, so cap each thread at 100%.
             ran_s = min(max(0, ran_ns - old.run_wait_ns) / 1e9, span * reading.threads)
             rate = (ran_s + unseen_s) / span if span > 0 else old.rate
         elif self._last is not None and now > self._last:

@@ -7,7 +7,7 @@ The engine uses `Balancer`; the other modules are its parts.
     answer = balancer.offered(offer, here, now)              # another node asks this one
     for output in balancer.answered(answer, now): ...        # another node answers this one
 
-The sources of the rules stand beside them: MOSIX's load figures and margin, Harchol-Balter's and Downey's age rule,
+Each rule cites its source: MOSIX's load figures and margin, Harchol-Balter's and Downey's age rule,
 memory ushering after Barak and Braverman, opportunity cost after Amir and others.
 """
 

@@ -25,7 +25,7 @@ Ticket = tuple[NodeId, int]
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """What one job holds."""
+    """The resources reserved by one job."""
 
     user: str
     request: Resources
@@ -41,7 +41,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class Want(msgspec.Struct):
-    """A request that waits."""
+    """A waiting request for resources."""
 
     user: str
     request: Resources
@@ -53,15 +53,15 @@ class Want(msgspec.Struct):
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """A node at one moment."""
+    """A snapshot of a node's capacity and resource usage."""
 
     capacity: Resources
     claims: Mapping[JobId, Claim]  # of the jobs that are there
-    unreserved: Resources = NOTHING  # what is in use beside them
+    unreserved: Resources = NOTHING  # in use outside of the claims
 
 
 def capacity_of(cores: float, mem_bytes: int, gpus: int) -> Resources:
-    """What can be reserved on a node.  One with a fraction of a core still runs one job."""
+    """Return the resources that can be reserved on a node.  A fraction of a core still runs one job."""
     return Resources(max(1, math.floor(cores + 0.01)), int(mem_bytes * (1 - SPARE)), gpus)
 
 
@@ -73,25 +73,25 @@ class Admission:
         self.grants: dict[JobId, Grant] = {}
 
     def expire(self, now: float) -> None:
-        """Forget what was not renewed or used in time."""
+        """Drop the requests and grants that were not renewed or used in time."""
         self.wants = {ticket: want for ticket, want in self.wants.items() if want.until > now}
         self.grants = {job: grant for job, grant in self.grants.items() if grant.until > now}
 
     def forget(self, home: NodeId, arriving: Container[JobId]) -> None:
-        """Forget the requests of a home, and its grants except for these."""
+        """Drop the requests and grants of a home, except the grants for `arriving` jobs."""
         self.wants = {ticket: want for ticket, want in self.wants.items() if ticket[0] != home}
         self.grants = {job: grant for job, grant in self.grants.items() if grant.home != home or job in arriving}
 
     def claims(self, usage: Usage) -> dict[JobId, Claim]:
-        """Of the jobs that are here, and of those that are expected."""
+        """Return the claims of the jobs that are on this node or expected here."""
         return {**usage.claims, **{job: grant.claim for job, grant in self.grants.items()}}
 
     def free(self, usage: Usage) -> Resources:
-        """What is neither reserved nor in use."""
+        """Return the resources that are neither reserved nor in use."""
         return usage.capacity - sum((claim.request for claim in self.claims(usage).values()), usage.unreserved)
 
     def lacks(self, usage: Usage) -> dict[Ticket, Resources]:
-        """What each request lacks after those before it, in their order."""
+        """Return, in priority order, the resources each request lacks once those before it are served."""
         free, found = self.free(usage), {}
         for ticket, want in self._in_order(usage):
             found[ticket] = want.request - free
@@ -100,7 +100,7 @@ class Admission:
         return found
 
     def call(self, usage: Usage, now: float, within_s: float) -> list[Ticket]:
-        """Return the requests whose homes are to be told that they fit.  One that does not come loses its place."""
+        """Return the tickets that now fit, so their homes can be notified.  They expire after `within_s`."""
         called = []
         for ticket, lack in self.lacks(usage).items():
             want = self.wants[ticket]
@@ -121,7 +121,7 @@ class Admission:
 
 
 def enough(lack: Resources, candidates: Iterable[tuple[JobId, Resources]]) -> list[JobId]:
-    """The first of these jobs that together hold what is lacking, and no needless one; none if all are too few."""
+    """Return the first candidates that together free `lack`, without needless ones; empty if they cannot."""
     chosen: dict[JobId, Resources] = {}
     total = NOTHING
     for job, request in candidates:

@@ -1,7 +1,7 @@
-"""The balancer of one node: decides once a second which jobs should leave, and answers the balancers of other nodes.
+"""The balancer of one node: decides once a second which jobs should leave, and answers other nodes' balancers.
 
-Pure: facts and `now` come in, outputs go out.  A destination is asked before anything is frozen.  Open questions
-stand in `_leaving` until the answer comes or is given up.
+Pure: it takes facts and `now`, and returns outputs.  A destination is asked before anything is frozen.  Pending offers
+are kept in `_leaving` until they are answered or time out.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from omcore.scheduling.decisions.reservations import Reservations
 from omcore.scheduling.decisions.rules import Wish
 from omcore.types import Considered, JobId, Rule, Thought, Weighed, replace
 
-MEASURED_OVER_S = 1.0  # a load figure is the average of so long
-TOLD_S = 30.0  # what a node answered counts for so long, or until news on the board is younger
+MEASURED_OVER_S = 1.0  # averaging period of a load sample
+TOLD_S = 30.0  # the load in a node's answer is used this long, or until the board has a newer one
 NEVER = float("-inf")
-EVEN = 0.1  # above the average by so much is still not above it
+EVEN = 0.1  # tolerance when comparing a load with the average
 LASTING = (Refusal.BLOCKED.value, Refusal.LIMIT.value, Refusal.USER.value)
-"""Who refuses so will do it again in a second."""
-SAY_AGAIN_S = 60.0  # the same reason why nothing can leave
+"""Refusals that an immediate retry would only repeat."""
+SAY_AGAIN_S = 60.0  # interval before repeating the same reason why no job can leave
 
 
 class _Leaving(msgspec.Struct):
@@ -40,7 +40,7 @@ class _Leaving(msgspec.Struct):
     wish: Wish
     offer: Offer
     asked_at: float
-    left: list[Seen]  # others that would do
+    left: list[Seen]  # remaining acceptable destinations
     refused: dict[int, str]
     weighed: tuple[Weighed, ...]
     moving: bool = False
@@ -57,20 +57,20 @@ class Balancer:
         self._reserved = Reservations()
         self._leaving: dict[JobId, _Leaving] = {}
         self._rest = 0.0  # load that is not of jobs, rising slowly
-        self._parts: dict[JobId, float] = {}  # what of the last figure each job is that ran here then
-        self._parted: dict[JobId, float] = {}  # and of those that ran here at the figure before, and no longer
+        self._parts: dict[JobId, float] = {}  # each job's share of the last load sample
+        self._parted: dict[JobId, float] = {}  # shares of the jobs that left between the last two samples
         self._told: dict[int, tuple[float, float]] = {}  # node -> (load, when) of its last answer
         self._pauses: dict[JobId, tuple[float, float]] = {}  # job -> (until, length), after failures
         self._said: tuple[str, float] = ("", NEVER)
 
     @property
     def coming(self) -> int:
-        """Guests on their way here."""
+        """The number of guests on their way to this node."""
         return self._reserved.coming
 
     @property
     def leaving(self) -> int:
-        """Jobs asked for or on their way from here."""
+        """The number of jobs offered to other nodes or already moving there."""
         return len(self._leaving)
 
     def measure(self, load: float, parts: Mapping[JobId, float]) -> float:
@@ -81,17 +81,17 @@ class Balancer:
         jobs = sum(parts.values())
         rest = max(0.0, load - jobs)
         if self._reserved.coming or any(leaving.moving for leaving in self._leaving.values()):
-            rest = min(rest, self._rest)  # moving is work, too: it passes, and is no reason to move more
+            rest = min(rest, self._rest)  # the load caused by moves is transient and must not trigger more moves
         self._rest = rest if rest <= self._rest else (7 * self._rest + rest) / 8
         parted = {job: part for job, part in self._parts.items() if job not in parts}
-        # This figure has a little of those that just went; so they count as gone in the next one, too.
+        # This sample still partly includes jobs that just left, so they count as gone in the next one too.
         self.filters.feed(jobs + rest, sum(parted.values()) + sum(self._parted.values()))
         self._parts, self._parted = dict(parts), parted
         self._reserved.pass_figure()
         return self.filters.export
 
     def tick(self, here: Here, seen: Sequence[Seen], jobs: Sequence[Candidate], now: float) -> list[Output]:
-        """Decide; about once a second, after `measure`."""
+        """Decide which jobs to offer to other nodes.  Call about once a second, after `measure`."""
         self._reserved.expire(now)
         outputs = self._give_up(now)
         staying = [job for job in jobs if job.id not in self._leaving and self._pauses.get(job.id, (now,))[0] <= now]
@@ -152,7 +152,7 @@ class Balancer:
         """Note that a guest is here."""
         self._reserved.arrived(job)
 
-    # What is wanted
+    # Choosing a job
 
     def _wish(self, here: Here, nodes: list[Seen], jobs: list[Candidate]) -> Wish | None:
         freeing = sum(leaving.offer.rss_bytes for leaving in self._leaving.values())
@@ -169,7 +169,7 @@ class Balancer:
         return max(0.0, self.filters.local - going / here.capacity)
 
     def _most(self, here: Here, nodes: list[Seen]) -> int:
-        """How many jobs may leave in this second: half of the excess load, but at least one."""
+        """Return how many jobs may leave in this second: half of the excess load, but at least one."""
         free = self.config.out_most - len(self._leaving)
         others = [node.load for node in nodes if node.open]
         if not others or free <= 0:
@@ -284,7 +284,7 @@ class Balancer:
             return Refusal.LOAD
         return None
 
-    # Saying why
+    # Explaining decisions
 
     def _decided(self, leaving: _Leaving, now: float, why: str = "") -> Decision:
         wish, offer = leaving.wish, leaving.offer
@@ -310,9 +310,9 @@ class Balancer:
         now: float,
         chosen: Candidate | None = None,
     ) -> tuple[Weighed, ...]:
-        """Return what speaks for and against each job here, for people."""
+        """Return the reasons for and against moving each local job, for display."""
         busy = {
-            job: f"it could not move, and rests {until - now:.0f} s more"
+            job: f"it could not move; next attempt in {until - now:.0f} s"
             for job, (until, _) in self._pauses.items()
             if until > now
         }
@@ -325,11 +325,11 @@ class Balancer:
         """Report why no job can leave although one should: at first, and now and then."""
         usher = rules.is_short(here, 0, self.config)
         others = [node.load for node in nodes if node.open]
-        least = min(others, default=0.0)  # where nobody takes guests, an idle node is what is missing
+        least = min(others, default=0.0)  # if no node takes guests, compare with an idle one
         over = bool(nodes) and self.filters.local > least + self.config.margin
         why = self._obstacle(here, nodes, jobs, usher) if usher or over else ""
         said, when = self._said
-        if not why or (why == said and now - when < SAY_AGAIN_S):  # a load about the mark is not told each time
+        if not why or (why == said and now - when < SAY_AGAIN_S):  # load near the threshold must not flood the log
             return []
         self._said = (why, now)
         rule = Rule.USHER if usher else Rule.BALANCE
@@ -341,14 +341,14 @@ class Balancer:
         if here.stay:
             return "this node keeps what runs on it (stay)"
         if not jobs:
-            return "no job of ours runs here; what else runs here cannot be moved"
+            return "no omview job runs here, and other programs cannot be moved"
         if not any(node.open for node in nodes):
             return "no other node takes guests"
         reasons = sorted({job.pinned for job in jobs if job.pinned})
         if len(reasons) and all(job.pinned for job in jobs):
             return "no job may leave: " + "; ".join(reasons)
         if usher and not any(rules.has_image_room(here, job, 0) for job in jobs if not job.pinned):
-            return "too little memory is left for the image of any job: it would be here twice while it leaves"
+            return "too little memory is left for the image of any job: a move needs a second copy here"
         if usher:
-            return "no other node has memory for a job of ours"
+            return "no other node has memory for any of the jobs"
         return "no job gains enough by leaving"

@@ -1,4 +1,4 @@
-"""Moving jobs off a machine before it shuts down: what to try next, and how long a job may stand still.  Pure."""
+"""Policy for moving jobs off a machine before shutdown: what to try next, and how long a freeze may last.  Pure."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from collections.abc import Container
 from omcore.types import NO_CHOICE, MoveChoice, MovePlan
 
 WAYS = (MoveChoice(lazy=False), MoveChoice(lazy=False, tcp="close"), NO_CHOICE)
-"""All of its memory at once, for this machine can send none afterwards; without its connections, which end here anyhow;
-as it was started, for all of its memory may find no room there."""
+"""Move options in the order tried: copy all memory up front, since this machine cannot serve it later; also close the
+connections, which would end anyway; use the job's own options, in case all of its memory does not fit there."""
 LEAST_FREEZE_S = 10.0
 
 
 def ways(tries: int) -> tuple[MoveChoice, ...]:
-    """Return the ways to move a job that failed to leave so many times, best first."""
+    """Return the move options for a job that has failed to leave `tries` times, best first."""
     first = tries % len(WAYS)
     return WAYS[first:] + WAYS[:first]
 
 
 def most_freeze_s(left_s: float) -> float:
-    """Return how long a job may stand still: half of the time that is left, so that a second node can be tried.
+    """Return the longest allowed freeze: half of the remaining time, so that a second node can be tried.
 
-    A job that stands still is not lost yet; one that stays is.
+    A long freeze is better than losing the job with the machine.
     """
     return max(LEAST_FREEZE_S, left_s / 2)
 
 
 def may_change(plan: MovePlan, source: int, long_lost: Container[int]) -> bool:
-    """True if a job that has nowhere to go now may have in a moment.
+    """Return True if a job without a destination may have one shortly.
 
     That is so while another move of it is open, or if a node answered slowly or was lost just now.
     """

@@ -13,7 +13,7 @@ from omcore.scheduling.decisions.facts import Candidate, Seen
 
 
 def by_opportunity(job: Candidate, options: Sequence[Seen], nodes: int, most_load: float) -> list[Seen]:
-    """Return the options, the one whose price rises least first."""
+    """Return the candidate nodes sorted by how much the job would raise their price, lowest first."""
     base, full = max(2, nodes), max(1.0, most_load)
 
     def rise(node: Seen) -> float:

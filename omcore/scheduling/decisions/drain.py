@@ -11,10 +11,10 @@ from omcore.scheduling.decisions.facts import Seen
 from omcore.scheduling.decisions.rules import has_room
 from omcore.types import JobId, replace
 
-WORTH = 0.25  # of a load that a node may be fuller than another one, and is preferred for being home
+WORTH = 0.25  # a job's home is preferred even if its load is higher by this much
 AT_ONCE = 8  # moves from one node at the same time
-TO_ONE = 4  # of these to the same node: more it refuses
-ROOM = 2  # times its size that a move needs at its destination, while images and copy are both there
+TO_ONE = 4  # concurrent moves to one node, which refuses more
+ROOM = 2  # a move needs this multiple of the job's size at the destination: images plus restored copy
 
 
 class Leaver(msgspec.Struct, frozen=True):

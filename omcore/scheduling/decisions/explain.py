@@ -11,7 +11,7 @@ from omcore.scheduling.decisions.facts import Candidate, Here, Seen
 from omcore.types import JobId, Rule, Weighed
 
 MOST = 8
-"""Jobs told of: the chosen one and those that somebody would ask about."""
+"""Maximum number of jobs in an explanation, including the chosen one."""
 
 
 def weigh(

@@ -16,8 +16,8 @@ class Here(msgspec.Struct, frozen=True):
     speed: float = 1.0
     mem_total_bytes: int = 0  # 0: not known, and then memory decides nothing
     mem_free_bytes: int = 0
-    mem_falling_bps: float = 0.0  # by which what is free becomes less now
-    image_room_bytes: int | None = None  # for images of jobs that leave: they are here twice meanwhile; None: enough
+    mem_falling_bps: float = 0.0  # current rate at which free memory shrinks
+    image_room_bytes: int | None = None  # memory available for the images of leaving jobs; None: enough
     mem_wait_percent: float | None = None  # PSI memory "some"; None where the kernel has none
     stay: bool = False
     lstay: bool = False
@@ -41,8 +41,8 @@ class Seen(msgspec.Struct, frozen=True):
     speed: float = 1.0
     mem_total_bytes: int = 0
     mem_free_bytes: int = 0
-    open: bool = True  # running, its news fresh, and it takes guests
-    why_not: str = ""  # if not, in words
+    open: bool = True  # up, reported recently, and accepts guests
+    why_not: str = ""  # the reason if not open
     price: Price | None = None  # of a move there; None: not measured
 
     @property
@@ -56,22 +56,22 @@ class Candidate(msgspec.Struct, frozen=True):
 
     id: JobId
     load: float = 1.0  # runnable tasks on average, smoothed
-    cpu_s: float = 0.0  # CPU time so far: what is expected of its future
+    cpu_s: float = 0.0  # CPU time so far, which predicts the remaining time
     rss_bytes: int = 0
     guest: bool = False
     pinned: str = ""  # why it cannot or may not leave, in words: locked, a GPU, a file only here
     moved_s: float | None = None  # since it last moved; None: never
     allowed: frozenset[int] | None = None  # node numbers; None: all
     forbidden: frozenset[int] = frozenset()
-    unfit: frozenset[int] = frozenset()  # by their processors
-    moves_left: int | None = None  # of those it may make in this hour; None: no limit
-    priority: int = 0  # who has more goes first to a better place, and last where one must go for want of memory
-    scattered: bool = False  # its busy processes leave one by one: only want of memory sends all of it away
-    near_files: bool = False  # its owner says that it reads and writes: only want of memory sends it away
-    spared_bytes: int = 0  # of `rss_bytes`, what copying ahead would take out of its freeze
+    unfit: frozenset[int] = frozenset()  # nodes with an incompatible CPU
+    moves_left: int | None = None  # moves still allowed in this hour; None: no limit
+    priority: int = 0  # higher moves first to a better node, and is evicted last under memory pressure
+    scattered: bool = False  # busy processes leave individually; only memory pressure moves the whole job
+    near_files: bool = False  # marked I/O-bound by its owner; only memory pressure moves it
+    spared_bytes: int = 0  # the part of `rss_bytes` that could be copied before the freeze
 
     def may_go(self, number: int) -> bool:
-        """True if the job's settings and the node's processor allow that node."""
+        """Return True if the job's settings and the node's processor allow that node."""
         return (
             number not in self.forbidden
             and number not in self.unfit

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 
 class LoadFilters:
-    """The two figures of this node, updated once a second."""
+    """This node's local and exported load, updated once a second."""
 
     __slots__ = ("export", "local")
 

@@ -22,7 +22,7 @@ class Refusal(StrEnum):
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """The question if a job may come.  `usher`: it must leave for want of memory, so load does not matter."""
+    """A request to accept a job.  `usher`: the source is short of memory, so load does not matter."""
 
     job: JobId
     source: int
@@ -35,7 +35,7 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A yes with room reserved, or a no with the reason.  `load` is that of the answering node, with reservations."""
+    """The reply to an offer: room is reserved unless `refusal` is set.  `load` includes the node's reservations."""
 
     job: JobId
     dest: int

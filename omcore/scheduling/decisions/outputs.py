@@ -20,7 +20,7 @@ class Decision(msgspec.Struct, frozen=True):
     job: JobId | None
     dest: int | None
     why: str
-    gain_s: float | None = None  # what the job is expected to save, its move paid
+    gain_s: float | None = None  # expected time saved, after the cost of the move
     considered: tuple[Considered, ...] = ()
     weighed: tuple[Weighed, ...] = ()
 
@@ -39,7 +39,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Cancel(msgspec.Struct, frozen=True):
-    """Tell this node that the job does not come."""
+    """Tell the destination that the job is not coming."""
 
     job: JobId
     dest: int

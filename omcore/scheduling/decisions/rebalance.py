@@ -21,8 +21,8 @@ class Whole(msgspec.Struct, frozen=True):
     speed: float = 1.0
     mem_total_bytes: int = 0
     mem_free_bytes: int = 0
-    open: bool = True  # guests come
-    leaves: bool = True  # jobs leave by themselves
+    open: bool = True  # accepts guests
+    leaves: bool = True  # jobs may leave automatically
     lstay: bool = False
 
     @property
@@ -78,7 +78,7 @@ def rebalance(
 
 
 def evenness(nodes: Sequence[Whole]) -> float | None:
-    """Mean load over the highest, 0 to 1; None with fewer than two nodes or no load."""
+    """Return the mean load divided by the highest, 0 to 1; None with fewer than two nodes or no load."""
     loads = [node.load for node in nodes]
     if len(loads) < 2 or max(loads) < 0.05:
         return None

@@ -7,7 +7,7 @@ import msgspec
 from omcore.scheduling.decisions.offers import Offer
 from omcore.types import JobId
 
-SETTLE = 2  # figures after its arrival in which a guest shows in full
+SETTLE = 2  # load samples after its arrival until a guest is fully included
 
 
 class Reservation(msgspec.Struct):
@@ -26,7 +26,7 @@ class Reservations:
 
     @property
     def coming(self) -> int:
-        """Guests on their way."""
+        """The number of guests that have not arrived yet."""
         return sum(held.settle is None for held in self._held.values())
 
     @property
@@ -40,7 +40,7 @@ class Reservations:
         return sum(held.offer.rss_bytes for held in self._held.values())
 
     def get(self, job: JobId) -> Offer | None:
-        """Return the promise for a job, if there is one."""
+        """Return the offer for which room is reserved for a job, if any."""
         held = self._held.get(job)
         return None if held is None else held.offer
 

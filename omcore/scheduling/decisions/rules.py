@@ -23,10 +23,10 @@ from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.decisions.facts import Candidate, Here, Seen
 from omcore.types import Considered, Rule, Thought
 
-LEAST_LOAD = 0.25  # a job that seldom runs relieves nobody by leaving
-LEAST_NEED = 0.05  # share of the memory to make free where waiting, not fullness, says that it is short
-SOON_S = 5.0  # what memory does until a job that is sent away now has left
-REST = 3.0  # times its cost that a job stays where it came
+LEAST_LOAD = 0.25  # moving a job with less load does not help
+LEAST_NEED = 0.05  # share of memory to free when the shortage shows as pressure (PSI) rather than usage
+SOON_S = 5.0  # look-ahead for memory growth: the time a job needs to leave
+REST = 3.0  # after a move, a job stays for this multiple of the move's cost
 
 _OTHER_PROCESSOR = "none from this job's kind of processor"
 
@@ -42,7 +42,7 @@ class Wish(msgspec.Struct, frozen=True):
 
 
 def is_short(here: Here, coming_free_bytes: int, config: BalanceConfig) -> bool:
-    """True if this node will be short of memory even after the jobs have left that are about to."""
+    """Return True if this node will be short of memory even after the departing jobs have left."""
     if here.mem_total_bytes <= 0:
         return False
     free = (here.mem_free_bytes + coming_free_bytes) / here.mem_total_bytes
@@ -135,7 +135,7 @@ def fits(job: Candidate, seen: Sequence[Seen], config: BalanceConfig) -> list[Se
 
 
 def has_image_room(here: Here, job: Candidate, leaving_bytes: int) -> bool:
-    """True if this node has memory for a job's image beside the job, and for those of jobs that are leaving.
+    """Return True if this node has memory for a job's image beside the job, and for those of jobs that are leaving.
 
     Otherwise the kernel would kill processes.
     """
@@ -143,7 +143,7 @@ def has_image_room(here: Here, job: Candidate, leaving_bytes: int) -> bool:
 
 
 def has_room(node: Seen | Here, rss_bytes: int, config: BalanceConfig) -> bool:
-    """True if the node keeps the free memory that it should after this job came."""
+    """Return True if the node would still have enough free memory after accepting a job of this size."""
     total = node.mem_total_bytes
     return total <= 0 or node.mem_free_bytes - rss_bytes >= config.usher_until * total
 
@@ -181,7 +181,7 @@ def _pace(load: float, speed: float) -> float:
 
 
 def why_stays(here: Here, job: Candidate, config: BalanceConfig, *, usher: bool) -> str:
-    """Return in words what keeps a job here wherever there is room; "" if nothing does."""
+    """Return why a job must stay on this node regardless of destination; "" if it may leave."""
     if job.pinned:
         return job.pinned
     if here.stay or (here.lstay and not job.guest):
@@ -193,8 +193,8 @@ def why_stays(here: Here, job: Candidate, config: BalanceConfig, *, usher: bool)
     if not usher and job.near_files:
         return "it should stay near its files"
     if not usher and job.load < LEAST_LOAD:
-        return "it seldom runs: nobody is relieved"
+        return "it seldom runs: a move cannot help"
     rest_s = config.stay_s if usher else max(config.stay_s, REST * config.cost_s(job.rss_bytes))
     if job.moved_s is None or job.moved_s >= rest_s:
         return ""
-    return f"it has just come, and rests {rest_s - job.moved_s:.0f} s more"
+    return f"it has just arrived and stays {rest_s - job.moved_s:.0f} s more"

@@ -1,4 +1,4 @@
-"""The best nodes to start a new program that will compute.  Pure."""
+"""Ranks nodes for starting a new CPU-bound job.  Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.decisions.facts import Seen
 from omcore.scheduling.decisions.rules import has_room
 
-NEAR = 0.05  # places that differ by less are as good as each other: a random one is taken, or everybody took the same
+NEAR = 0.05  # closer paces count as equal and are shuffled, so that not all callers pick the same node
 
 
 def places(

@@ -1,1 +1,1 @@
-"""Where jobs run: balancer, placement, draining, settings of nodes; carries out what `omcore.scheduling.decisions` decides."""
+"""Carries out the results of `omcore.scheduling.decisions`: balancing, placement, draining and node settings."""

@@ -1,6 +1,6 @@
-"""Whether the jobs that left a node run where they went: only then may it be called safe to reboot.
+"""Verifies that drained jobs run at their destinations before the node is declared safe to reboot.
 
-A move that its home calls done says that the copy was let go on, not that the program does.
+A completed move only means that the copy was resumed, not that the program kept running.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from omcore.scheduling.driver.leaving_job import Going
 from omcore.types import JobState, JobView, Leaving
 
 SEEN_S = 5.0
-LOOK_S = 0.3  # also before the first look: what ends or stops of its move does so at once
+LOOK_S = 0.3  # also before the first check: a job that a move kills or stops shows it at once
 
 
 async def look(context: Context, overview: Overview, going: Iterable[Going]) -> None:
-    """Ask their homes, for a while, until all are seen running elsewhere; `unseen` says of the others how they are."""
+    """Poll the homes for up to `SEEN_S` until all moved jobs run elsewhere; set `unseen` on those that do not."""
     left = [one for one in going if one.state is Leaving.LEFT or (one.state is Leaving.ENDED and one.began)]
     until = context.now() + SEEN_S
     while left:
@@ -37,9 +37,9 @@ def _over(view: JobView | None) -> bool:
 
 
 def _unseen(context: Context, one: Going, view: JobView | None) -> str:
-    """How a job is that does not run elsewhere; "": it does, or has ended well."""
+    """Describe a job that is not running elsewhere; return "" if it is, or if it ended successfully."""
     if view is None:
-        return "its home does not tell of it"
+        return "its home does not list it"
     if view.state is JobState.ENDED:
         how = (
             f"ended with status {view.status}"
@@ -52,4 +52,4 @@ def _unseen(context: Context, one: Going, view: JobView | None) -> str:
     where = context.cluster.name(context.cluster.numbers[view.node]) if view.node in context.cluster.numbers else "?"
     if view.state is JobState.STOPPED:
         return "" if one.stood else f"it is stopped on {where}"
-    return "" if view.state is JobState.RUNNING else f"its home calls it {view.state.value} on {where}"
+    return "" if view.state is JobState.RUNNING else f"its home reports it as {view.state.value} on {where}"

@@ -1,8 +1,8 @@
-"""The balancer in the engine: facts come from sensors, board and jobs; asks, moves and reasons go out.
+"""Runs the balancer in the engine: feeds it from sensors, load board and jobs, and carries out its outputs.
 
-The node that runs a job decides that it should go, asks the destination for room, and then asks the job's home to move
-it: home alone moves a job, and may refuse.  Reservations come before any freeze.  Off unless somebody turns it on
-(`omview node all balance on`); other nodes' questions for room are answered all the same.
+A job's runner decides that the job should move, reserves room at the destination before any freeze, and then asks the
+job's home.  Only the home moves a job, and it may refuse.  Balancing is off until enabled with `omview node all balance
+on`, but other nodes' requests for room are always answered.
 """
 
 from __future__ import annotations
@@ -57,19 +57,19 @@ from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
 log = logging.getLogger(__name__)
 
 KEPT = 200
-TOLD = 50  # of those to other nodes: an answer must fit a message
+TOLD = 50  # decisions sent to another node; the answer must fit in one message
 CONSIDERED_TOLD = 12
-LOOKED_AT = 64  # nodes, each second: what a decision costs does not grow with the cluster
+LOOKED_AT = 64  # nodes considered each second, so that the cost does not grow with the cluster
 MOVE_S = 600.0
 CANCEL_S = 5.0
 LEAST_AT_ONCE = 3
 REFUSALS = {refusal.value: refusal for refusal in Refusal}
 BESIDES = ("drain", "expel", "isolate")
-"""For what else a node asks to have its jobs moved."""
+"""Reasons other than balancing for which a node asks to have its jobs moved."""
 
 
 class Kept(msgspec.Struct):
-    """A decision, and how it went."""
+    """A balancer decision and its outcome."""
 
     decision: Decision
     name: str
@@ -77,7 +77,7 @@ class Kept(msgspec.Struct):
 
 
 class Balancing:
-    """Once a second: measure, decide, ask.  Also answers what others ask."""
+    """Drives this node's balancer once a second, and answers the balancers of other nodes."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class Balancing:
         settings: NodeSettingsStore,
         settled: Callable[[DecisionView], None],
     ) -> None:
-        """`settled` gets each decision, with what came of it."""
+        """`settled` is called with each decision once its outcome is known."""
         self._settled = settled
         self._context, self._rng = context, rng
         self._jobs = jobs
@@ -122,7 +122,7 @@ class Balancing:
         )
 
     def tick(self, now: float) -> None:
-        """After the sensors were read."""
+        """Feed the current load to the balancer and act on its outputs.  Call after the sensors were read."""
         sample = self._context.sample
         free = max(0, sample.mem_total_bytes - sample.mem_used_bytes)
         self._falling_bps = (self._falling_bps + max(0, self._free_bytes - free)) / 2
@@ -139,11 +139,11 @@ class Balancing:
             self._perform(self._balancer.tick(self._here(), others, candidates, now))
 
     def decisions(self, most: int = KEPT) -> tuple[DecisionView, ...]:
-        """What was decided lately, newest first."""
+        """Return the balancer's recent decisions, newest first."""
         now, number = self._context.now(), self._context.info.number
         return tuple(_view(kept, number, now) for kept in list(reversed(self._kept))[:most])
 
-    # -- what others ask
+    # -- requests from other nodes
 
     def _room(self, sender: NodeId, question: messages.AskRoom) -> messages.Room:
         if question.home is not None and not self._takes(question.home, question.user):
@@ -168,7 +168,7 @@ class Balancing:
         return messages.Decisions(tuple(told))
 
     def _takes(self, home: NodeId, user: Actor | None) -> bool:
-        """Whether jobs of this user, whose home is that node, are taken here: else a move would only fail."""
+        """Return True if this node accepts this user's jobs from that home; otherwise a move would fail."""
         try:
             account_for(self._jobs, home, user)
         except Refused:
@@ -176,7 +176,7 @@ class Balancing:
         return True
 
     async def _move_from_here(self, sender: NodeId, question: messages.AskMove) -> None:
-        """Home's part: the node that runs a job asks to have it moved.  Raises `OmError` where it is not to be."""
+        """Move a job whose home is here at its runner's request.  Raises `OmError` on refusal or failure."""
         home = self._jobs.home_of(question.job)
         if home.owner != sender:
             raise Refused(f"{home.meta.name} does not run on {self._context.cluster.name(sender)}.")
@@ -223,7 +223,7 @@ class Balancing:
         jobs = self._jobs
         found: list[Candidate] = []
         weighs, speed = self._settings.balances and self._context.sample.load > 1, self._balancer.config.bandwidth
-        resting = () if self._settings.balances else jobs.measuring.resting  # else only their load is wanted
+        resting = () if self._settings.balances else jobs.measuring.resting  # without balancing only load matters
         kinds = processors.kinds(self._context) if self._settings.balances else {}
         for job, held in jobs.held.items():
             if job in resting and jobs.settings.of(job).hint != "cpu":
@@ -261,7 +261,7 @@ class Balancing:
             self._balancer.forget(job)
         return self._processes.beside(found, now) if self._settings.balances else found
 
-    # -- deeds
+    # -- actions
 
     def _perform(self, outputs: list[Output]) -> None:
         for output in outputs:
@@ -277,7 +277,7 @@ class Balancing:
 
     def _keep(self, decision: Decision) -> None:
         names = {view.id: view.name for view in self._overview.jobs()}
-        about = self._jobs.records.about  # of a guest its home may not have told us lately
+        about = self._jobs.records.about  # a guest's home may not have reported its name recently
 
         def name_of(job: JobId) -> str:
             if (process := self._processes.get(job)) is not None:
@@ -317,7 +317,7 @@ class Balancing:
         self._perform(self._balancer.answered(answer, self._context.now()))
 
     def _whose(self, job: JobId) -> tuple[NodeId | None, Actor | None]:
-        """Home and owner of a job that runs here."""
+        """Return the home and the owner of a job that runs here."""
         if (process := self._processes.get(job)) is not None:
             if process.job is None:
                 return self._context.me, self._jobs.permissions.actor(process.uid)
@@ -355,7 +355,7 @@ class Balancing:
                 await self._context.ask(home, question, messages.Nothing, MOVE_S)
 
     def _at_once(self) -> int:
-        """How many processes leave one job together.  More would share the cores, and all of them arrive late."""
+        """Return how many processes may leave a job at once.  More would compete for cores and all arrive late."""
         return max(LEAST_AT_ONCE, round(self._context.sample.cores))
 
     def _ended(self, job: JobId, dest: int, outcome: str) -> None:
@@ -373,7 +373,7 @@ class Balancing:
     async def _cancel(self, job: JobId, dest: int) -> None:
         key = self._context.cluster.numbers.get(dest)
         if key is not None:
-            with contextlib.suppress(OmError):  # its reservation ends by itself
+            with contextlib.suppress(OmError):  # the reservation expires anyway
                 await self._context.ask(key, messages.CancelRoom(job), messages.Nothing, CANCEL_S)
 
 

@@ -1,7 +1,7 @@
-"""Single processes as candidates of the balancer: busy children of jobs and, with `adopt = "auto"`, other programs.
+"""Single processes as balancer candidates: busy children of jobs and, with `adopt = "auto"`, other programs.
 
-Each has from the beginning the id that it gets as a job, so the room that is promised to it is its own.  It is looked
-at before it is offered to anybody.  A job whose busy processes cannot leave it stays a candidate as a whole.
+Each gets its future job id up front, so that a reservation made for it stays valid, and is inspected before it is
+offered.  A job whose busy processes cannot leave it remains a candidate as a whole.
 """
 
 from __future__ import annotations
@@ -30,36 +30,36 @@ from omcore.scheduling.decisions import Candidate
 from omcore.types import JobId, NodeId, replace
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
-"""A younger child ends soon, as most of `make` and `xargs` do.  The CPU time is three times a move's cost."""
+"""Younger children, like most of `make` and `xargs`, tend to end soon.  The CPU time is three times a move's cost."""
 CROWDED_BUSY_S, CROWDED_CPU_S = 4.0, 0.15
-"""One that has waited so long for so little CPU gains even if it ends soon."""
+"""A process that has waited this long for this little CPU gains by a move even if it ends soon."""
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
 NEW_S = 3.0  # until the meters tell a new job's children apart
-START_CPU_S = 0.1  # a script may need so much before it has its first child
+START_CPU_S = 0.1  # CPU time that a script may use before it starts its first child
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
 COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
-UNKNOWN = "it has not been looked at yet"
+UNKNOWN = "it has not been checked yet"
 
 
 class Process(msgspec.Struct):
-    """One such candidate."""
+    """A single process that the balancer may move."""
 
     id: JobId
     unit: Unit
-    job: JobId | None  # that it is a process of
-    name: str = ""  # of one in a job: its number there
+    job: JobId | None  # the job it belongs to
+    name: str = ""  # for a process of a job, its PID inside the pod
     uid: int = 0
     why_stays: str = UNKNOWN
     look_at: float = 0.0
     pause_s: float = 0.0
     leaving: bool = False
-    counted: tuple[int, int, float] | None = None  # of a worker at the last look: reads and writes, bytes, CPU time
-    soon: bool = False  # those say too little yet
+    counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
+    soon: bool = False  # check again soon: the counts are inconclusive
 
 
 class BusyProcesses:
-    """The processes of this node that could go alone."""
+    """Tracks the processes on this node that could be moved individually."""
 
     def __init__(self, jobs: Jobs, runner: PartRunner, adoptions: Adoptions, forget: Callable[[JobId], None]) -> None:
         """`forget` tells the balancer that a candidate is gone."""
@@ -76,7 +76,7 @@ class BusyProcesses:
         self._search_at = 0.0
 
     def get(self, candidate: JobId) -> Process | None:
-        """Return the process that has this id, while it is no job of its own."""
+        """Return the process with this candidate id, unless it has become a job."""
         return next((one for one in self._known.values() if one.id == candidate), None)
 
     def beside(self, jobs: list[Candidate], now: float) -> list[Candidate]:
@@ -100,7 +100,7 @@ class BusyProcesses:
             units = self._units(job)
             old = [candidate(unit, job) for unit in old_enough(units)]
             able = [one for one in old if one.pinned in ("", UNKNOWN)]
-            # Children that are all the job has done so far may yet grow old; a job of many short ones goes whole.
+            # Children that account for all of the job's CPU may yet qualify; a job of many short ones moves whole.
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
             rest = max(0.0, job.load - sum(one.load for one in able))
             found += [one if one in able else replace(one, load=0.0) for one in old]
@@ -162,7 +162,7 @@ class BusyProcesses:
         return why or unasked.why_stays(look.standing, look.checks, one.unit.cpu_s)
 
     def _why_worker_stays(self, one: Process, standing: Standing) -> str:
-        """A new interpreter reads hundreds of files, so a worker's first figures may say nothing of its tasks."""
+        """Return why a worker stays, or "".  The first count may mislead: a new interpreter reads hundreds of files."""
         (transfers, size), cpu_s, first = standing.io, one.unit.cpu_s, one.counted is None
         before = one.counted or (0, 0, 0.0)
         one.counted = transfers, size, cpu_s
@@ -173,7 +173,7 @@ class BusyProcesses:
         return why
 
     def _why_excluded(self, one: Process) -> str:
-        """Return "" also where the process cannot be read: the inspection then gives the reason."""
+        """Return why a process is excluded from adoption; "" if not, or if unreadable (the inspection says why)."""
         try:
             found = identify(one.unit.pid)
         except OSError:
@@ -191,7 +191,7 @@ class BusyProcesses:
         self._outside = [unit for unit in self._outside if unit.pid != one.unit.pid]
 
     def ended(self, one: Process, outcome: str) -> None:
-        """Note that its move is over.  If it is still here it rests, and gets a new id: the old one is used up."""
+        """Record the end of a process's move.  If it is still here, it backs off and gets a new, unused id."""
         self._forget(one.id)
         one.id, one.leaving, one.why_stays = new_job_id(), False, outcome.rstrip(".")
         one.pause_s = min(AGAIN_MOST_S, 2 * one.pause_s or AGAIN_S)
@@ -199,9 +199,9 @@ class BusyProcesses:
 
 
 def old_enough(units: tuple[Unit, ...]) -> list[Unit]:
-    """The busy processes of a job that are worth a move.
+    """Return the busy processes of a job that have run long enough to be worth a move.
 
-    A crowded node serves them unevenly, so one that has waited as long as a luckier one counts as old as that.
+    A crowded node shares CPU unevenly, so once one qualifies, others that waited as long need less CPU time.
     """
     crowded = any(one.busy_s >= CROWDED_BUSY_S and one.cpu_s >= CROWDED_CPU_S for one in units)
     return [

@@ -18,11 +18,11 @@ from omcore.pods.shim.scratch.files import DEPUTY
 
 log = logging.getLogger(__name__)
 
-CROWDED, CALM_S = 2.0, 10.0  # runnable tasks of jobs for each core; how long there must be fewer
+CROWDED, CALM_S = 2.0, 10.0  # runnable job tasks per core; time below that until the group is removed
 
 
 class Crowding:
-    """Decides when there is such a group, and who is in it."""
+    """Creates, fills and removes the control group that limits jobs on a crowded node."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -30,7 +30,7 @@ class Crowding:
         self._made = False
 
     async def tick(self, balances: bool, now: float) -> None:
-        """Once a second, after the sensors were read."""
+        """Update the jobs' shared control group.  Call once a second, after the sensors were read."""
         jobs, cores = self._jobs, self._jobs.host.limits.cores
         # An engine for all users divides the cores by users instead.
         wanted = balances and not jobs.permissions.system and jobs.host.raw_load > CROWDED
@@ -47,7 +47,7 @@ class Crowding:
             await asyncio.to_thread(crowd_group.sort, *self._sorted())
 
     def _sorted(self) -> tuple[set[int], set[int]]:
-        """The processes of jobs, and those for which others wait: deputies, and parts that are leaving."""
+        """Return the PIDs of ordinary job processes, and of those that others wait for: deputies and leaving parts."""
         every, urgent = set[int](), set[int]()
         for held in self._jobs.held.values():
             pids = self._jobs.host.trees.processes(held.root_pid())

@@ -1,7 +1,6 @@
-"""Which jobs were sent away from this node, which ended with it, and what it was about just then: written down, so no
-restart loses it.
+"""Persists the state of a drain: the jobs that left, those that ended with the node, and the running operation.
 
-A file of its own, rewritten as each job leaves: the engine, or the whole machine, may end at any moment of a drain.
+The file is rewritten as each job leaves, because the engine or the machine may stop at any moment of a drain.
 """
 
 from __future__ import annotations
@@ -22,13 +21,13 @@ FILE = "drained.json"
 
 
 class Gone(msgspec.Struct, frozen=True):
-    """A job that was sent away, to be brought back one day."""
+    """A job that was drained from this node, and that `undrain` brings back."""
 
     job: JobId
     name: str
     home: NodeId
     dest: NodeId
-    user: Actor | None = None  # its owner, where users are told apart
+    user: Actor | None = None  # the job's owner, on a multi-user engine
 
 
 class Stayed(msgspec.Struct, frozen=True):
@@ -42,44 +41,44 @@ class Stayed(msgspec.Struct, frozen=True):
 
 
 class Written(msgspec.Struct, frozen=True):
-    """What is on disk."""
+    """The content of drained.json."""
 
     gone: tuple[Gone, ...] = ()
-    what: str = ""  # what was under way; "": nothing
+    what: str = ""  # the operation in progress; "": none
     until: float = 0.0  # its deadline, Unix time; 0: none
     stayed: tuple[Stayed, ...] = ()
     sent: tuple[Gone, ...] = ()
 
 
 class Departed:
-    """The jobs that left, and what is under way."""
+    """The persistent record of drained jobs and of the operation in progress."""
 
     def __init__(self, state: Path) -> None:
         self._path = state / FILE
         self.jobs: dict[JobId, Gone] = {}
-        self.sent: dict[JobId, Gone] = {}  # their move was asked for, and no word came that it went well
+        self.sent: dict[JobId, Gone] = {}  # move requested, but success not confirmed
         self.stayed: tuple[Stayed, ...] = ()  # when the machine last went down
         self.what = ""
         self.until = 0.0
 
     def load(self) -> None:
-        """As it was before the restart."""
+        """Load the drain state saved before the engine restarted."""
         found = stored.read(self._path, Written) or Written()
         self.jobs = {one.job: one for one in found.gone}
         self.sent = {one.job: one for one in found.sent}
         self.what, self.until, self.stayed = found.what, found.until, found.stayed
 
     def begin(self, what: str, until: float) -> None:
-        """This is under way from now on."""
+        """Record the start of a drain or similar operation, with its deadline."""
         self.what, self.until = what, until
         self.write()
 
     def end(self) -> None:
-        """Nothing is under way any more."""
+        """Record that no operation is in progress."""
         self.begin("", 0.0)
 
     def write(self) -> None:
-        """Keep it; a full disk keeps no job from leaving."""
+        """Save the drain state.  Errors are only logged, so that a full disk does not stop jobs from leaving."""
         written = Written(tuple(self.jobs.values()), self.what, self.until, self.stayed, tuple(self.sent.values()))
         try:
             deferred(replace_file)(self._path, stored.encode(written), sync=False)

@@ -1,7 +1,7 @@
-"""Emptying this node, and filling it again: who goes where, the moves, and what is said of them.
+"""Drains and undrains this node: requests the moves and reports their progress.
 
-The node itself drives it: it knows what runs here.  Each job's home says where that job could go and carries its move
-out, as always; so a lock, or whatever else a home has against a move, holds here too.
+The node drives its own drain, because it knows what runs on it.  As always, each job's home determines the possible
+destinations and carries out the move, so locks and the home's other checks still apply.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ MOVE_S = 600.0
 ASK_S = 60.0
 LOOK_S = 0.3
 CANCEL_S = 10.0
-ROUNDS = 3  # a job whose move fails is sent elsewhere, so often
+ROUNDS = 3  # attempts per job; after a failed move another node is tried
 LONGEST_S = 7 * 86400.0
-MOST_ROWS = 400  # told to another node: an answer must fit a message
+MOST_ROWS = 400  # sent to another node; the answer must fit in one message
 BEGINS = ("drain", "shutdown", "expel", "bring", "isolate", "undrain", "rejoin")
-WITH_LOGIN = "its engine belonged to a login, and systemd ends all of that at once"
-OTHERS = 100  # a drain that was cut off waits so many looks for another node to be heard of
+WITH_LOGIN = "its engine ran in a login session, whose processes systemd ends all at once"
+OTHERS = 100  # an interrupted drain polls this many times for an available node before it resumes
 
 
 class Draining:
-    """What people wish of all jobs of this node at once."""
+    """Runs operations on all jobs of this node: drain, undrain, shutdown, expel, bring, isolate and rejoin."""
 
     def __init__(
         self,
@@ -85,9 +85,9 @@ class Draining:
         )
 
     async def take_up(self) -> None:
-        """Go on with what the end of the last engine cut off; where its time is over, say so.
+        """Resume an operation that an engine restart interrupted, or report that its deadline has passed.
 
-        A machine that was shut down is up again: that is over, and only `undrain` brings back who left.
+        A shutdown is not resumed, since the machine is up again; only `undrain` brings its jobs back.
         """
         context, what, until = self._context, self._departed.what, self._departed.until
         if not what:
@@ -100,7 +100,7 @@ class Draining:
             if any(seen.open for seen in seen_nodes(context)):
                 break
             await asyncio.sleep(LOOK_S)
-        if self._what:  # somebody wished for something else meanwhile
+        if self._what:  # another operation has started meanwhile
             return
         rest_s = until - time.time() if until else 0.0
         if until and rest_s <= 0:
@@ -116,10 +116,10 @@ class Draining:
         """Whether jobs are being moved."""
         return self._task is not None and not self._task.done()
 
-    # -- who asks
+    # -- requests
 
     async def follow(self, message: requests.Drain, uid: int) -> AsyncIterator[DrainView]:
-        """A face's wish for a node, and how it goes until it is over."""
+        """Start a front end's drain request on any node, and yield its progress until it ends."""
         context = self._context
         key = context.cluster.find(message.node)
         if key == context.me:
@@ -139,14 +139,14 @@ class Draining:
         return (await context.ask(key, question, messages.Drained, ASK_S)).view
 
     async def _answer(self, sender: NodeId, question: messages.AskDrain) -> messages.Drained:
-        """The wish of somebody at another node."""
+        """Handle a drain request from another node."""
         if question.what != "look":
             self._settings.check_sender(sender)
         view = await self.do(question.what, question.deadline_s)
         return messages.Drained(replace(view, rows=view.rows[:MOST_ROWS]))
 
     async def do(self, what: str, deadline_s: float) -> DrainView:
-        """Begin it, or only say what would be ("plan": of a drain) or is ("look")."""
+        """Start the operation `what`.  "plan" only previews a drain, and "look" only returns the status."""
         if not 0 <= deadline_s <= LONGEST_S:
             raise UsageError("A deadline is at most seven days away.")
         if what == "look":
@@ -158,7 +158,7 @@ class Draining:
                 one.stays(one.why, one.hint)
             return self._view_of("drain", going, running=False)
         if what not in BEGINS:
-            raise RemoteProtocolError("that is nothing to do with a node")
+            raise RemoteProtocolError("an unknown node operation")
         if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # it has less time now
             self._limit.reschedule(self._context.now() + deadline_s)
             return self.view()
@@ -169,7 +169,7 @@ class Draining:
         if self.running:
             if what == self._what:
                 return self.view()
-            raise Refused(f"{self._context.info.name} is busy: {self._what}.", "Wait, or take it back: omview undrain")
+            raise Refused(f"{self._context.info.name} is busy: {self._what}.", "Wait, or cancel it: omview undrain")
         self._set(what)
         self._what, self._began, self._late = what, self._context.now(), False
         self._departed.begin(what, time.time() + deadline_s if deadline_s else 0.0)
@@ -195,10 +195,10 @@ class Draining:
         }
         self._settings.put(new[what], keep=what != "shutdown")
 
-    # -- what is said
+    # -- status
 
     def view(self) -> DrainView:
-        """How it stands, or what became of those that were here before the restart."""
+        """Return the status of the latest operation, or what became of the jobs from before the restart."""
         if not self._what and (before := job_fates.fates(self._departed)):
             return self._view_of("shutdown" if self._departed.stayed else "drain", before, running=False)
         return self._view_of(self._what, self._going.values(), self.running)
@@ -252,7 +252,7 @@ class Draining:
             await self._take_back("the deadline passed")
         for one in self._going.values():
             if one.state is Leaving.WAITS:
-                one.stays(one.why or "its move failed again and again", one.hint)
+                one.stays(one.why or "its move failed repeatedly", one.hint)
         if what in EMPTIES and not self._late:
             await arrived.look(self._context, self._overview, self._going.values())
         self._over()
@@ -271,7 +271,7 @@ class Draining:
                 return
 
     async def _leave_for_good(self) -> None:
-        """This machine goes down: nobody gives up before the time is over."""
+        """Move jobs away before a shutdown, retrying until the deadline."""
         turn, limit = self._turns(), self._limit
         assert limit is not None
 
@@ -291,23 +291,23 @@ class Draining:
         ).leave()
 
     def _write_stayed(self) -> None:
-        """Who is still here as the machine goes down, and why: said after the boot."""
+        """Record which jobs are still here at shutdown and why, to report them after the next boot."""
         why = self._going if self._what == "shutdown" else {}
         here = [why.get(one.job, one) for one in self._plan.leaving("shutdown") if one.job in self._jobs.held]
         self._departed.stayed = tuple(Stayed(one.job, one.name, one.home, one.why, one.hint) for one in here)
         self._departed.begin("shutdown", 0.0)
 
     async def leave(self, limit_s: float) -> None:
-        """The same end is near: send off what can leave by then."""
+        """Move away as many jobs as possible within `limit_s`, ahead of a shutdown."""
         if limit_s:
             await self.do("shutdown", limit_s)
         if self._task is not None:
             await asyncio.wait({self._task})
 
     async def end_all(self, told: float = math.inf) -> None:
-        """The machine, or all that this user runs, ends now: so do the jobs that are still here.
+        """End the jobs that are still here, because the machine or the user's session is shutting down.
 
-        `told`: when systemd ended the login that started this engine, Unix time; jobs heard it in the same moment.
+        `told` is the Unix time at which systemd ended this engine's login; the jobs were signalled at the same moment.
         """
         if self.running:
             await self._stop()
@@ -327,12 +327,12 @@ class Draining:
         await end_all(self._jobs, farewells)
 
     def _join(self, going: list[Going]) -> None:
-        """Jobs that came while others were leaving: a guest whose move had begun before."""
+        """Add jobs that arrived during the drain, such as a guest whose move had already begun."""
         for one in going:
             self._going.setdefault(one.job, one)
 
     def _turns(self) -> Callable[[Going, NodeId], Coroutine[Any, Any, None]]:
-        """What moves a job when it is its turn."""
+        """Return a function that moves a job within the overall and per-destination concurrency limits."""
         overall = asyncio.Semaphore(AT_ONCE)
         to_one: dict[NodeId, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(TO_ONE))
 
@@ -386,7 +386,7 @@ class Draining:
             self._departed.write()
 
     async def _stop(self) -> None:
-        """Somebody takes it back: no further moves, and open ones are taken back where they can be."""
+        """Cancel the running operation: start no more moves, and roll back those in progress where possible."""
         assert self._task is not None
         self._task.cancel()
         await asyncio.wait({self._task})
@@ -394,7 +394,7 @@ class Draining:
         self._over()
 
     async def _take_back(self, why: str) -> None:
-        """Cancel the moves that are open; those past their commit have left."""
+        """Cancel the moves in progress; jobs whose move has committed count as having left."""
         moving = [one for one in self._going.values() if one.state is Leaving.MOVES]
 
         async def cancel(one: Going) -> None:
@@ -416,7 +416,7 @@ class Draining:
     def _over(self) -> None:
         if self._what == "undrain":
             gone = [job for job, one in self._going.items() if one.state is not Leaving.STAYS or one.why == MOVED_SINCE]
-            for job in gone:  # the others are brought back when somebody says it again
+            for job in gone:  # the others are retried by the next undrain
                 self._departed.jobs.pop(job, None)
-        if self._what != "shutdown":  # that is over when the machine is up again
+        if self._what != "shutdown":  # a shutdown ends only when the machine is up again
             self._departed.end()

@@ -1,4 +1,4 @@
-"""Who has to leave a node that is emptied, or come back, and where to: each job's home says where that job could go."""
+"""Plans a drain: which jobs must leave or return, and to which of the destinations that their homes allow."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ CONFIRMS_S = 60.0  # a home that has forgotten a job never confirms its end
 UNCONFIRMED = "it has ended, and its home has not confirmed that yet"
 MOVED_SINCE = "it has been moved since"
 EMPTIES = ("drain", "shutdown")
-"""Both send all jobs away; a drain lasts until it is taken back, "shutdown" until the machine is up again."""
+"""Operations that move all jobs away.  A drain lasts until `undrain`, a shutdown until the machine is up again."""
 
 
 class DrainPlan:
-    """Looks at the jobs and asks their homes; moves nothing."""
+    """Selects the jobs of a drain and their destinations, without moving anything."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class DrainPlan:
         self._departed = departed
         self._config = BalanceConfig()
 
-    # -- who has to go
+    # -- selecting jobs
 
     def leaving(self, what: str) -> list[Going]:
         jobs, me = self._jobs, self._context.me
@@ -62,12 +62,12 @@ class DrainPlan:
             for job, held in jobs.held.items():
                 record = held.record
                 if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
-                    continue  # what is kept of a job that has left is no job here
+                    continue  # the record of a job that has left does not count
                 one = Going(job, self._name(job), record.authority, user=self._owner(job), stood=held.stopped)
                 if record.state is CopyState.ENDED:
                     one.state = Leaving.ENDED
                 elif record.state is not CopyState.RUNNING:
-                    one.stays(f"a move of it is open ({record.state.value})", "omview ps --stopped")
+                    one.stays(f"it is in the middle of a move ({record.state.value})", "omview ps --stopped")
                 figures = jobs.measuring.of(job)
                 one.load = jobs.host.runnable(figures.pid) if figures else 0.0
                 going.append(one)
@@ -137,7 +137,7 @@ class DrainPlan:
                 return
 
     def _bound(self, home: HomeJob) -> bool:
-        """Whether a job whose home is here hangs when this machine is off, also on another node."""
+        """Return True if a job whose home is here would hang without this machine, even on another node."""
         return home.meta.files == "home" or self._home_files.rooted(home)
 
     def _owner(self, job: JobId) -> Actor | None:
@@ -148,10 +148,10 @@ class DrainPlan:
         listed = next((view.name for view in self._overview.jobs() if view.id == job), "")
         return listed or self._jobs.records.about(job).name or job[:8]
 
-    # -- where to
+    # -- choosing destinations
 
     async def find_places(self, going: Iterable[Going]) -> None:
-        """Ask the homes, then spread all that can go over the nodes that can take them."""
+        """Get a move plan from each job's home, then spread the movable jobs over the available nodes."""
         gate = asyncio.Semaphore(PLANS_AT_ONCE)
         waiting = [one for one in going if one.state is Leaving.WAITS]
         await asyncio.gather(*(self._ask_home(one, gate) for one in waiting))
@@ -206,7 +206,7 @@ class DrainPlan:
             one.total_s = max((target.total_s for target in plan.targets if target.ok), default=0.0)
 
     async def at_home(self, one: Going, message: object, patience_s: float) -> object:
-        """Say something about a job to its home, in its owner's name; the answer.  Raises `OmError`."""
+        """Send a request to a job's home on behalf of its owner, and return the answer.  Raises `OmError`."""
         context = self._context
         if one.home == context.me:
             return await self._at_home.obey(message, one.user or self._jobs.permissions.actor(os.getuid()))
@@ -226,7 +226,7 @@ class DrainPlan:
         return frozenset(target.node for target in one.plan.targets if target.ok) - one.refused
 
     def _why_nowhere(self, one: Going) -> tuple[str, str]:
-        """The reason and what to do about it, where no node takes a job."""
+        """Return the reason and a hint for a job that no node accepts."""
         assert one.plan is not None
         if one.why and one.refused:
             return one.why, one.hint

@@ -1,4 +1,4 @@
-"""What became of the jobs of this node when it was emptied or went down: told after the boot, and to who asks later."""
+"""Reports what became of this node's jobs in a drain or shutdown, after the next boot and on request."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from omcore.types import DrainView, Leaving
 
 log = logging.getLogger(__name__)
 
-MOST = 20  # jobs that are told of one by one; the rest is counted
+MOST = 20  # jobs reported individually; the rest are only counted
 
 
 def fates(departed: Departed) -> list[Going]:
-    """Who left and where to, and who could not."""
+    """Return the jobs that left this node, followed by those that ended with it."""
     left = [
         Going(one.job, one.name, one.home, dest=one.dest, state=Leaving.LEFT, user=one.user)
         for one in departed.jobs.values()
@@ -27,7 +27,7 @@ def fates(departed: Departed) -> list[Going]:
 
 
 def tell(context: Context, departed: Departed) -> None:
-    """This machine is up again: say of each job what became of it."""
+    """Emit events after a boot that say what became of each job at shutdown."""
     me, cluster = context.info.name, context.cluster
     for one in fates(departed)[:MOST]:
         if one.dest is not None:
@@ -48,7 +48,7 @@ def tell(context: Context, departed: Departed) -> None:
 
 
 def summary(view: DrainView) -> str:
-    """The one event of a drain or the like, such as "drain: 2 jobs moved, 1 stayed"."""
+    """Return the event text for a drain or similar operation, such as "drain: 2 jobs moved, 1 stayed"."""
     moved = sum(row.state is Leaving.LEFT for row in view.rows)
     words = [f"{view.what}: {moved} job{'s' * (moved != 1)} moved"]
     words += [f"{len(view.staying)} stayed"] * bool(view.staying)
@@ -57,10 +57,10 @@ def summary(view: DrainView) -> str:
 
 
 def is_farewell(text: str) -> bool:
-    """Whether the text of a job's end is from `farewell`."""
+    """Return True if a job's end message was produced by `farewell`."""
     return text.startswith("ended as ") and " went down" in text
 
 
 def farewell(me: str, why: str) -> str:
-    """Why a job ended that could not leave in time."""
-    return f"ended as {me} went down" + (f", for it could not leave: {why}" if why else "")
+    """Return the end message for a job that could not leave before a shutdown."""
+    return f"ended as {me} went down" + (f", because it could not leave: {why}" if why else "")

@@ -1,4 +1,4 @@
-"""One job of a drain: where it goes, and how far it is."""
+"""The destination and progress of one job in a drain."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from omcore.types import NO_CHOICE, Actor, JobId, Leaving, MoveChoice, MovePlan,
 
 
 class Going(msgspec.Struct):
-    """One job on its way; `back`: to this node."""
+    """A job that a drain moves away from this node, or, with `back`, returns to it."""
 
     job: JobId
     name: str
     home: NodeId
     back: bool = False
-    user: Actor | None = None  # its owner, where users are told apart
+    user: Actor | None = None  # the job's owner, on a multi-user engine
     load: float = 0.0
     from_node: NodeId | None = None  # where it must still be, to be brought back
     dest: NodeId | None = None
@@ -26,13 +26,13 @@ class Going(msgspec.Struct):
     why: str = ""
     hint: str = ""
     refused: set[int] = set()
-    choice: MoveChoice = NO_CHOICE  # in what way it goes
-    most_freeze_s: float = 0.0  # that it may stand still; 0: as its home says
+    choice: MoveChoice = NO_CHOICE  # options for the move
+    most_freeze_s: float = 0.0  # longest allowed freeze; 0: the home's default
     silent: bool = False  # its home did not answer
     stood: bool = False  # its user had stopped it before
-    began: bool = False  # a move of it did
-    unseen: str = ""  # how it is, where it left and was not seen running elsewhere
+    began: bool = False  # a move was started
+    unseen: str = ""  # its state, if it left but was not seen running elsewhere
 
     def stays(self, why: str, hint: str = "") -> None:
-        """It does not go."""
+        """Mark the job as staying, with a reason and a hint."""
         self.state, self.why, self.hint, self.dest = Leaving.STAYS, why, hint, None

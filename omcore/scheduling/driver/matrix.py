@@ -1,4 +1,4 @@
-"""What the machines of the cluster are, and between which of them jobs can move as far as the machines decide that."""
+"""Builds the compatibility matrix: the cluster's machines, and between which of them jobs can move."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from omcore.types import Machine, MatrixCell, MatrixNode, MatrixView, NodeId
 ANSWER_S = 5.0
 MOST_NODES = 60
 MOST_CPUS = 64
-"""Kinds of CPU that one question may name: each costs the answering node a run of CRIU, once."""
+"""Maximum number of CPU types in one request; each costs the answering node one run of CRIU."""
 
 
 class Machines:
-    """Asks each node what it is, and tells others what this one is."""
+    """Collects the machine descriptions of other nodes, and serves this node's."""
 
     def __init__(self, context: Context, jobs: Jobs, reachability: Reachability) -> None:
         self._context = context
@@ -53,7 +53,7 @@ class Machines:
         return tuple([await asyncio.to_thread(criu_says, self._jobs.criu, cpu) for cpu in cpus])
 
     async def matrix(self, numbers: tuple[int, ...] = ()) -> MatrixView:
-        """Node by node, for these numbers or for all; a node that does not answer has an error and no cells."""
+        """Return the compatibility matrix of these nodes, or all.  An unresponsive node has an error and no cells."""
         cluster = self._context.cluster
         unknown = [number for number in numbers if number not in cluster.numbers]
         if unknown:
@@ -80,7 +80,7 @@ class Machines:
         return MatrixView(tuple(nodes), tuple(cells), len(wanted) - len(asked))
 
     async def _check(self, number: int, known: dict[int, Machine], gate: asyncio.Semaphore) -> dict[bytes, str]:
-        """What CRIU of this node has against the CPUs of the others."""
+        """Return the problems that CRIU on node `number` finds with the CPUs of the other nodes."""
         others = {machine.cpuinfo for machine in known.values() if not _described(machine, known[number])}
         cpus = tuple(sorted(others - {known[number].cpuinfo, b""}))[:MOST_CPUS]
         if not cpus:
@@ -102,5 +102,5 @@ class Machines:
 
 
 def _described(source: Machine, dest: Machine) -> bool:
-    """Whether both have told their kind of processor, so that CRIU need not be asked."""
+    """Return True if both machines reported their processor type, so that CRIU need not be asked."""
     return bool(source.processor and dest.processor)

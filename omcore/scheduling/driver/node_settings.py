@@ -1,7 +1,7 @@
-"""What people set of a node while it runs (`omview node`): kept on disk, told to all, answered for.
+"""Stores, changes and announces a node's runtime settings (`omview node`).
 
-A node's settings are its own: who wants to change them asks the node itself, which says no to who may not.  The others
-heed what it told them last; where they have not heard yet, its own refusal decides.
+Each node owns its settings: changes are sent to it, and it checks the permission.  Other nodes act on its last
+announcement; if that is out of date, the node itself refuses their requests.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from omcore.types import NodeId, NodeSettings, replace
 
 FILE = "settings.json"
 ANSWER_S = 10.0
-AGAIN_S = (2.0, 6.0)  # news of them is told again after so long: it may have been lost
+AGAIN_S = (2.0, 6.0)  # delays before an announcement is repeated, in case it was lost
 
 
 class NodeSettingsStore:
-    """This node's settings, and those that people here wish for others."""
+    """Keeps this node's settings, and forwards local requests to change those of other nodes."""
 
     def __init__(self, context: Context, greeting: Greeting, numbered: Callable[[], None]) -> None:
-        """`numbered`: tells the others what has changed of this node."""
+        """`numbered` publishes this node's changed info to the other nodes."""
         self._context = context
         self._greeting = greeting
         self._numbered = numbered
@@ -47,32 +47,32 @@ class NodeSettingsStore:
 
     @property
     def settings(self) -> NodeSettings:
-        """What people set of this node."""
+        """This node's current runtime settings."""
         return self._context.settings
 
     def _load(self) -> None:
-        """As they were before the restart."""
+        """Load the node settings saved before the engine restarted."""
         path = self._context.paths.state / FILE
         found = stored.read(path, NodeSettings) or NodeSettings()
         if checked(found):
-            self._context.settings = replace(found, reclaimed=bool(found.lend))  # until it has looked
+            self._context.settings = replace(found, reclaimed=bool(found.lend))  # until lending has checked
         else:
             stored.put_aside(path, stored.DAMAGED)
 
     @property
     def balances(self) -> bool:
-        """Whether jobs leave by themselves when it is loaded: what was set, else what the configuration says."""
+        """Whether automatic balancing is on: the runtime setting if there is one, otherwise the configuration."""
         return self._context.config.balance if self.settings.balance is None else self.settings.balance
 
     @property
     def told(self) -> NodeSettings:
-        """The settings as the others hear of them: they do not know our configuration."""
+        """The settings as announced to other nodes, which do not know this node's configuration."""
         return replace(self.settings, balance=self.balances or self.settings.balance, prices=())
 
     # -- changing them
 
     async def ask(self, word: str, words: tuple[str, ...], uid: int) -> str:
-        """A front end's wish for a node; answers in words."""
+        """Change the settings of any node for a front end, and return a summary of them."""
         context = self._context
         key = context.cluster.find(word)
         if key != context.me:
@@ -82,21 +82,21 @@ class NodeSettingsStore:
         return self._set(words)
 
     def check_local(self, uid: int) -> None:
-        """Raises `Refused` where somebody at this machine may not say what the node does."""
+        """Raise `Refused` if this local user may not change the node's settings."""
         if self._context.kind == "system" and uid != 0:
             raise Refused("Only root may change what this node does for all its users.", "Try it with sudo.")
 
     def check_sender(self, sender: NodeId) -> None:
-        """The same for somebody at another node: on a node of all users only keyholders may."""
+        """Raise `Refused` if `sender` may not change this node's settings; a system engine requires a keyholder."""
         context = self._context
         if context.kind == "system" and sender not in context.state.roster.keyholders(time.time()):
             name = context.cluster.name(sender)
             raise Refused(
-                f"{name} is no keyholder: it may not change what {context.info.name} does.", "omview key share"
+                f"{name} is not a keyholder: it may not change what {context.info.name} does.", "omview key share"
             )
 
     def _answer(self, sender: NodeId, question: messages.SetNode) -> messages.Said:
-        """The wish of somebody at another node."""
+        """Handle another node's request to change this node's settings."""
         self.check_sender(sender)
         return messages.Said(self._set(question.words))
 
@@ -112,9 +112,9 @@ class NodeSettingsStore:
         return [*(["balance"] if self.balances else []), *self.settings.words, *prices]
 
     def put(self, settings: NodeSettings, keep: bool = True) -> None:
-        """From now on these; raises `UsageError` where they cannot be written down, and then nothing has changed.
+        """Apply and announce new node settings.  Raises `UsageError`, changing nothing, if they cannot be saved.
 
-        Without `keep` they hold until the engine ends, and those on disk come back.
+        Without `keep` they are not saved, and last only until the engine stops.
         """
         context = self._context
         if settings == self.settings:
@@ -138,11 +138,11 @@ class NodeSettingsStore:
         try:
             deferred(replace_file)(path, stored.encode(settings), sync=False)
         except OSError as error:
-            text = f"That cannot be written down in {path.parent}: {error.strerror}."
-            raise UsageError(text, "Is the disk full, or not yours?") from error
+            text = f"Cannot save the settings in {path.parent}: {error.strerror}."
+            raise UsageError(text, "Check its free space and permissions.") from error
 
     def tell(self) -> None:
-        """Our own info is new: everybody hears it at once, and again, for the word may be lost."""
+        """Announce this node's changed info to all nodes now, and again later in case the message is lost."""
         context = self._context
         self._numbered()
         serial = context.info.serial

@@ -1,4 +1,4 @@
-"""Where a job shall start that may start anywhere: `omview run --on best`, `omview best`."""
+"""Chooses the node on which a job starts, for `omview run --on best` and `omview best`."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.types import JobWishes, NodeId, Place, replace
 
 BEST = "best"
-COUNTED_S = 6.0  # a job started shows in all figures after so long; until then it is counted by who started it
+COUNTED_S = 6.0  # time until a new job shows in the load; until then the node that placed it adds it
 MOST = 1000
 NO_WISHES = JobWishes()
 
 
 class Placement:
-    """Chooses by what the board says, and by what was placed just now."""
+    """Ranks nodes for new jobs by the load board and by recent placements."""
 
     def __init__(self, context: Context, rng: Random, settings: JobSettings) -> None:
         self._context = context
@@ -39,9 +39,9 @@ class Placement:
         )
 
     def best(self, mem_bytes: int = 0, count: int = 1) -> tuple[Place, ...]:
-        """The best places, best first; fewer where there are no more."""
+        """Return up to `count` nodes for a new job, best first."""
         if mem_bytes < 0 or not 1 <= count <= MOST:
-            raise UsageError(f"A number of nodes from 1 to {MOST} can be asked for.")
+            raise UsageError(f"The number of nodes must be from 1 to {MOST}.")
         name = self._context.cluster.name
         return tuple(
             Place(
@@ -51,7 +51,7 @@ class Placement:
         )
 
     def find(self, word: str, mem_bytes: int, wishes: JobWishes = NO_WISHES) -> NodeId:
-        """The node on which a job is to start: a name, "best", or "": here, or the best one where it may not run here.
+        """Return the node to start a job on.  `word` is a name, "best", or "" (here if allowed, else the best).
 
         Raises `UsageError` and `Refused`.
         """
@@ -59,7 +59,7 @@ class Placement:
         if word != BEST and (word or may_go(wishes, self._context.info.number, names)):
             found = self._context.cluster.find(word) if word else self._context.me
             if not may_go(wishes, self._context.cluster.number(found), names):
-                raise UsageError(f"It shall start on {word}, and may not run there.", "See its --only and --not.")
+                raise UsageError(f"The job's placement rules exclude {word}.", "See its --only and --not.")
             return found
         ranked = [one for one in self._ranked(mem_bytes) if may_go(wishes, one[0].number, names)]
         if not ranked:

@@ -1,4 +1,4 @@
-"""What would help the whole cluster now, for people: the best next move, and all of them with before and after."""
+"""Suggests moves that would balance the cluster: the best next move, or a full plan with loads before and after."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from omcore.scheduling.decisions.rebalance import Step, Whole, evenness, rebalan
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
 
 MOST_MOVES = 200
-MOST_PAIRS = 10_000  # jobs times nodes: beyond, the best move is not looked for with every view (at most 8 ms each)
+MOST_PAIRS = 10_000  # jobs times nodes; above this, views omit the best move, to keep the search within 8 ms
 AGAIN_S = 2.0
 
 
 class Rebalancing:
-    """Looks at the board and at the jobs of all homes, as far as they were told lately."""
+    """Proposes moves from the load board and the most recently reported jobs of all homes."""
 
     def __init__(self, context: Context, overview: Overview, settings: JobSettings) -> None:
         self._context = context
@@ -36,7 +36,7 @@ class Rebalancing:
         return Handlers(front_ends={requests.AskRebalance: lambda _, __: self.plan()})
 
     def best(self, nodes: Sequence[NodeView], jobs: Sequence[JobView]) -> ProposedMove | None:
-        """The move that helps most now; looked for every two seconds."""
+        """Return the move that would improve the balance most; cached for two seconds."""
         now = self._context.now()
         if now - self._best[0] >= AGAIN_S:
             few = len(nodes) > 1 and len(nodes) * len(jobs) <= MOST_PAIRS
@@ -47,18 +47,18 @@ class Rebalancing:
     def best_of(
         self, nodes: Sequence[NodeView], jobs: Sequence[JobView], chosen: Container[JobId]
     ) -> ProposedMove | None:
-        """The move that helps most among those of the chosen jobs."""
+        """Return the move of one of the `chosen` jobs that would improve the balance most."""
         there = self._candidates(job for job in jobs if job.id in chosen)
         return next(iter(self._moves(nodes, jobs, there, 1)[0]), None)
 
     async def plan(self) -> RebalanceView:
-        """All moves that would help, as the nodes are now; touches nothing."""
+        """Return all moves that would improve the balance now, without making any."""
         overview = self._overview
         await overview.poll()
         jobs = overview.jobs()
         nodes = overview.nodes(jobs)
         there = self._candidates(jobs)
-        # In a large cluster that takes seconds, and all else must go on.
+        # This takes seconds in a large cluster, and must not block the event loop.
         moves, before, after = await asyncio.to_thread(self._moves, nodes, jobs, there, MOST_MOVES)
         loads = tuple((old.number, old.load, new.load) for old, new in zip(before, after, strict=True))
         return RebalanceView(tuple(moves), loads, evenness(before), evenness(after))

@@ -1,7 +1,7 @@
-"""Brings a worker to its job's node when it makes a call that cannot be forwarded: see `shim/forwarding/recall.py`.
+"""Moves a worker to its job's node when a call cannot be forwarded: see `omcore/pods/shim/forwarding/recall.py`.
 
-Its runner asks its home for the move.  On the job's node it makes the same call again, and then gets the job's places.
-This happens also where balancing is off.
+The worker's runner asks the home for the move.  On the job's node the worker repeats the call, and then gets access to
+the job's /tmp.  This happens even if balancing is off.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from omcore.types import BY_SHARING, JobId, NodeId, replace
 
 MOVE_S, LONGEST_PAUSE_S = 600.0, 30.0
 FIRST_REST_S, LONGEST_REST_S = 15.0, 3600.0
-"""Balancing leaves it beside its job for so long, and four times as long after each further return."""
+"""How long a recalled worker stays on its job's node; the time is quadrupled with each further recall."""
 TRIES = 3
 
 
@@ -40,7 +40,7 @@ class Stay(msgspec.Struct):
 
 
 class RecalledWorkers:
-    """This node's share in that: as a worker's runner, and as its home."""
+    """Handles the recall of workers to their job's node, both as a worker's runner and as its home."""
 
     def __init__(self, jobs: Jobs, runner: PartRunner, moving: Migrator) -> None:
         self._jobs, self._context, self._runner, self._moving = jobs, jobs.context, runner, moving
@@ -51,12 +51,12 @@ class RecalledWorkers:
     # -- the worker's runner
 
     def why_stays(self, worker: JobId) -> str:
-        """What keeps the balancer from sending this worker away again."""
+        """Return why the balancer must not move a recalled worker away again yet, or ""."""
         stay = self._stays.get(worker)
         return stay.why if stay and self._context.now() < stay.until else ""
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Check whether any local worker needs its job's node; called once a second."""
         self._stays = {job: stay for job, stay in self._stays.items() if now < stay.until + LONGEST_REST_S}
         for ends in self._runner.doors.calls.workers.values():
             if ends.worker not in self._serving:
@@ -92,7 +92,7 @@ class RecalledWorkers:
             await (asyncio.sleep(pause_s) if waits or memory else pod.waive(vital))
 
     async def _lend(self, ends: Ends, path: str) -> str:
-        """Return the reason if that has failed several times."""
+        """Give a worker access to its job's /tmp.  Return the error after `TRIES` failures, otherwise ""."""
         stay = self._stays.setdefault(ends.worker, Stay(until=self._context.now()))
         try:
             await self._runner.lend_places(ends.job, ends.worker)
@@ -119,7 +119,7 @@ class RecalledWorkers:
             try:
                 await self._moving.migrate(worker.id, job.owner, by=BY_SHARING, lazy=False)
             except OmError as error:
-                # What the worker itself holds, it will hold for as long as it waits.
+                # An obstacle that the worker itself holds will not go away while it waits.
                 passing = isinstance(error, Refused | PeerUnreachable) and not error.hint.endswith(IN_A_MOMENT)
                 obstacle = f"{error.text} {error.hint}" if passing else error.text
             else:

@@ -1,4 +1,4 @@
-"""The other nodes as this one knows them, as balancing, placing and draining weigh them."""
+"""Converts the load board into the node descriptions used for balancing, placement and draining."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from omcore.types import NodeState
 
 
 def seen_nodes(context: Context, most: int | None = None, rng: Random | None = None) -> tuple[Seen, ...]:
-    """All others that were heard of; of more than `most` some that `rng` draws."""
+    """Return all other nodes that have reported their load, or a random sample of `most` of them."""
     cluster, me = context.cluster, context.info.number
     rows = [row for row in context.gossip.view(context.now()) if row[0] != me and row[0] in cluster.numbers]
     if most is not None and rng is not None and len(rows) > most:

@@ -1,7 +1,7 @@
-"""The jobs of a machine that goes down: as long as time is left each tries to leave, again and in other ways.
+"""Moves jobs off a machine that is shutting down, retrying with different options until time runs out.
 
-Whatever stays then ends with the machine, so nothing is given up for one failure or one silence.  Only what cannot
-change in a moment holds no machine up: a lock, a device, no other node.
+A job that stays ends with the machine, so one failure or timeout is no reason to give up.  Only lasting obstacles, such
+as a lock, a device or the lack of another node, do not delay the shutdown.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ log = logging.getLogger(__name__)
 
 LOOK_S = 0.5
 PAUSE_S = 1.0  # before a job tries again
-HOME_LOST_S = 1.0  # between two looks whether the home that moves a job is still there
+HOME_LOST_S = 1.0  # interval between checks that the home that moves a job is still up
 LONG_LOST_S = 600.0
-"""A node that was not heard of for so long is off, and no machine waits for it; one that starts anew comes back."""
+"""A node that has not responded for this long is taken to be off rather than rebooting, and is not waited for."""
 
 
 class GoingDown:
-    """What `Draining` does where the machine will be off: `going` are its jobs, which may become more meanwhile.
+    """Evacuates the jobs in `going` before a shutdown, on behalf of `Draining`.
 
-    `plan` finds out where some could go, `move` sends one off, `join` adds those that came since.
+    `plan` finds destinations, `move` moves one job, and `join` adds newly arrived jobs to `going`.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class GoingDown:
         self._left_s = left_s
 
     async def leave(self) -> None:
-        """Return when each job has left, has ended, or cannot leave; who calls it knows when the time is over."""
+        """Move jobs away until each has left, has ended or cannot leave.  The caller enforces the deadline."""
         at_work: dict[JobId, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
@@ -84,7 +84,7 @@ class GoingDown:
             one.dest = None
 
     async def _may_go(self, one: Going, tries: int) -> bool:
-        """Find out where it goes next; False: it has left, has ended, or nothing will change."""
+        """Choose a job's next destination.  Return False if it has left, has ended or can never leave."""
         if one.dest is not None and one.state is Leaving.WAITS:
             return True  # it was planned with all others
         held = self._jobs.held.get(one.job)
@@ -93,7 +93,7 @@ class GoingDown:
             await self._went(one)
             return False
         if record.state is not CopyState.RUNNING:
-            one.stays("a move of it is open")
+            one.stays("it is in the middle of a move")
             return True
         if self._home_lost(one):
             await self._take_over(one)
@@ -114,7 +114,7 @@ class GoingDown:
         )
 
     async def _went(self, one: Going) -> None:
-        """It is not here any more: a move of it that was open may have ended well, or it ended."""
+        """Find out whether a job that is no longer here has moved or ended."""
         one.state, one.plan = Leaving.WAITS, None
         await self._plan([one])
         if one.plan is None or one.plan.source == self._context.info.number:
@@ -123,7 +123,7 @@ class GoingDown:
             one.state, one.dest = Leaving.LEFT, self._context.cluster.numbers.get(one.plan.source)
 
     async def _carried_out(self, one: Going, dest: NodeId) -> None:
-        """Have it moved, as long as its home is heard of: that alone can do it."""
+        """Move a job, but stop waiting if its home, which alone can move it, is lost."""
         moving = asyncio.ensure_future(self._move(one, dest))
         try:
             while not (await asyncio.wait({moving}, timeout=HOME_LOST_S))[0]:
@@ -136,7 +136,7 @@ class GoingDown:
             await asyncio.gather(moving, return_exceptions=True)
 
     async def _take_over(self, one: Going) -> None:
-        """Its home is gone: become it, for nobody else could send it on, and here it would end."""
+        """Become the home of a job whose home is lost; otherwise nobody could move it and it would end here."""
         try:
             await self._heirs.take_over(one.job, anyway=True)
         except OmError as error:

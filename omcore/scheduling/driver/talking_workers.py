@@ -18,12 +18,12 @@ log = logging.getLogger(__name__)
 
 COUNT_S, REST_S, MOVE_S = 10.0, 600.0, 600.0
 LEAST_CALLS = 1000
-"""In `COUNT_S`.  A worker without tasks uses no CPU, and is no trouble."""
+"""Minimum calls per `COUNT_S` for a worker to be moved back.  An idle worker also uses no CPU, but does no harm."""
 WHY = "its tasks have become so short that it stays beside its job"
 
 
 class Count(msgspec.Struct, frozen=True):
-    """The beginning of one period of counting."""
+    """A worker's call and CPU counters at the start of a measuring period."""
 
     line: object
     at: float
@@ -40,15 +40,15 @@ class TalkingWorkers:
         self._rest_until: dict[JobId, float] = {}
 
     def why_stays(self, job: JobId) -> str:
-        """What keeps the balancer from sending this worker to an idle node."""
+        """Return why the balancer must not move this worker to an idle node, or ""."""
         return WHY if job in self._rest_until else ""
 
     def load(self, job: JobId, measured: float) -> float:
-        """A busy worker counts in full.  While it waits for a crowded job, its node only seems to have room."""
+        """Return a job's load; at least 1 for a busy worker, whose node only seems idle while it awaits its job."""
         return max(1.0, measured) if job in self._counts and measured >= LEAST_LOAD else measured
 
     def tick(self, now: float) -> None:
-        """Once a second, while this node balances."""
+        """Move workers that make too many calls to their job's node; called once a second while balancing."""
         before, self._counts = self._counts, {}
         self._rest_until = {job: until for job, until in self._rest_until.items() if until > now}
         for line, (_, job, node) in self._lines.workers.items():

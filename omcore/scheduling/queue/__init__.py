@@ -1,7 +1,7 @@
 """Jobs that wait for room.  There is no master: each home keeps its own queue, and each node decides for itself.
 
 A home asks nodes for room (`dispatch.py`).  A node grants it, or remembers the request and calls the home when it fits
-(`jobs/reservations.py`, by the rules of `balance/admission.py`).  With a grant the home starts an ordinary job.
+(`jobs/reservations.py`, by the rules of `decisions/admission.py`).  With a grant the home starts an ordinary job.
 
 A task runs once, because these steps reach the disk in this order (`entry.py`):
 

@@ -1,7 +1,7 @@
-"""A home asks the nodes for room for what waits in its queue.
+"""Requests resources from the nodes for the jobs in this home's queue.
 
-All that waits for the same thing stands in one line and shares one ticket, so the traffic does not grow with the
-queue.  A node that has no room calls when it has.  Asking again now and then mends lost messages.
+Jobs with the same demand wait in one line and share one ticket, so traffic does not grow with the queue.  A full node
+notifies the home when it has room.  Requests are repeated periodically in case messages were lost.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from omcore.types import KNOWS_QUEUE, Actor, JobId, JobWishes, NodeId, NodeState
 
 ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0
 HOLD_S, HOLD_MORE_S = 1.0, 120.0
-"""When the first node begins to keep what becomes free, and when each further one does."""
+"""Waiting time until the first node holds freed resources for a request, and until each further node does."""
 AVOID_S, AVOID_MOST_S = 2.0, 300.0
 STARTS = (12.0, 8.0)
-"""On another node, at once and each second: within what it accepts of this one (`Rate.ORDER`)."""
-MOST_LINES = 16  # of one user ask at the same time
+"""Burst and rate per second of job starts on another node, within that node's limit (`Rate.ORDER`)."""
+MOST_LINES = 16  # lines of one user that may request resources at once
 MOST_TRIED = 8  # nodes, for a job that does not wait
 
 
@@ -58,16 +58,16 @@ class Waiter(ABC):
     @property
     @abstractmethod
     def demand(self) -> Demand:
-        """What each of its jobs needs."""
+        """The resources and placement that each of the waiting jobs needs."""
 
     @property
     @abstractmethod
     def ready(self) -> int:
-        """How many of its jobs could start now."""
+        """The number of waiting jobs that could start now."""
 
     @abstractmethod
     def next_id(self) -> JobId:
-        """The id that its next job will have."""
+        """Return the id for the next job that starts."""
 
     @abstractmethod
     def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
@@ -75,7 +75,7 @@ class Waiter(ABC):
 
 
 class Line:
-    """The waiters with one demand, and what the nodes have said to it."""
+    """The waiters that share one demand, and the nodes' answers to that demand."""
 
     def __init__(self, demand: Demand, ticket: int, since: float) -> None:
         self.demand, self.ticket, self.since = demand, ticket, since
@@ -105,7 +105,7 @@ class Dispatcher:
     # -- nodes
 
     def allowed(self, demand: Demand, nodes: Iterable[NodeView]) -> list[NodeView]:
-        """Those of the nodes on which the user lets it start."""
+        """Return those of `nodes` that the demand's placement rules allow."""
         wishes = demand.wishes
         names = self._settings.names() if wishes.only or wishes.never else {}
         only, never = numbers(wishes.only, names), numbers(wishes.never, names)
@@ -113,7 +113,7 @@ class Dispatcher:
         return [node for node in wished if demand.on in (0, node.number)]
 
     def _best(self, demand: Demand, wanted: Callable[[NodeId], bool]) -> list[NodeId]:
-        """The nodes that could take it, the one where it would run fastest first."""
+        """Return the nodes that could meet a demand, fastest first."""
 
         def pace(node: NodeView) -> tuple[float, float, bool]:
             load = node.sample.load + (1 + self._started[node.id]) / node.sample.cores
@@ -124,7 +124,7 @@ class Dispatcher:
         return [node.id for node in sorted(able, key=pace)]
 
     def _look(self) -> dict[NodeId, NodeView]:
-        """The nodes that take jobs now.  One that has restarted or was changed is asked again at once."""
+        """Return the nodes that accept jobs now.  A node that restarted or changed is asked again at once."""
         if (passed_s := self._context.now() - self._looked) >= 0.9:
             self._looked, before = self._context.now(), self._open
             nodes = node_views(self._context)
@@ -138,7 +138,7 @@ class Dispatcher:
         return self._open
 
     def has_another(self, waiter: Waiter, node: NodeId) -> bool:
-        """Whether a node beside this one could take it, and has not failed to start it."""
+        """Return True if a node other than `node` could take the waiter's job and has not failed to start it."""
         return bool(self._best(waiter.demand, lambda other: other != node and other not in waiter.failures))
 
     async def reserve(self, job: JobId, demand: Demand) -> NodeId | None:
@@ -188,7 +188,7 @@ class Dispatcher:
                 self._lines[demand].waiters = groups[demand]
 
     def called(self, node: NodeId, ticket: int) -> None:
-        """A node has room for this ticket."""
+        """Handle a node's notice that it has room for this ticket."""
         if line := next((one for one in self._lines.values() if one.ticket == ticket), None):
             line.due.pop(node, None)
             line.woken.set()
@@ -246,7 +246,7 @@ class Dispatcher:
         return True
 
     async def _start(self, waiter: Waiter, job: JobId, node: NodeId, starting: Coroutine[Any, Any, None]) -> None:
-        """A node that cannot start a task, say for lack of its directory, must not use up the list."""
+        """Start a job.  Back off from a node that fails, e.g. for a missing directory, or it would use up the list."""
         try:
             if node != self._context.me:
                 await asyncio.sleep(self._paces[node].take(self._context.now()))
@@ -268,7 +268,7 @@ class Dispatcher:
         await asyncio.sleep(seconds + 0.01)
         self.changed()
 
-    # -- for people
+    # -- explanations
 
     def _reasons(self, line: Line) -> list[str]:
         answers = (one for node, one in line.answers.items() if node in self._open and one.why)
@@ -277,7 +277,7 @@ class Dispatcher:
         return reasons[:4] or ["no node can start it now"]
 
     def why(self, waiter: Waiter) -> str:
-        """What it waits for; "" while it does not, or while that is not known yet."""
+        """Describe what a queued job waits for; return "" if it is not waiting or the reason is not known yet."""
         line = self._lines.get(demand := self._demand(waiter))
         if not waiter.ready or (not line.reasons if line else self._grouping):
             return ""
@@ -288,12 +288,12 @@ class Dispatcher:
 
 
 def capacity(node: NodeView) -> Resources:
-    """What can be reserved on an empty node."""
+    """Return the resources that can be reserved on a node when it is empty."""
     return capacity_of(node.sample.cores, node.sample.mem_total_bytes, node.info.queue_gpus)
 
 
 def why_closed(node: NodeView) -> str:
-    """Why a node starts nothing from this queue, in words that follow its name; or ""."""
+    """Return why a node accepts no jobs from this queue, as a phrase to follow its name; "" if it does."""
     if node.me:
         return "is drained" if node.info.settings.drain else ""
     if node.state is not NodeState.UP:

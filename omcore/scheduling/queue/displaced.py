@@ -1,4 +1,4 @@
-"""A home takes its job away from a node that needs the room: to another node, or to the disk until there is room."""
+"""The home's side of eviction: moves a job to another node, or suspends it to disk until there is room."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Displaced:
             raise failure
 
     def tick(self) -> None:
-        """Once a second."""
+        """Queue the jobs that were suspended to make room; called once a second."""
         before = self.waiters
         self.waiters = {job: one for job, one in before.items() if one.resuming}
         for job, home in self._jobs.homes.items():
@@ -116,7 +116,7 @@ class Suspended(Waiter):
 
     @contextlib.asynccontextmanager
     async def _keeping(self, job: JobId, node: NodeId) -> AsyncIterator[None]:
-        """Renew the grant, because reading a large job takes longer than it lasts."""
+        """Keep renewing a grant, which would expire while a large job is read from disk."""
         context, demand = self._home.context, self.demand
 
         async def renew() -> None:
@@ -133,6 +133,6 @@ class Suspended(Waiter):
 
 
 def _demand(home: HomeJob) -> Demand:
-    """A job that has reserved no core looks for a free one all the same."""
+    """Return the demand of a displaced job: at least one core, even if it reserved none."""
     meta, request = home.meta, home.meta.request or Resources()
     return Demand(Actor(meta.uid, meta.user), replace(request, cores=request.cores or 1), meta.wishes)

@@ -45,7 +45,7 @@ class Shared(NamedTuple):
 
 
 class Queued(Waiter):
-    """What has a row in `omview jobs`, and no process."""
+    """A queued job or task list, which has a row in `omview jobs` but no process."""
 
     def __init__(self, shared: Shared, settings: Settings, counts: dict[TaskState, int]) -> None:
         super().__init__(shared.jobs.context.now())
@@ -80,16 +80,16 @@ class Queued(Waiter):
         return new_job_id() if self.settings.is_list else self.settings.id
 
     async def change(self, how: Callable[[Settings], Settings]) -> None:
-        """Change its settings; raises `OmError`."""
+        """Change the queue entry's settings; raises `OmError`."""
         self.settings = how(self.settings)
         self._shared.dispatcher.changed()
 
     async def cancel(self, signum: int) -> None:
-        """Start nothing more."""
+        """Cancel the queue entry, so that it starts no more jobs."""
         await self.change(lambda old: replace(old, cancelled=signum))
 
     def view(self) -> JobView:
-        """Its row."""
+        """Return the queue entry's row for `omview jobs`."""
         settings, here = self.settings, self._context.info.number
         state = JobState.ENDED if self.ended else JobState.STARTING
         counts = (self.counts[state] for state in ("waiting", "running", "done", "failed", "cancelled"))
@@ -105,7 +105,7 @@ class Queued(Waiter):
 
 
 class Entry(Queued):
-    """One that is on the disk.  Its `counts` change after the disk has, under one lock."""
+    """A queue entry that is stored on disk.  `counts` is updated after each write, under the same lock."""
 
     def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary.counts)
@@ -138,12 +138,12 @@ class Entry(Queued):
             return None
         return self._took_s / self._timed * (self.counts["waiting"] / max(1.0, self._places) + 0.5)
 
-    # -- the user
+    # -- user requests
 
     async def change(
         self, how: Callable[[Settings], Settings], states: tuple[TaskState, ...] = (), become: TaskState = "waiting"
     ) -> None:
-        """With them, all tasks in these `states` get another one."""
+        """Save changed settings and, in the same transaction, set all tasks in `states` to `become`."""
         async with self._lock:
             await self._shared.store.save(settings := how(self.settings), states, become)
             self.settings = settings
@@ -211,7 +211,7 @@ class Entry(Queued):
             with contextlib.suppress(OmError):
                 await self._end(home)
         if self.settings.is_list:
-            home.terminal.type(0, b"", eof=True)  # the last engine may have died before it could say so
+            home.terminal.type(0, b"", eof=True)  # the previous engine may have died before sending EOF
             await home.ended.wait()
             await self._record_end(task, home)
         else:
@@ -226,7 +226,7 @@ class Entry(Queued):
         took_s, note = max(0.0, home.meta.ended - task.started), clean(home.farewell or home.end.text, 400)
         task = replace(task, status=home.status, node=self._context.cluster.name(home.owner), took_s=took_s, note=note)
         outcome, again = await outcome_of(home.end), False
-        if home.hopeful:  # should its node turn up after all, that copy is ended
+        if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
         if outcome in ("failed", "interrupted"):
             failures = await self._insist(lambda: self._shared.store.failures(self.settings.id, task.number))
@@ -241,7 +241,11 @@ class Entry(Queued):
 
         output = await self._insist(read)
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
-            task, output, size = replace(task, note="its output was not kept: your lists fill their space"), [], 0
+            task, output, size = (
+                replace(task, note="its output was not kept: your lists have used up their quota"),
+                [],
+                0,
+            )
         self.size_bytes += size
         state: TaskState = "done" if outcome == "done" else "waiting" if again else "failed"
         await self._record(replace(task, state=state), outcome == "failed", output)
@@ -260,7 +264,7 @@ class Entry(Queued):
         await self.conclude()
 
     async def conclude(self) -> None:
-        """Note the time, if nothing is left to run."""
+        """Record the entry's end time, if no task is left to run."""
         if self.ended and not self.settings.ended:
             with contextlib.suppress(Refused):  # the next engine notes it
                 await self.change(lambda old: replace(old, ended=time.time() * self.ended))
@@ -273,7 +277,7 @@ class Entry(Queued):
         self.counts[new] += 1
 
     async def _insist(self, work: Callable[[], Awaitable[T]]) -> T:
-        """A result waits for a disk that is full or does not answer."""
+        """Retry `work` until it succeeds, so that a full or unresponsive disk loses no result."""
         while True:
             try:
                 result = await work()

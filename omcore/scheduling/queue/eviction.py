@@ -17,7 +17,7 @@ AT_ONCE = 3
 
 
 class Evictions:
-    """Chooses the jobs, and leaves one alone for a while that could not go."""
+    """Chooses jobs to evict from this node, and backs off from those that failed to leave."""
 
     def __init__(self, jobs: Jobs, reservations: Reservations) -> None:
         self._jobs, self._context, self._reservations = jobs, jobs.context, reservations
@@ -25,7 +25,7 @@ class Evictions:
         self._failed: dict[MakeWay, tuple[float, float]] = {}  # when to ask again, and after how long
 
     def tick(self, now: float) -> None:
-        """Once a second: make room for the first request for which this node keeps some, and can make enough."""
+        """Evict jobs for the first holding request for which enough can be freed; called once a second."""
         self._failed = {asked: when for asked, when in self._failed.items() if self._jobs.running_pod(asked.job)}
         admission, settings = self._reservations.admission, self._context.settings
         if self._leaving or admission.grants or not self._could_help():
@@ -45,7 +45,7 @@ class Evictions:
                     return
 
     def _could_help(self) -> bool:
-        """Among the equal tasks of one list there is nothing to measure."""
+        """Return True if an eviction might help.  This avoids measuring when all jobs are equal tasks of a list."""
         wants, known = (
             [want for want in self._reservations.admission.wants.values() if want.holds],
             self._jobs.settings.of,
@@ -59,7 +59,7 @@ class Evictions:
         return asked.job not in self._leaving and self._failed.get(asked, (0.0, 0.0))[0] <= self._context.now()
 
     def ask(self, wanted: Iterable[MakeWay]) -> None:
-        """Begin with the first few of these."""
+        """Start the requested evictions, up to `AT_ONCE` at a time."""
         for asked in wanted:
             if len(self._leaving) < AT_ONCE and self._may_ask(asked):
                 self._leaving.add(asked.job)
@@ -81,5 +81,5 @@ class Evictions:
             self._leaving.discard(asked.job)
 
     def _question(self, asked: MakeWay, home: NodeId) -> MakeWay | AskMove:
-        """A home that has no queue takes its job back."""
+        """Return the eviction request for a home.  An older home without a queue is asked to take the job back."""
         return asked if self._context.cluster.infos[home].knows >= KNOWS_QUEUE else AskMove(asked.job, home)

@@ -1,4 +1,4 @@
-"""A job whose `omview run` waits with it.  It is not stored, because it ends with that command."""
+"""Queued foreground jobs.  They are not stored, because they end with their `omview run` command."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TELL_S = 1.0
 
 
 class Foreground(Queued):
-    """One such job."""
+    """A queued job whose `omview run` command waits for it to start."""
 
     def __init__(self, shared: Shared, settings: Settings, how: Start) -> None:
         super().__init__(shared, settings, {"waiting": 1})
@@ -32,7 +32,7 @@ class Foreground(Queued):
         listening = asyncio.create_task(self._listen(line))
         try:
             await line.send(requests.Waiting(""))
-            told = -1  # the figures change all the time; only a start that fails is news
+            told = -1  # the numbers change constantly, so report again only after a failed start
             while not (await asyncio.wait({self._result}, timeout=TELL_S))[0]:
                 if told < len(self.failures) and (why := self._shared.dispatcher.why(self)):
                     told = len(self.failures)

@@ -22,7 +22,7 @@ from omcore.types import JobId
 
 LOOK_S, LEAVE_AFTER_S = 0.5, 10.0
 FREEZE_S = 30
-"""A pod resumes its job by itself unless the order is repeated in this time."""
+"""A pod resumes its job automatically unless the freeze request is renewed within this time."""
 
 
 class Lending:
@@ -34,7 +34,7 @@ class Lending:
         self._ordered: set[JobId] = set()  # whose pods have not answered yet
 
     def tick(self) -> None:
-        """Once a second."""
+        """Start watching for the machine's owner if `lend` is set; called once a second."""
         if self._context.settings.lend and (self._watching is None or self._watching.done()):
             self._watching = self._context.spawn(self._watch())
 

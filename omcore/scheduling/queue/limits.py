@@ -1,4 +1,4 @@
-"""What a queue does not accept."""
+"""Limits on the jobs and task lists that a queue accepts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MOST_OF_A_USER, MOST_ENTRIES = 1000, 2500
 
 
 def check_possible(shared: Shared, demand: Demand) -> None:
-    """Raise `Refused` if no node could ever meet a demand.  One that was never heard of might."""
+    """Raise `Refused` if no node could ever meet a demand.  A node that has not reported yet is assumed to."""
     nodes = shared.dispatcher.allowed(demand, node_views(shared.jobs.context))
     if any(node.age_s is None for node in nodes):
         return
@@ -32,15 +32,15 @@ def check_possible(shared: Shared, demand: Demand) -> None:
 
 
 def check_count(entries: Collection[Queued], uid: int) -> None:
-    """Raise `Refused` if this user may not queue one more."""
+    """Raise `Refused` if this user may not add another entry to the queue."""
     users = [entry.uid for entry in entries if not entry.ended]
     if users.count(uid) >= MOST_OF_A_USER or (uid in users and len(users) >= MOST_ENTRIES):
         hint = "Put the commands into a file, one on each line: omview run -d --each FILE"
-        raise Refused(f"You have {users.count(uid):,} jobs in this queue, which takes no more.", hint)
+        raise Refused(f"You have {users.count(uid):,} jobs in this queue, and it is full.", hint)
 
 
 def commands_in(piece: bytes, before: int) -> tuple[list[str], int]:
-    """Return the commands in a piece of a list that has this many already, and the bytes that they need."""
+    """Return the commands in a chunk of a task list, and their stored size.  `before` counts earlier commands."""
     if before + piece.count(b"\0") >= MOST_TASKS:
         raise Refused(f"A list can have {MOST_TASKS:,} commands. Nothing was queued.", "Split it.")
     try:

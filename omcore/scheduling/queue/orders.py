@@ -1,4 +1,4 @@
-"""What a user may say about a list, or about a job that waits."""
+"""Handles user requests about a task list or a queued job."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ENDING = (signal.SIGTERM, signal.SIGKILL, signal.SIGINT, signal.SIGHUP, signal.S
 
 
 async def obey(shared: Shared, entry: Queued, order: object) -> object:
-    """Return the answer, or None; raises `OmError`."""
+    """Carry out a request about a queue entry, and return its answer or None; raises `OmError`."""
     if isinstance(entry, Entry) and entry.settings.is_list:
         match order:
             case requests.AskTasks():

@@ -1,4 +1,4 @@
-"""What the end of its job means for a task."""
+"""Derives a task's outcome and output from the job that ran it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Outcome = Literal["done", "failed", "interrupted", "taken away"]
 
 
 async def outcome_of(end: End) -> Outcome:
-    """An interrupted task runs again.  One that was taken away must not: it may live on elsewhere."""
+    """Classify a task's end.  An interrupted task runs again; one taken away must not, as it may run elsewhere."""
     if end.how is How.LOST:
         return "interrupted"
     if end.how in (How.DROPPED, How.SUPERSEDED) or (end.status == SAVED_STATUS and end.text):
@@ -34,7 +34,7 @@ async def outcome_of(end: End) -> Outcome:
 
 
 def output_of(home: HomeJob) -> list[Chunk]:
-    """All that is kept of a job's output; raises OSError."""
+    """Return a job's saved output, up to the last `MOST_KEPT` bytes of each stream; raises OSError."""
     return [
         (stream, offset, log.read(offset, CHUNK))
         for stream, log in enumerate(home.terminal.logs.values())

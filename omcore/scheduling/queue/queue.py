@@ -31,12 +31,12 @@ from omcore.types import JobId, Resources, RunSpec, replace
 
 KEEP_S, KEEP_ENDED, TIDY_S = 30 * 86400.0, 50, 60.0
 USER_BYTES = 1 << 30
-"""Of commands and output, in an engine for all users."""
+"""Each user's quota for queued commands and their output, on a system engine."""
 SHOWN_CHARS = 200
 
 
 class Queue:
-    """Everything that waits at this home."""
+    """The queue of jobs and task lists whose home is this node."""
 
     def __init__(
         self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, moving: Migrator
@@ -48,7 +48,7 @@ class Queue:
         self.displaced = Displaced(jobs, self.dispatcher, suspensions, moving)
         self._store = store = QueueStore(self._context.paths.state)
         self._shared = Shared(jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove)
-        self._arriving = Counter[int]()  # bytes of each user's lists that are not whole yet
+        self._arriving = Counter[int]()  # bytes of each user's partly received lists
         self._naming = asyncio.Lock()
         self._tidied = -math.inf
         self._closed = False
@@ -72,11 +72,11 @@ class Queue:
         self.dispatcher.changed()
 
     def stop(self) -> None:
-        """Start nothing more."""
+        """Stop starting queued jobs."""
         self._closed = True
 
     async def close(self) -> None:
-        """The engine ends."""
+        """Close the queue's database when the engine stops."""
         await asyncio.to_thread(self._store.close)
 
     def _waiters(self) -> Iterator[Waiter]:
@@ -85,11 +85,11 @@ class Queue:
             yield from self.entries.values()
 
     def waiting(self) -> int:
-        """How many jobs and tasks wait."""
+        """Return the number of waiting jobs and tasks."""
         return sum(entry.counts["waiting"] for entry in self.entries.values()) + len(self.displaced.waiters)
 
     async def obey(self, job: JobId, order: object) -> object:
-        """Carry out a request about an entry, to its end even if the caller hangs up."""
+        """Carry out a request about a queue entry, finishing it even if the caller disconnects."""
         work = asyncio.create_task(orders.obey(self._shared, self.entries[job], order))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)
@@ -97,7 +97,7 @@ class Queue:
     # -- new entries
 
     async def run(self, caller: Caller, spec: RunSpec) -> HomeJob | None:
-        """Start or queue a job.  None: it has not started, and the caller has had the answer."""
+        """Start or queue a job.  Return None if it has not started; the caller has then been answered."""
         line = caller.channel
         if spec.queue is None:
             return await self._shared.starter.run(spec, caller.actor, line.gid, line.confinement)
@@ -134,7 +134,7 @@ class Queue:
         return Settings(new_job_id(), starter.name(spec), shown, actor, spec.queue, wishes, time.time(), on)
 
     async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings) -> None:
-        """Write an entry to the disk.  If the caller hangs up before the last command, none runs."""
+        """Store a new queue entry.  If the caller disconnects before sending the last command, none runs."""
         line, store, uid, count, size = caller.channel, self._store, settings.actor.uid, 0, 0
 
         async def take(more: int) -> None:
@@ -192,14 +192,16 @@ class Queue:
         return sorted(ended, key=lambda one: one.settings.ended)
 
     async def _make_space(self, uid: int) -> None:
-        """A user's oldest results make way for a new list."""
+        """Delete a user's oldest results until there is space for a new task list."""
         while self._room(uid) < USER_BYTES / 4:
             if (oldest := next((one for one in self._ended() if one.uid == uid), None)) is None:
-                raise Refused("Your lists fill their space in this engine.", "Try again when one of them has ended.")
+                raise Refused(
+                    "Your lists have used up their quota in this engine.", "Try again when one of them has ended."
+                )
             await self._delete(oldest.settings.id)
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Requeue displaced jobs and delete old finished entries; called once a second."""
         self.displaced.tick()
         if now - self._tidied >= TIDY_S:
             self._tidied, newer = now, Counter[tuple[int, bool]]()

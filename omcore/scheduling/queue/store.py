@@ -41,7 +41,7 @@ _TASK = f"key = {_KEY} and number = ?"
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """What the engine has in memory of a list, or of a single job that waits."""
+    """The in-memory settings of a task list or of a single queued job."""
 
     id: JobId
     name: str
@@ -59,7 +59,7 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class Start(msgspec.Struct, frozen=True):
-    """How its jobs are started."""
+    """The parameters for starting a queue entry's jobs."""
 
     spec: RunSpec
     gid: int
@@ -67,7 +67,7 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct):
-    """What a starting engine needs of its tasks."""
+    """The summary of an entry's tasks that the engine loads at startup."""
 
     counts: dict[TaskState, int]
     size_bytes: int
@@ -76,7 +76,7 @@ class Summary(msgspec.Struct):
 
 
 Chunk = tuple[int, int, bytes]
-"""Stream, offset and bytes."""
+"""A piece of a task's output: stream, offset and bytes."""
 
 
 def _transaction(
@@ -100,7 +100,7 @@ def _transaction(
 
 
 class QueueStore:
-    """Calls are carried out in their order by one thread, and raise `Refused`."""
+    """The queue's database.  One thread runs the calls in order; failures raise `Refused`."""
 
     def __init__(self, state: Path) -> None:
         self.path = state / FILE
@@ -108,7 +108,7 @@ class QueueStore:
         self._db: sqlite3.Connection | None = None
 
     def connection(self) -> sqlite3.Connection:
-        """The state directory has its own lock.  Without SQLite's locks and shared memory the file works on NFS."""
+        """Return the connection.  For NFS it avoids SQLite's locks and shared memory; the state directory is locked."""
         if self._db is None:
             os.close(os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
             db = sqlite3.connect(f"{self.path.absolute().as_uri()}?vfs=unix-none", uri=True, check_same_thread=False)
@@ -124,14 +124,14 @@ class QueueStore:
         return self._db
 
     def close(self) -> None:
-        """Finish what has begun; blocking."""
+        """Finish pending calls and close the database; blocking."""
         self.thread.shutdown()
         if self._db is not None:
             self._db.close()
 
     @_transaction
     def load(self, db: sqlite3.Connection) -> list[tuple[Settings, Summary]]:
-        """All entries.  One without settings was never handed over whole, and is deleted."""
+        """Return all queue entries.  Those without settings were never fully submitted, and are deleted."""
         found = []
         for key, entry, settings in db.execute("select key, id, settings from entries order by key").fetchall():
             if settings is None:
@@ -147,12 +147,12 @@ class QueueStore:
 
     @_transaction
     def create(self, db: sqlite3.Connection, entry: JobId, start: Start) -> None:
-        """Begin an entry.  It counts from its first `save`."""
+        """Create a queue entry, which becomes valid with its first `save`."""
         db.execute("insert into entries (id, start) values (?, ?)", (entry, pack(start)))
 
     @_transaction
     def add(self, db: sqlite3.Connection, entry: JobId, first: int, commands: Sequence[str]) -> None:
-        """Add tasks, from this number on."""
+        """Add tasks to an entry, numbered from `first`."""
         rows = ((entry, *row) for row in enumerate(commands, first))
         db.executemany(f"insert into tasks (key, number, command) values ({_KEY}, ?, ?)", rows)
 
@@ -160,7 +160,7 @@ class QueueStore:
     def save(
         self, db: sqlite3.Connection, settings: Settings, states: Sequence[TaskState] = (), become: str = ""
     ) -> None:
-        """Write the settings, and give all tasks that are in one of the `states` another one."""
+        """Write an entry's settings, and set all its tasks in `states` to `become`."""
         db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
         change = f"update tasks set state = ?, runs = 0, failures = 0 where key = {_KEY} and state = ?"
         db.executemany(change, ((become, settings.id, state) for state in states))
@@ -172,7 +172,7 @@ class QueueStore:
 
     @_transaction
     def begin(self, db: sqlite3.Connection, entry: JobId, job: JobId, node: str, now: float) -> tuple[Start, TaskView]:
-        """Make the first waiting task this job."""
+        """Mark the first waiting task as running as `job`, and return its start parameters and the task."""
         first = f"select number from tasks where key = {_KEY} and state = 'waiting' order by number limit 1"
         (number,) = db.execute(first, (entry,)).fetchone()
         fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null, note = ''"
@@ -182,7 +182,7 @@ class QueueStore:
 
     @_transaction
     def failures(self, db: sqlite3.Connection, entry: JobId, number: int) -> int:
-        """How many runs of a task have failed by its own fault."""
+        """Return how many runs of a task have failed, not counting interruptions."""
         return int(db.execute(f"select failures from tasks where {_TASK}", (entry, number)).fetchone()[0])
 
     @_transaction
@@ -200,7 +200,7 @@ class QueueStore:
 
     @_transaction
     def tasks(self, db: sqlite3.Connection, entry: JobId, after: int, state: TaskState | None) -> list[TaskView]:
-        """The next tasks, as many as fit a message."""
+        """Return the tasks after number `after`, as many as fit in one message."""
         query = f"select {_VIEW} from tasks where key = {_KEY} and number > ? {'and state = ?' if state else ''}"
         found, room = [], PAGE_BYTES
         for row in db.execute(f"{query} order by number", (entry, after, *filter(None, [state]))):
@@ -213,7 +213,7 @@ class QueueStore:
     def output(
         self, db: sqlite3.Connection, entry: JobId, number: int, offsets: Sequence[int]
     ) -> tuple[TaskView, list[tuple[int, bytes]]]:
-        """A task, and the next bytes of each stream, with their offset."""
+        """Return a task, and the next chunk of each of its output streams with its offset."""
         query = f"select offset, data from output where {_TASK} and stream = ? and offset > ? order by offset limit 1"
         found = []
         for stream, at in enumerate(offsets):

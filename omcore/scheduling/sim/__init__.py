@@ -1,4 +1,4 @@
-"""Thousands of nodes in virtual time: the engine's own machines, without an engine, a network or a clock.
+"""Simulates thousands of nodes in virtual time with the engine's own state machines, without a network or clock.
 
     report = simulate(Plan(nodes=1024, window=128, loss=0.05))
 
@@ -6,7 +6,7 @@
 
     report = replay(recording, Policy.BALANCE, margin=1.3, seed=1)  # what a real cluster did
 
-`clusters`, `net`, `balancing` and `workload` are its parts, for tests and benches.
+`clusters`, `net`, `balancing_cluster` and `workload` are its parts, for tests and benches.
 """
 
 from omcore.scheduling.sim.ages import Ages

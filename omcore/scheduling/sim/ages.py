@@ -1,4 +1,4 @@
-"""How old the news on the boards of a simulated cluster is, measured while it runs."""
+"""Measures the age of the load board entries in a running simulated cluster."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import msgspec
 
 from omcore.scheduling.sim.net import SimNet
 
-STEP_S = 0.73  # between two looks: no divisor of the interval, so that no phase is preferred
-ENTRIES_A_LOOK = 2_000_000  # of more nodes than that a part is looked at, another one each time
+STEP_S = 0.73  # sampling interval; does not divide the gossip interval, so no phase is favoured
+ENTRIES_A_LOOK = 2_000_000  # above this, each sample covers a random subset of the nodes
 POOL = 400_000  # ages kept for the percentiles
 
 
 class Ages(msgspec.Struct, frozen=True):
-    """Seconds; `greatest` is the mean over nodes of the oldest entry, `unknown` the share of entries never heard."""
+    """Board entry ages in seconds.  `greatest`: mean of each node's oldest; `unknown`: share never received."""
 
     average: float
     greatest: float
@@ -30,9 +30,9 @@ class Ages(msgspec.Struct, frozen=True):
 def measure(
     net: SimNet, for_s: float, among: Iterable[int] | None = None, say: Callable[[float], None] = lambda part: None
 ) -> Ages:
-    """Ages of what the nodes `among` (all that run) know of each other, over `for_s` seconds from now.
+    """Measure for `for_s` seconds the ages of the entries that the nodes `among` (default: all) hold of each other.
 
-    `say` is told which part of it is done.
+    `say` is called with the fraction completed.
     """
     chosen = net.live() if among is None else list(among)
     mask = [False] * len(net.nodes)

@@ -1,4 +1,4 @@
-"""Simulate jobs on a cluster with a policy, beside the same jobs without any move and with moves that are free.
+"""Simulates jobs under a balancing policy, and compares the result with no moves and with free moves.
 
 The policy `balance` is the engine's balancer, with its own board, asks and reservations.
 """
@@ -24,7 +24,7 @@ Say = Callable[[str, float], None]
 
 
 class BalancePlan(msgspec.Struct, frozen=True):
-    """What to simulate; raises UsageError that says what is allowed."""
+    """The parameters of a balancing simulation; raises UsageError for invalid values."""
 
     nodes: int
     jobs: int
@@ -53,7 +53,7 @@ class BalancePlan(msgspec.Struct, frozen=True):
 
 
 class BalanceReport(msgspec.Struct, frozen=True):
-    """What came of the plan, and of the same jobs without moves and with free ones; times in seconds."""
+    """The result of a balancing simulation, with the static and optimal baselines; times in seconds."""
 
     plan: BalancePlan
     outcome: Outcome
@@ -62,7 +62,7 @@ class BalanceReport(msgspec.Struct, frozen=True):
 
 
 def simulate_balance(plan: BalancePlan, say: Say = lambda what, part: None) -> BalanceReport:
-    """Run it three times.  `say` is told what goes on and which part of it is done."""
+    """Simulate the plan's policy and both baselines.  `say` receives the stage and the fraction completed."""
     jobs = _jobs(plan)
     return BalanceReport(
         plan=plan,

@@ -34,11 +34,11 @@ from omcore.scheduling.sim.workload import Job
 from omcore.types import JobId, LoadSample
 
 TICK_S = 1.0
-WARM_S = 10.0  # and 4 n/W: until the boards know everybody
+WARM_S = 10.0  # warm-up, plus 4 n/W, until the boards know every node
 
 
 class Policy(StrEnum):
-    """What places and moves jobs."""
+    """How a simulation places and moves jobs."""
 
     BALANCE = "balance"  # the engine's balancer
     STATIC = "static"  # nothing moves
@@ -48,7 +48,7 @@ class Policy(StrEnum):
 
 
 BACK_S = 60.0
-"""A job that returns so soon should have stayed; later, the node is just one that has room again."""
+"""A job that returns to a node within this time should have stayed; a later return is an ordinary move."""
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -60,25 +60,25 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct):
-    """What came of it; times in seconds."""
+    """The statistics of one balancing simulation; times in seconds."""
 
     makespan: float = 0.0
     slowdowns: list[float] = []
     delays: list[float] = []
     migrations: int = 0
-    moves_back: int = 0  # of those to where the job had left less than `BACK_S` before
+    moves_back: int = 0  # moves to a node that the job left less than `BACK_S` before
     moves_most: int = 0  # of one job
     decisions: list[tuple[int, Decision]] = []
     youngest_s: float = float("inf")  # CPU time of the youngest job that was moved by load
 
     @property
     def mean_slowdown(self) -> float:
-        """How many times longer than alone on an idle core of speed 1, on average."""
+        """The mean ratio of a job's elapsed time to its time alone on an idle core of speed 1."""
         return fmean(self.slowdowns) if self.slowdowns else 1.0
 
 
 class BalanceSim:
-    """The run itself.  `watch(t, sim)` is called once a second; `joins` says when a node comes (default: at once)."""
+    """A balancing simulation.  `watch(t, sim)` is called once a second; `joins` maps late nodes to join times."""
 
     def __init__(
         self,
@@ -95,8 +95,8 @@ class BalanceSim:
         self.machines = list(machines)
         self.policy = policy
         self.rng = Random(seed)
-        self.noise = noise  # of the load figures: +- so many jobs
-        self.stale_s = stale_s  # news is at least so old
+        self.noise = noise  # load error, up to this many jobs either way
+        self.stale_s = stale_s  # minimum age of load information
         self.t = 0.0
         self.outcome = Outcome()
         self.watch: Callable[[float, BalanceSim], None] | None = None
@@ -118,7 +118,7 @@ class BalanceSim:
         self._warm_s = WARM_S + 4 * n / self.boards[0].window
 
     def run(self, jobs: Iterable[Job], until: float = float("inf")) -> Outcome:
-        """Run these jobs to their ends, or until then."""
+        """Simulate the jobs until all have ended, or until the time `until`."""
         live = self.policy is Policy.BALANCE or self.policy is Policy.TWO
         for number in range(len(self.machines)):
             start = self._joins.get(number, -self._warm_s) + self.rng.random() * TICK_S
@@ -134,7 +134,7 @@ class BalanceSim:
         return self.outcome
 
     def jobs_at(self, number: int) -> int:
-        """Jobs that run on a node now."""
+        """Return the number of jobs running on a node."""
         return len(self.cpus[number])
 
     def _at(self, when: float, do: Callable[[], None]) -> None:
@@ -197,7 +197,7 @@ class BalanceSim:
             self._respread()
 
     def _respread(self) -> None:
-        """Free moves while one node has two jobs more, in its measure, than another would have with it."""
+        """Move jobs at no cost while another node, with the job added, would be less loaded than the busiest."""
         while True:
             loads = [(len(cpus) / (cpus.cores * cpus.speed), at) for at, cpus in enumerate(self.cpus)]
             fullest = max(loads)[1]

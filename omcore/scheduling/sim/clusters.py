@@ -1,7 +1,7 @@
-"""Whole clusters of the real machines, ready to run: boards alone, failure detectors alone, or both as in an engine.
+"""Builds simulated clusters from the real state machines: load boards, failure detectors, or both.
 
-With `filled` they start as if they had run for long: all know each other to run, and the boards hold news of the
-ages that the law predicts.  Filled nodes share what is alike at all of them, so that ten thousand fit in memory.
+With `filled` a cluster starts in steady state: all nodes know that the others are up, and board entries have the ages
+that `AgeLaw` predicts.  Filled nodes share identical data, so that ten thousand fit in memory.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ DECK = 1_000_000  # ages drawn in advance; each node takes a stretch of them
 
 
 class AllBut(Pool):
-    """The numbers of a cast but a few: a set kept as what is missing.  Good while most are in it."""
+    """A set of node numbers, stored as those missing from a `Cast`.  Efficient while few are missing."""
 
     __slots__ = ("_cast", "_missing")
 
@@ -42,23 +42,23 @@ class AllBut(Pool):
         return (number for number in self._cast.numbers if number not in self._missing)
 
     def add(self, number: int) -> None:
-        """Put it in."""
+        """Add a node number to the set."""
         self._missing.discard(number)
 
     def discard(self, number: int) -> None:
-        """Take it out."""
+        """Remove a node number from the set."""
         if number in self._cast:
             self._missing.add(number)
 
     def pick(self, rng: Random) -> int:
-        """One of them at random; there must be one."""
+        """Return a random node number; the set must not be empty."""
         numbers, missing = self._cast.numbers, self._missing
         while (number := numbers[int(rng.random() * len(numbers))]) in missing:
             pass
         return number
 
     def draw(self, rng: Random, k: int, without: int | None = None) -> list[int]:
-        """Up to `k` different numbers at random, none of them `without`."""
+        """Return up to `k` distinct random node numbers, excluding `without`."""
         if 2 * (k + 1) >= len(self):
             rest = [number for number in self if number != without]
             rng.shuffle(rest)
@@ -72,7 +72,7 @@ class AllBut(Pool):
 
 
 class Start:
-    """What a filled cluster of `n` begins with: the cast, each node's phase, and its entries."""
+    """The initial state of a steady-state cluster of `n` nodes: members, phases and board entries."""
 
     def __init__(self, n: int, window: int, rng: Random, loss: float = 0.0) -> None:
         self.cast = Cast(range(n))
@@ -96,7 +96,7 @@ class Start:
 
 
 def fixed(window: int) -> GossipConfig:
-    """A window of just this size, whatever n."""
+    """Return a gossip configuration with a fixed window size, whatever the number of nodes."""
     return GossipConfig(window_min=window, window_max=window)
 
 
@@ -109,9 +109,9 @@ def boards(
     filled: bool = False,
     config: GossipConfig | None = None,
 ) -> SimNet:
-    """Boards alone, with a window of exactly `window`, nobody down, and messages that take no time.
+    """Build a cluster of load boards only, with a fixed `window`, all nodes up, and no message delay.
 
-    Another `config` counts instead of `window`, which then says only from which law to fill the boards.
+    `config` overrides `window`, which then only selects the age distribution for filling the boards.
     """
     window = min(window, n)
     settings, start = config or fixed(window), Start(n, window, Random(seed), loss) if filled else None
@@ -131,7 +131,7 @@ def boards(
 def members(
     n: int, *, seed: int = 1, loss: float = 0.0, config: GossipConfig | None = None, filled: bool = False
 ) -> SimNet:
-    """Failure detectors alone, on a LAN of 1 to 5 ms."""
+    """Build a cluster of failure detectors only, on a LAN with 1 to 5 ms delay."""
     settings, cast = config or GossipConfig(), Cast(range(n))
 
     def make(number: int, rng: Random) -> Members:
@@ -149,7 +149,7 @@ def members(
 def gossips(
     n: int, *, seed: int = 1, loss: float = 0.0, config: GossipConfig | None = None, filled: bool = False
 ) -> SimNet:
-    """Whole gossip machines, as in an engine, on a LAN of 1 to 5 ms."""
+    """Build a cluster of complete gossip state machines, as in an engine, on a LAN with 1 to 5 ms delay."""
     settings = config or GossipConfig()
     start: Start | None = None
     if filled:

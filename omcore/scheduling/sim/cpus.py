@@ -22,7 +22,7 @@ class Work:
         self.left_s = size_s  # as of the last time it was put on, or taken off, a node
         self.moved_at: float | None = None
         self.moves = 0
-        self.left_at: dict[int, float] = {}  # node -> when it went from there, last
+        self.left_at: dict[int, float] = {}  # node -> when the job last left it
         self.done: float | None = None
 
 
@@ -58,14 +58,14 @@ class Cpus:
         return self.speed * min(1.0, self.cores / count) if count else 0.0
 
     def advance(self, now: float) -> None:
-        """Let time pass; nothing may end before `now`."""
+        """Advance virtual time to `now`; no job may end before then."""
         span = now - self._t
         self._given += span * self.rate
         self._busy += span * len(self._jobs)
         self._t = now
 
     def add(self, job: Work, now: float) -> None:
-        """Put a job on."""
+        """Start running a job on these cores."""
         self.advance(now)
         key = self._next
         self._next += 1
@@ -75,19 +75,19 @@ class Cpus:
         heapq.heappush(self._heap, (mark, key))
 
     def take(self, job: Work, now: float) -> None:
-        """Take a job off; `left_s` tells what is left of it."""
+        """Remove a job from these cores, and store its remaining work in `left_s`."""
         self.advance(now)
         key = self._keys.pop(job.id)
         _, mark = self._jobs.pop(key)
         job.left_s = max(0.0, mark - self._given)
 
     def used_s(self, job: Work) -> float:
-        """The work this job has had so far."""
+        """Return the seconds of work that a job has completed."""
         _, mark = self._jobs[self._keys[job.id]]
         return job.size_s - max(0.0, mark - self._given)
 
     def next_end(self) -> tuple[float, Work] | None:
-        """When the next job ends if nothing changes, and which."""
+        """Return the end time of the job that finishes next if nothing changes, and that job."""
         heap = self._heap
         while heap and heap[0][1] not in self._jobs:
             heapq.heappop(heap)
@@ -97,7 +97,7 @@ class Cpus:
         return self._t + max(0.0, mark - self._given) / self.rate, self._jobs[key][0]
 
     def average(self, now: float) -> float:
-        """Jobs on average since the last call."""
+        """Return the average number of jobs since the last call."""
         self.advance(now)
         span = now - self._busy_from
         average = self._busy / span if span > 0 else float(len(self._jobs))

@@ -1,8 +1,7 @@
-"""A simulated gossip from beginning to end: who knows what of whom, how old, and how soon the dead are known.
+"""A complete gossip simulation: measures the age of load information and how quickly crashes are detected.
 
-Order of things: warm up; crash some nodes where asked, and wait until all others know; measure ages and traffic;
-cut the network in two halves where asked, and heal it.  The machines are those of the engine, and so are all
-settings but the window.
+The stages: warm up; optionally crash some nodes and wait until all others know; measure ages and traffic; optionally
+partition the network into halves and heal it.  The state machines, and all settings but the window, are the engine's.
 """
 
 from __future__ import annotations
@@ -27,8 +26,8 @@ MOST_ROUNDS = 100_000
 MOST_LOSS = 0.9
 MOST_DEAD = 0.9
 MOST_SPLIT_S = 36_000.0
-PATIENCE = 1.5  # how many times the longest time to object the crashed are waited for
-WARM_S = 10.0  # and n/W more: the start is drawn from the law of ages, see `law`
+PATIENCE = 1.5  # wait for crash detection for this multiple of the longest suspicion timeout
+WARM_S = 10.0  # plus n/W; the initial ages are drawn from the distribution in `steady_ages`
 HEAL_STEP_S = 0.5
 HEAL_WITHIN_S = 300.0
 AFTER_HEAL_S = 10.0
@@ -38,7 +37,7 @@ Say = Callable[[str, float], None]
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What to simulate; raises UsageError that says what is allowed.  Durations in seconds = intervals."""
+    """The parameters of a gossip simulation; raises UsageError for invalid values.  One interval is one second."""
 
     nodes: int
     window: int | None = None  # None: as the engine chooses
@@ -66,7 +65,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 class Detection(msgspec.Struct, frozen=True):
-    """How the crashed became known, in seconds after the crash; means are over the crashed."""
+    """Crash detection times, in seconds after the crash; means are over the crashed nodes."""
 
     crashed: int
     suspected_s: float  # by the first node, mean
@@ -74,17 +73,17 @@ class Detection(msgspec.Struct, frozen=True):
     first_p95_s: float
     everybody_s: float  # last node's verdict, mean
     everybody_most_s: float
-    predicted_first_s: float  # the least time to object, and 2 s until enough suspect it
+    predicted_first_s: float  # the shortest suspicion timeout, plus 2 s until enough nodes suspect it
     missed: int  # pairs (node, crashed node) without a verdict when we stopped waiting
 
 
 class Split(msgspec.Struct, frozen=True):
-    """What a cut in two halves did; ages are those within the halves in its second half."""
+    """The result of a network partition; ages are measured within one side, in the second half of the time."""
 
     for_s: float
     ages: Ages
     predicted: Expected  # for a cluster of half the size
-    heal_s: float | None  # until each knows again that all run; None: not within HEAL_WITHIN_S
+    heal_s: float | None  # until every node sees all others up again; None: not within HEAL_WITHIN_S
 
 
 class Traffic(msgspec.Struct, frozen=True):
@@ -97,14 +96,14 @@ class Traffic(msgspec.Struct, frozen=True):
 
 
 class Expected(msgspec.Struct, frozen=True):
-    """What the formulas say of these ages; None where they say nothing.  Loss makes all ages 1/(1-loss) greater."""
+    """Entry ages predicted by the formulas, or None where none applies.  Loss scales all ages by 1/(1-loss)."""
 
     average: float | None
     greatest: float | None
 
 
 class Report(msgspec.Struct, frozen=True):
-    """What was found."""
+    """The result of a gossip simulation."""
 
     plan: Plan
     window: int
@@ -119,7 +118,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 def predicted(n: int, window: int, loss: float = 0.0) -> Expected:
-    """A_fit and A_max_fit; with a full window the oldest entry is about log2 n old (simulated: +0.0 to 0.35)."""
+    """Return the ages by A_fit and A_max_fit.  With a full window the oldest is log2 n (simulated: +0.0 to 0.35)."""
     window, scale = min(window, n), 1 / (1 - loss)
     greatest = (
         log2(n) + 0.2 if window == n else formulas.greatest_age(n, window) if n > 2 and window <= 0.6 * n else None
@@ -128,7 +127,7 @@ def predicted(n: int, window: int, loss: float = 0.0) -> Expected:
 
 
 def published(n: int, window: int, loss: float = 0.0) -> Expected:
-    """A_v and A_max of 2009, which know no full window (good for W <= 0.2 n)."""
+    """Return the ages by A_v and A_max of 2009, which hold for W <= 0.2 n and do not cover a full window."""
     if window >= n or n < 3:
         return Expected(None, None)
     scale = 1 / (1 - loss)
@@ -138,7 +137,7 @@ def published(n: int, window: int, loss: float = 0.0) -> Expected:
 
 
 def simulate(plan: Plan, say: Say = lambda what, part: None) -> Report:
-    """Run it.  `say` is told what goes on and which part of it is done."""
+    """Run a gossip simulation.  `say` receives the stage and the fraction completed."""
     return _Run(plan, say).report()
 
 
@@ -263,7 +262,7 @@ class _Run:
                 break
             self._say("healing", 0.0)
             net.run(net.t + HEAL_STEP_S)
-        net.events.clear()  # suspicions of the other side that were on their way are nobody's fault
+        net.events.clear()  # suspicions still in flight from the partition do not count as false
         self._pass("healed", AFTER_HEAL_S)
         self._judge()
         return Split(plan.split_s, ages, predicted(len(side), self.window, plan.loss), heal_s)

@@ -1,8 +1,8 @@
-"""A network of pure machines in virtual time: a heap and a loop.  Seeded, so that a failure can be had again.
+"""A simulated network of pure state machines in virtual time.  Seeded, so that failures are reproducible.
 
-What may go wrong: messages are lost, late, doubled; the network is cut in parts; nodes crash, freeze (what comes
-meanwhile waits for them, as for a stopped process), get little CPU (one thing after the other, each takes long, and
-what comes meanwhile waits), start anew; each node's clock is off, drifts and is set.
+Messages can be lost, delayed or duplicated, and the network can be partitioned.  Nodes can crash, restart, freeze like
+a stopped process, or be starved of CPU; in the last two cases their messages queue up.  Each node's clock can be
+offset, drift and jump.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SAMPLE = LoadSample()
 
 
 class Core(Protocol):
-    """What the net needs of a machine; Board, Members and Gossip all have it."""
+    """The interface of a simulated state machine; Board, Members and Gossip implement it."""
 
     @property
     def deadline(self) -> float:
@@ -30,15 +30,15 @@ class Core(Protocol):
         ...
 
     def tick(self, now: float) -> list[Output]:
-        """Do what is due."""
+        """Run the timers that are due."""
         ...
 
     def receive(self, data: bytes, sender: int, now: float) -> list[Output]:
-        """Take in a message."""
+        """Process a received message."""
         ...
 
     def failed(self, number: int, now: float) -> list[Output]:
-        """A node could not be reached."""
+        """Handle a failure to reach a node."""
         ...
 
 
@@ -67,7 +67,7 @@ class Node:
         self.drift = 0.0
         self.alive = True
         self.frozen_until = 0.0
-        self.pace_s = 0.0  # what one message or one tick takes: little CPU
+        self.pace_s = 0.0  # time per message or tick, to simulate CPU starvation
         self.busy_until = 0.0
         self.read_at = 0.0  # when it last had nothing left to read
         self.inbox: deque[tuple[bytes, int]] = deque()
@@ -76,11 +76,11 @@ class Node:
 
     @property
     def stands_until(self) -> float:
-        """When it can go on: until then it is frozen, or at work on what came before."""
+        """The time until which the node is frozen or busy with earlier work."""
         return max(self.frozen_until, self.busy_until)
 
     def clock(self, t: float) -> float:
-        """What its own clock shows at `t`."""
+        """Return the node's local time at simulation time `t`."""
         return self.skew_s + t * (1 + self.drift)
 
 
@@ -111,7 +111,7 @@ class SimNet:
         self.events: list[tuple[float, int, Output]] = []
         self.messages: Counter[int] = Counter()  # sent, by first byte
         self.octets: Counter[int] = Counter()  # their bytes, likewise
-        self.watch: Callable[[int, int, bytes], None] | None = None  # told of each message: from, to, data
+        self.watch: Callable[[int, int, bytes], None] | None = None  # called for each message: from, to, data
         self.part: Callable[[int], int] | None = None
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._count = count()
@@ -126,15 +126,15 @@ class SimNet:
 
     @property
     def bytes_sent(self) -> int:
-        """Their bytes."""
+        """Bytes sent so far."""
         return self.octets.total()
 
     def at(self, when: float, do: Callable[[], None]) -> None:
-        """Have something done at a time."""
+        """Schedule a callback at a virtual time."""
         heapq.heappush(self._heap, (when, next(self._count), do))
 
     def run(self, until: float) -> None:
-        """Let time pass."""
+        """Run the simulation up to the time `until`."""
         heap = self._heap
         while heap and heap[0][0] <= until:
             self.t, _, do = heapq.heappop(heap)
@@ -142,29 +142,29 @@ class SimNet:
         self.t = until
 
     def crash(self, number: int) -> None:
-        """It stops at once, and says nothing."""
+        """Stop a node immediately, without notifying the others."""
         self.nodes[number].alive = False
 
     def freeze(self, number: int, for_s: float) -> None:
-        """It stands still for a while; what comes meanwhile waits."""
+        """Freeze a node for `for_s` seconds; its incoming messages queue up."""
         node = self.nodes[number]
         node.frozen_until = self.t + for_s
 
     def set_clock(self, number: int, by_s: float) -> None:
-        """Somebody sets a node's clock on, or back."""
+        """Step a node's clock forward or back."""
         self.nodes[number].skew_s += by_s
 
     def replace(self, number: int, core: Core) -> None:
-        """A new life of a node."""
+        """Restart a node with a new state machine."""
         self.nodes[number] = node = Node(core)
         self._plan(number, node)
 
     def live(self) -> list[int]:
-        """The numbers of those that run."""
+        """Return the numbers of the nodes that have not crashed."""
         return [number for number, node in enumerate(self.nodes) if node.alive]
 
     def perform(self, number: int, outputs: list[Output]) -> None:
-        """Carry out what a node's machine handed back."""
+        """Carry out the outputs of a node's state machine."""
         for output in outputs:
             if isinstance(output, Send):
                 self._send(number, output.to, output.data)
@@ -172,15 +172,15 @@ class SimNet:
                 self.events.append((self.t, number, output))
 
     def lost(self) -> list[tuple[float, int, int]]:
-        """(time, who says so, who is lost) of every verdict."""
+        """Return (time, reporting node, lost node) for every verdict that a node is lost."""
         return [(t, by, event.number) for t, by, event in self.events if isinstance(event, NodeLost)]
 
     def suspected(self) -> int:
-        """How often a node began to suspect another."""
+        """Return how often a node began to suspect another."""
         return sum(isinstance(event, NodeSuspected) for _, _, event in self.events)
 
     def _plan(self, number: int, node: Node) -> None:
-        """Have the node ticked at its deadline; an earlier plan for later is void."""
+        """Schedule a node's next tick at its deadline, replacing the one scheduled before."""
         due = (max(node.core.deadline, node.clock(0.0)) - node.skew_s) / (1 + node.drift)
         node.wake = wake = max(due, self.t, node.busy_until)
         if wake != float("inf"):
@@ -234,7 +234,7 @@ class SimNet:
         self._take(to, node, data, sender)
 
     def _read(self, number: int, node: Node) -> None:
-        """Take in what waits: all at once, or, with little CPU, one after the other."""
+        """Deliver a node's queued messages: all at once, or one at a time if it is starved of CPU."""
         while node.inbox and node.alive and node is self.nodes[number]:
             if node.stands_until > self.t:
                 self.at(node.stands_until, lambda: self._read(number, node))
@@ -253,7 +253,7 @@ class SimNet:
             self._plan(number, node)
 
     def _note_unread(self, node: Node) -> None:
-        """Let the machine know, as an engine does, since when it has had something left to read."""
+        """Tell a node's state machine, as the engine does, since when it has had unread messages."""
         if not node.inbox:
             node.read_at = self.t
         if isinstance(node.core, Gossip | Members):

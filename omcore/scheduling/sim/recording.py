@@ -1,8 +1,8 @@
-"""What a running cluster did, written down to be run again under another policy: its nodes, and the work of its jobs.
+"""Records the nodes and jobs of a running cluster, and replays them under another policy.
 
-A recording knows of each job when and where it began and how much CPU it used while it was recorded, in seconds of an
-idle core of speed 1.  Replayed, a job computes all of that without a pause, on one core: who waits for input or sleeps
-in between is not told apart from who computes.
+A recording holds when and where each job began, and the CPU it used while recorded, in seconds of an idle core of speed
+1.  In a replay a job does all of that work on one core without pausing: sleeping and waiting for input are not
+modelled.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome
 from omcore.scheduling.sim.workload import LONGEST_S, Job
 from omcore.types import ClusterView, JobId, JobState, NodeState, replace
 
-LEAST_S = 0.05  # of CPU: who used less is no load
+LEAST_S = 0.05  # jobs that used less CPU time are left out
 RUNS = (JobState.RUNNING, JobState.MOVING)
 
 
@@ -43,16 +43,16 @@ class RecordedJob(msgspec.Struct, frozen=True):
 
 
 class Recording(msgspec.Struct, frozen=True):
-    """All of it."""
+    """The recorded nodes and jobs of a cluster."""
 
     length_s: float
     nodes: tuple[RecordedNode, ...]
     jobs: tuple[RecordedJob, ...]
-    moves: int = 0  # that were seen while it was made
+    moves: int = 0  # moves observed during the recording
 
 
 class Recorder:
-    """Takes one look after the other at a cluster."""
+    """Builds a recording from successive cluster views."""
 
     def __init__(self) -> None:
         self._nodes: dict[int, RecordedNode] = {}
@@ -63,7 +63,7 @@ class Recorder:
         self._length_s = 0.0
 
     def take(self, view: ClusterView, now: float) -> None:
-        """What is seen at `now` (any clock that only goes on)."""
+        """Add a cluster view taken at `now`, on any monotonic clock."""
         first = self._began is None
         began = self._began = now if self._began is None else self._began
         self._length_s = now - began
@@ -89,14 +89,14 @@ class Recorder:
             self._jobs[job.id] = replace(old, work_s=work_s, rss_bytes=max(old.rss_bytes, job.rss_bytes or 0))
 
     def recording(self) -> Recording:
-        """All that was seen so far."""
+        """Return the recording of all views so far."""
         jobs = tuple(job for job in self._jobs.values() if job.work_s >= LEAST_S and job.home in self._nodes)
         moves = sum(last - first for first, last in self._moves.values())
         return Recording(self._length_s, tuple(self._nodes.values()), jobs, moves)
 
 
 class ReplayReport(msgspec.Struct, frozen=True):
-    """What a policy makes of a recording, beside no moves at all and moves that cost nothing."""
+    """The result of replaying a recording under a policy, with the static and optimal baselines."""
 
     policy: Policy
     outcome: Outcome
@@ -107,7 +107,7 @@ class ReplayReport(msgspec.Struct, frozen=True):
 def replay(
     recording: Recording, policy: Policy, margin: float, seed: int, say: Say = lambda what, part: None
 ) -> ReplayReport:
-    """Run it three times; raises `UsageError` for a recording that cannot be one, and `ConfigError` for the margin."""
+    """Replay a recording under `policy` and both baselines.  Raises `UsageError`, or `ConfigError` for `margin`."""
     _check(recording)
     at = {node.number: index for index, node in enumerate(recording.nodes)}
     machines = [Machine(node.cores, node.speed, node.mem_bytes) for node in recording.nodes]
@@ -134,6 +134,6 @@ def _check(recording: Recording) -> None:
         for job in recording.jobs
     )
     if not (nodes and jobs and len(numbers) == len(recording.nodes) <= MOST_NODES and len(recording.jobs) <= MOST_JOBS):
-        raise UsageError("That is no recording of a cluster.", "omview record makes one.")
+        raise UsageError("That is not a recording of a cluster.", "omview record makes one.")
     if not recording.jobs:
         raise UsageError("No job computed anything while that was recorded.", "Record while jobs run.")

@@ -1,7 +1,7 @@
-"""The law of ages, to start a big cluster as if it had run for long: burning in takes 4 n/W intervals otherwise.
+"""The steady-state distribution of board entry ages, which spares a large simulation 4 n/W intervals of warm-up.
 
-Own derivation, as `formulas.ode_average_age`: in the window news grows logistically up to the age limit T, beyond
-it each message tells of W of n at random.  Stretched so that its mean is `formulas.average_age`.
+Our own derivation, as in `formulas.ode_average_age`: inside the window an update spreads logistically up to the age
+limit T; beyond it each message carries W of n entries at random.  Scaled so that the mean is `formulas.average_age`.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from random import Random
 
 from omcore.cluster.gossip import formulas
 
-GREATEST = 1 - 1e-9  # share; what is rarer is not drawn
+GREATEST = 1 - 1e-9  # highest quantile drawn
 
 
 class AgeLaw:
-    """Ages, in intervals, of others' entries at a node of a cluster that runs for long."""
+    """The distribution of board entry ages, in gossip intervals, in a steady-state cluster."""
 
     def __init__(self, n: int, window: int, loss: float = 0.0) -> None:
         self._n = n
@@ -25,7 +25,7 @@ class AgeLaw:
         self._stretch = formulas.average_age(n, min(window, n)) / max(mean, 0.5) / (1 - loss)
 
     def quantile(self, part: float) -> float:
-        """The age that `part` (0 to 1) of the entries do not exceed."""
+        """Return the age that the fraction `part` (0 to 1) of the entries do not exceed."""
         n, share = self._n, self._share
         part = min(part, GREATEST)
         if part <= share or share >= 1:
@@ -35,5 +35,5 @@ class AgeLaw:
         return age * self._stretch
 
     def draw(self, rng: Random, count: int) -> list[float]:
-        """So many ages at random."""
+        """Return `count` random ages from the distribution."""
         return [self.quantile(rng.random()) for _ in range(count)]

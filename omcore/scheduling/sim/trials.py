@@ -1,4 +1,4 @@
-"""Little experiments, made often: how fast urgent news spreads, how soon a crash is known, who is blamed wrongly."""
+"""Small repeated gossip experiments: the spread of urgent updates, crash detection time and false verdicts."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Crash(msgspec.Struct, frozen=True):
 
 
 def spread(n: int, window: int, runs: int, *, seed: int = 1, loss: float = 0.0, look_s: float = LOOK_S) -> Spread:
-    """Let `runs` nodes of a running cluster have urgent news, one after the other; wait as long as it is urgent."""
+    """Measure how fast urgent updates spread from `runs` nodes in turn, following each while it is urgent."""
     net = clusters.boards(n, window, seed=seed, loss=loss, filled=True)
     net.run(2.0)
     every_s = 4 * (formulas.spread_time(n) + 8) / window  # so that urgent items take a quarter of a window
@@ -49,7 +49,7 @@ def spread(n: int, window: int, runs: int, *, seed: int = 1, loss: float = 0.0, 
             items[number] = net.t
             waiting[number] = set(range(n)) - {number}
             board = _board(net, number)
-            board.refresh(SAMPLE, net.t)  # the news itself: what is newer than this has it
+            board.refresh(SAMPLE, net.t)  # any entry at least this new contains the update
             board.urge(number)
         net.run(net.t + look_s)
         for number, since in list(items.items()):
@@ -106,7 +106,7 @@ def crash(n: int, crashes: int, *, seed: int = 1, loss: float = 0.0, within_s: f
 
 
 def first_probes(n: int, crashes: int, *, seed: int = 1, for_s: float = 12.0) -> list[float]:
-    """Seconds from a crash to the first probe of the dead node; a few crash at once, at a random time."""
+    """Crash some nodes together at a random time, and return the seconds until each is first probed."""
     net = clusters.members(n, seed=seed, filled=True)
     net.run(2.0 + net.rng.random())
     began, dead = net.t, net.rng.sample(range(n), crashes)
@@ -127,7 +127,7 @@ def first_probes(n: int, crashes: int, *, seed: int = 1, for_s: float = 12.0) ->
 
 
 def members_of(net: SimNet) -> list[Members]:
-    """The failure detectors of a net of them."""
+    """Return the failure detectors of a simulated network."""
     return [node.core for node in net.nodes if isinstance(node.core, Members)]
 
 

@@ -1,4 +1,4 @@
-"""Jobs to simulate: how long, born when and where."""
+"""Generates simulated jobs: their lengths, start times and start nodes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Lengths(msgspec.Struct, frozen=True):
-    """`text` as a person types it: "300", "uniform:0:600", "pareto" or "pareto:0.1:10000"."""
+    """A distribution of job lengths; `text` is "300", "uniform:0:600", "pareto" or "pareto:0.1:10000"."""
 
     text: str
     draw: Callable[[Random], float]
@@ -33,7 +33,7 @@ class Lengths(msgspec.Struct, frozen=True):
 
 
 def lengths(text: str) -> Lengths:
-    """Read it; raises UsageError that says what is allowed."""
+    """Parse a distribution of job lengths; raises UsageError with the allowed forms."""
     kind, *numbers = text.split(":")
     try:
         values = [float(number) for number in ([kind] if not numbers and kind[:1].isdigit() else numbers)]
@@ -58,13 +58,13 @@ def _unknown(text: str) -> UsageError:
 
 
 def bounded_pareto(rng: Random, low: float, high: float) -> float:
-    """A lifetime with P(T > t) = about low/t: what Unix processes were measured to have (Harchol-Balter & Downey)."""
+    """Draw a lifetime with P(T > t) of about low/t, as measured for Unix processes (Harchol-Balter & Downey)."""
     part = rng.random()
     return low / (1 - part * (1 - low / high))
 
 
 def together(count: int, length: Lengths, born_on: str, nodes: int, rng: Random, rss_bytes: int = 0) -> list[Job]:
-    """`count` jobs born at once: all on node 0 ("one"), in turn on all ("all"), or on nodes drawn by shares."""
+    """Return `count` jobs that start at once: on node 0 ("one"), round-robin ("all"), or by random weights."""
     places = Places(born_on, nodes, rng)
     return [Job(length.draw(rng), 0.0, places.at(index, 0.0), rss_bytes) for index in range(count)]
 
@@ -78,7 +78,7 @@ def arriving(
     rng: Random,
     rss_bytes: Callable[[Random], int] = lambda rng: 0,
 ) -> list[Job]:
-    """`count` jobs that come at random times, so many that the cores are busy for this share (0 to 1) of the time."""
+    """Return `count` jobs that arrive at random, at a rate that keeps the cores busy for the fraction `busy`."""
     rate = busy * nodes / length.mean_s
     places = Places(born_on, nodes, rng)
     t, jobs = 0.0, []
@@ -89,7 +89,7 @@ def arriving(
 
 
 class Places:
-    """Where jobs are born."""
+    """Chooses the start node of each simulated job."""
 
     def __init__(self, born_on: str, nodes: int, rng: Random) -> None:
         if born_on not in ("one", "all", "uneven"):
@@ -101,7 +101,7 @@ class Places:
         self._shares: list[float] = []
 
     def at(self, index: int, t: float) -> int:
-        """The node of the job of this index, born at `t`."""
+        """Return the start node for the job with this index that arrives at `t`."""
         if self._born_on == "one":
             return 0
         if self._born_on == "all":
