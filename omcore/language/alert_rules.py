@@ -57,15 +57,15 @@ def parse_rule(text: str) -> Rule:
     condition, arrow, told = text.rpartition("->")
     if not arrow:
         raise UsageError(f"{text.strip() or 'An empty rule'}: after the condition an arrow is expected.", EXAMPLE)
-    deeds = tuple(dict.fromkeys(" ".join(deed.split()) for deed in re.split(r"[,|]", told)))
-    for deed in deeds:
-        if deed not in DEEDS:
-            raise UsageError(f"Unknown alert action '{deed}'. Use one of: {', '.join(DEEDS)}.", EXAMPLE)
-    condition, for_s = _lasting(condition)
+    deeds = tuple(dict.fromkeys(" ".join(action.split()) for action in re.split(r"[,|]", told)))
+    for action in deeds:
+        if action not in DEEDS:
+            raise UsageError(f"Unknown alert action '{action}'. Use one of: {', '.join(DEEDS)}.", EXAMPLE)
+    condition, for_s = _split_duration(condition)
     first, _, rest = condition.partition(" ")
     about: About = cast(About, first) if first in {"nodes", "jobs", "processes"} else "nodes"
     words = rest if first == about else condition
-    if about == "processes" and any(deed in CHANGING for deed in deeds):
+    if about == "processes" and any(action in CHANGING for action in deeds):
         raise UsageError("A rule about processes can only notify and mark.", "Begin with: jobs")
     of_node = parse(words, NODES) if about == "nodes" else None
     of_process = parse(words, PROCESSES) if about != "nodes" else None
@@ -74,7 +74,7 @@ def parse_rule(text: str) -> Rule:
     return Rule(" ".join(text.split()), about, for_s, deeds, of_node, of_process)
 
 
-def _lasting(condition: str) -> tuple[str, float]:
+def _split_duration(condition: str) -> tuple[str, float]:
     """Split "FILTER for 60s" into the filter and the time."""
     match = _FOR.fullmatch(condition.strip())
     if match is None:
@@ -95,17 +95,17 @@ class Thing(msgspec.Struct, frozen=True, eq=False):
     node: int  # where it is now
 
     @property
-    def _itself(self) -> tuple[str, int, int]:
+    def _identity(self) -> tuple[str, int, int]:
         return self.job, self.pid, self.number
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Thing) and self._itself == other._itself
+        return isinstance(other, Thing) and self._identity == other._identity
 
     def __hash__(self) -> int:
-        return hash(self._itself)
+        return hash(self._identity)
 
     def __lt__(self, other: Thing) -> bool:
-        return self._itself < other._itself
+        return self._identity < other._identity
 
 
 class Watch:
@@ -115,13 +115,13 @@ class Watch:
         self.rule = rule
         self._since: dict[Thing, float] = {}
         self._calm: dict[Thing, float] = {}  # fired already; the time since which it no longer matches
-        self._spoken: dict[Thing, float] = {}
+        self._fired: dict[Thing, float] = {}
         self._looked = float("-inf")
 
     def judge(self, holding: Iterable[Thing], now: float) -> tuple[tuple[Thing, ...], tuple[Thing, ...]]:
         """Take in what matches now.  Returns the things for which the rule fires, and those due for another move."""
         if now - self._looked > GAP_S:
-            self._since = {thing: now if thing not in self._spoken else at for thing, at in self._since.items()}
+            self._since = {thing: now if thing not in self._fired else at for thing, at in self._since.items()}
         self._looked = now
         holds = {thing: thing for thing in sorted(holding)[:MOST_THINGS]}
         for thing in holds:
@@ -129,21 +129,21 @@ class Watch:
             self._since[thing] = began  # under its newest name and place
             self._calm.pop(thing, None)
         for thing in [thing for thing in self._since if thing not in holds]:
-            if thing not in self._spoken or now - self._calm.setdefault(thing, now) >= CALM_S:
-                for known in (self._since, self._calm, self._spoken):
+            if thing not in self._fired or now - self._calm.setdefault(thing, now) >= CALM_S:
+                for known in (self._since, self._calm, self._fired):
                     known.pop(thing, None)
         due = [thing for thing in holds if now - self._since[thing] >= self.rule.for_s]
-        new = tuple(thing for thing in due if thing not in self._spoken)
+        new = tuple(thing for thing in due if thing not in self._fired)
         pause = max(self.rule.for_s, MOVE_EVERY_S)
         again = tuple(
-            thing for thing in due if self.rule.moves and thing not in new and now - self._spoken[thing] >= pause
+            thing for thing in due if self.rule.moves and thing not in new and now - self._fired[thing] >= pause
         )
-        self._spoken.update(dict.fromkeys((*new, *again), now))
+        self._fired.update(dict.fromkeys((*new, *again), now))
         return new, again
 
     def holding(self) -> tuple[tuple[Thing, float, bool], ...]:
         """Return each matching thing, since when it matches, and whether that is long enough."""
-        return tuple((thing, at, thing in self._spoken) for thing, at in self._since.items() if thing not in self._calm)
+        return tuple((thing, at, thing in self._fired) for thing, at in self._since.items() if thing not in self._calm)
 
 
 def past_alerts(

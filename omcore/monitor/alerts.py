@@ -80,7 +80,7 @@ class Alerting:
         self._processes: dict[ProcKey, ProcView] = {}
         self._said: dict[tuple[str, Thing], str] = {}
         self._moved: deque[float] = deque(maxlen=MOVES_HOUR)
-        self._at_work = False
+        self._move_running = False
 
     def handlers(self) -> Handlers:
         return Handlers(front_ends={requests.AskAlerts: self._answer})
@@ -109,9 +109,9 @@ class Alerting:
             await self._overview.poll()  # fetch the usage of our jobs on other nodes
         for watch in self._watches:
             if watch.rule.about in due:
-                new, again = watch.judge(self._true_of(watch.rule, Sight()), self._context.now())
+                new, again = watch.judge(self._matches(watch.rule, Sight()), self._context.now())
                 if new or again:
-                    await self._speak(watch.rule, new, again)
+                    await self._fire(watch.rule, new, again)
         alive = {(watch.rule.text, thing) for watch in self._watches for thing, _, _ in watch.holding()}
         self._said = {key: text for key, text in self._said.items() if key in alive}
 
@@ -126,7 +126,7 @@ class Alerting:
 
     # -- facts
 
-    def _true_of(self, rule: Rule, sight: Sight) -> list[Thing]:
+    def _matches(self, rule: Rule, sight: Sight) -> list[Thing]:
         """Return what a rule matches, limited to `sight` so that the matches cannot reveal hidden data."""
         if rule.of_node is not None:
             return [
@@ -166,13 +166,13 @@ class Alerting:
 
     # -- actions
 
-    async def _speak(self, rule: Rule, new: Sequence[Thing], again: Sequence[Thing]) -> None:
+    async def _fire(self, rule: Rule, new: Sequence[Thing], again: Sequence[Thing]) -> None:
         if new:
             self._tell(rule, new, "")
-        for deed in rule.deeds:
-            if deed == "lock" and new:
+        for action in rule.deeds:
+            if action == "lock" and new:
                 self._lock(rule, new)
-            elif deed == "migrate best" and not self._at_work:
+            elif action == "migrate best" and not self._move_running:
                 self._context.spawn(self._move(rule, (*new, *again)))
 
     def _tell(self, rule: Rule, things: Sequence[Thing], said: str) -> None:
@@ -186,14 +186,14 @@ class Alerting:
         self._context.audit.note("alert", rule=rule.text, target=names + more, said=said)
         self._context.changed()
 
-    def _touched(self, things: Iterable[Thing]) -> list[JobView]:
+    def _affected_jobs(self, things: Iterable[Thing]) -> list[JobView]:
         """Return the jobs a rule is about: the matching job, or our jobs on the matching node."""
         chosen = {thing.job for thing in things if thing.job}
         nodes = {thing.number for thing in things if not thing.job}
         return [job for job in self._at_home() if job.id in chosen or job.node in nodes]
 
     def _lock(self, rule: Rule, things: Sequence[Thing]) -> None:
-        jobs = [job for job in self._touched(things) if not job.locked]
+        jobs = [job for job in self._affected_jobs(things) if not job.locked]
         if not jobs:
             return
         names = ", ".join(job.name for job in jobs[:NAMED]) + (f" and {len(jobs) - NAMED} more" if jobs[NAMED:] else "")
@@ -212,7 +212,7 @@ class Alerting:
         """Make the move that helps most, if the balancer would make one, too."""
         overview, now = self._overview, self._context.now()
         jobs = overview.jobs()
-        move = self._best_of(overview.nodes(jobs), jobs, {job.id for job in self._touched(things)})
+        move = self._best_of(overview.nodes(jobs), jobs, {job.id for job in self._affected_jobs(things)})
         if move is None:
             return
         what = f"{move.name} to {self._name(move.dest)}"
@@ -223,14 +223,14 @@ class Alerting:
             self._tell(rule, things, f"would move {what}, but moved {MOVES_HOUR} jobs in this hour")
             return
         self._moved.append(now)
-        self._at_work = True
+        self._move_running = True
         try:
             await self._moving.migrate(move.job, self._context.cluster.numbers[move.dest], by="alert")
             self._tell(rule, things, f"moved {what}")
         except OmError as error:
             self._tell(rule, things, f"did not move {what}: {error.text}")
         finally:
-            self._at_work = False
+            self._move_running = False
 
     # -- views
 
@@ -272,7 +272,7 @@ class Alerting:
         if rule.about == "processes" and (self._listing is None or not self._processes):
             await self._once()
         watch = Watch(rule)
-        watch.judge(self._true_of(rule, sight), self._context.now())
+        watch.judge(self._matches(rule, sight), self._context.now())
         holds = tuple(self._views(watch)[:SHOWN])
         if rule.about != "nodes":
             return RuleView(rule.text, rule.about, rule.deeds, False, holds)

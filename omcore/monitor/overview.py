@@ -48,12 +48,14 @@ NOWHERE = (JobState.DOUBT, JobState.ENDED, JobState.LOST)
 class Overview:
     """The engine's picture of all nodes and their jobs."""
 
-    def __init__(self, context: Context, jobs: Jobs, examining: Preflight, moving: Migrator, heirs: Takeovers) -> None:
+    def __init__(
+        self, context: Context, jobs: Jobs, examining: Preflight, moving: Migrator, takeovers: Takeovers
+    ) -> None:
         self._context = context
         self._jobs = jobs
         self._examining = examining
         self._moving = moving
-        self._heirs = heirs
+        self._takeovers = takeovers
         self._remote_jobs: dict[NodeId, messages.Jobs] = {}
         self._told_at: dict[NodeId, float] = {}  # when each of those answers arrived
         self._asking: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -71,7 +73,7 @@ class Overview:
             sight.jobs(self._jobs.views_for_peers()),
             tuple(self._figures_for(asker, sight, one) for one in self._examining.figures()),
             sight.moves(self._moving.moves(context.now())[:MOVES_TOLD]),
-            sight.jobs(self._heirs.orphans()),
+            sight.jobs(self._takeovers.orphans()),
         )
 
     def _figures_for(self, asker: NodeId, sight: Sight, figures: messages.Figures) -> messages.Figures:
@@ -134,7 +136,7 @@ class Overview:
         now = self._context.now()
         figures = {figure.job: figure for figure in self._examining.figures()}
         found: dict[JobId, JobView] = {}
-        orphans = list(self._heirs.orphans())
+        orphans = list(self._takeovers.orphans())
         fresh: set[JobId] = set()
         for view in self._jobs.home_views():
             _keep(found, view)

@@ -76,11 +76,11 @@ def _used(last: Mapping[int, _Seen], now: Mapping[int, _Seen]) -> dict[int, int]
     for pid, gone in last.items():
         if pid in before:
             continue
-        heir = gone.parent  # inherits the child's CPU time, part of which was already counted
-        while heir not in before and heir in last:
-            heir = last[heir].parent
-        if heir in used and heir != INIT:
-            used[heir] -= gone.ticks
+        reaper = gone.parent  # inherits the child's CPU time, part of which was already counted
+        while reaper not in before and reaper in last:
+            reaper = last[reaper].parent
+        if reaper in used and reaper != INIT:
+            used[reaper] -= gone.ticks
     return used
 
 

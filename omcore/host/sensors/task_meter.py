@@ -86,10 +86,10 @@ class TaskMeter:
         ended = {pid: self._tasks.pop(pid) for pid in gone}
         reaped: dict[int, float] = {}
         for task in ended.values():
-            heir, steps = task.ppid, 0
-            while heir in ended and steps < len(ended):  # a reused PID could form a cycle
-                heir, steps = ended[heir].ppid, steps + 1
-            reaped[heir] = reaped.get(heir, 0.0) + task.own_s + task.reaped_s
+            reaper, steps = task.ppid, 0
+            while reaper in ended and steps < len(ended):  # a reused PID could form a cycle
+                reaper, steps = ended[reaper].ppid, steps + 1
+            reaped[reaper] = reaped.get(reaper, 0.0) + task.own_s + task.reaped_s
         return reaped
 
     def _due(self, pids: Collection[int], must: Collection[int]) -> list[int]:

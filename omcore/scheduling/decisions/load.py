@@ -35,8 +35,5 @@ def smoothed(old: float, new: float) -> float:
 
 
 def pace(runnable: float, cores: float, speed: float) -> float:
-    """Return the seconds that a CPU-bound job needs here for one second of work on an idle core of speed 1.
-
-    At least 1/speed.
-    """
+    """Return the seconds, at least 1/speed, that a CPU-bound job needs here for one second of work at speed 1."""
     return max(1.0, runnable / cores) / speed

@@ -64,7 +64,7 @@ MOVE_S = 600.0
 CANCEL_S = 5.0
 LEAST_AT_ONCE = 3
 REFUSALS = {refusal.value: refusal for refusal in Refusal}
-BESIDES = ("drain", "expel", "isolate")
+DRAIN_REASONS = ("drain", "expel", "isolate")
 """Reasons other than balancing for which a node asks to have its jobs moved."""
 
 
@@ -180,7 +180,7 @@ class Balancing:
         home = self._jobs.home_of(question.job)
         if home.owner != sender:
             raise Refused(f"{home.meta.name} does not run on {self._context.cluster.name(sender)}.")
-        by = question.why if question.why in BESIDES else "balancer"
+        by = question.why if question.why in DRAIN_REASONS else "balancer"
         if question.part is not None:
             name, pid = question.part
             await self._parts.part(question.job, pid, question.dest, by=by, name=name)
@@ -195,7 +195,7 @@ class Balancing:
             lazy=choice.lazy,
             max_freeze_s=question.max_freeze_s,
         )
-        if by in BESIDES:
+        if by in DRAIN_REASONS:
             home.write_down(replace(home.meta, lent=(sender, home.meta.moves)))
 
     # -- facts
@@ -306,7 +306,7 @@ class Balancing:
                 offer.left_load,
                 offer.usher,
                 offer.expected_s,
-                *self._whose(offer.job),
+                *self._home_and_owner(offer.job),
             )
             try:
                 room = await self._context.ask(key, question, messages.Room, self._balancer.config.answer_s)
@@ -316,7 +316,7 @@ class Balancing:
                 log.info("no room told by=%d error=%s", offer.dest, error)
         self._perform(self._balancer.answered(answer, self._context.now()))
 
-    def _whose(self, job: JobId) -> tuple[NodeId | None, Actor | None]:
+    def _home_and_owner(self, job: JobId) -> tuple[NodeId | None, Actor | None]:
         """Return the home and the owner of a job that runs here."""
         if (process := self._processes.get(job)) is not None:
             if process.job is None:
@@ -331,7 +331,7 @@ class Balancing:
     async def _move(self, job: JobId, dest: int) -> None:
         key = self._context.cluster.numbers.get(dest)
         process, outcome = self._processes.get(job), Step.DONE.value
-        home, _ = self._whose(job)
+        home, _ = self._home_and_owner(job)
         try:
             if home is None or key is None:
                 outcome = "the job has ended"

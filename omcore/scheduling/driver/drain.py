@@ -45,9 +45,9 @@ CANCEL_S = 10.0
 ROUNDS = 3  # attempts per job; after a failed move another node is tried
 LONGEST_S = 7 * 86400.0
 MOST_ROWS = 400  # sent to another node; the answer must fit in one message
-BEGINS = ("drain", "shutdown", "expel", "bring", "isolate", "undrain", "rejoin")
+OPERATIONS = ("drain", "shutdown", "expel", "bring", "isolate", "undrain", "rejoin")
 WITH_LOGIN = "its engine ran in a login session, whose processes systemd ends all at once"
-OTHERS = 100  # an interrupted drain polls this many times for an available node before it resumes
+PEER_POLLS = 100  # an interrupted drain polls this many times for an available node before it resumes
 
 
 class Draining:
@@ -58,14 +58,14 @@ class Draining:
         context: Context,
         jobs: Jobs,
         home_files: HomeFiles,
-        heirs: Takeovers,
+        takeovers: Takeovers,
         at_home: AtHome,
         overview: Overview,
         settings: NodeSettingsStore,
     ) -> None:
         self._context = context
         self._jobs = jobs
-        self._heirs = heirs
+        self._takeovers = takeovers
         self._overview = overview
         self._settings = settings
         self._what = ""
@@ -96,7 +96,7 @@ class Draining:
             self._departed.end()
             job_fates.tell(context, self._departed)
             return
-        for _ in range(OTHERS):
+        for _ in range(PEER_POLLS):
             if any(seen.open for seen in seen_nodes(context)):
                 break
             await asyncio.sleep(LOOK_S)
@@ -157,7 +157,7 @@ class Draining:
             for one in self._plan.hold_for_files(going):
                 one.stays(one.why, one.hint)
             return self._view_of("drain", going, running=False)
-        if what not in BEGINS:
+        if what not in OPERATIONS:
             raise RemoteProtocolError("an unknown node operation")
         if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # it has less time now
             self._limit.reschedule(self._context.now() + deadline_s)
@@ -244,24 +244,24 @@ class Draining:
         try:
             self._limit = asyncio.timeout(deadline_s or None)
             async with self._limit:
-                await (self._leave_for_good() if what == "shutdown" else self._go_round(what))
+                await (self._evacuate() if what == "shutdown" else self._move_in_rounds(what))
                 if what == "drain":
                     await self._plan.await_files(self._going.values())
         except TimeoutError:
             self._late = True
-            await self._take_back("the deadline passed")
+            await self._cancel_moves("the deadline passed")
         for one in self._going.values():
             if one.state is Leaving.WAITS:
                 one.stays(one.why or "its move failed repeatedly", one.hint)
         if what in EMPTIES and not self._late:
             await arrived.look(self._context, self._overview, self._going.values())
-        self._over()
+        self._finish()
         if what == "shutdown":
             self._write_stayed()
         self._context.cluster.event("set", name, job_fates.summary(self.view()))
         self._context.changed()
 
-    async def _go_round(self, what: str) -> None:
+    async def _move_in_rounds(self, what: str) -> None:
         for turn in range(ROUNDS):
             if turn:
                 self._join(self._plan.leaving(what))
@@ -270,7 +270,7 @@ class Draining:
             if not any(one.state is Leaving.WAITS for one in self._going.values()):
                 return
 
-    async def _leave_for_good(self) -> None:
+    async def _evacuate(self) -> None:
         """Move jobs away before a shutdown, retrying until the deadline."""
         turn, limit = self._turns(), self._limit
         assert limit is not None
@@ -282,7 +282,7 @@ class Draining:
         await GoingDown(
             self._context,
             self._jobs,
-            self._heirs,
+            self._takeovers,
             self._going,
             self._plan.find_places,
             turn,
@@ -390,10 +390,10 @@ class Draining:
         assert self._task is not None
         self._task.cancel()
         await asyncio.wait({self._task})
-        await self._take_back("it was rolled back")
-        self._over()
+        await self._cancel_moves("it was rolled back")
+        self._finish()
 
-    async def _take_back(self, why: str) -> None:
+    async def _cancel_moves(self, why: str) -> None:
         """Cancel the moves in progress; jobs whose move has committed count as having left."""
         moving = [one for one in self._going.values() if one.state is Leaving.MOVES]
 
@@ -413,7 +413,7 @@ class Draining:
             else:
                 one.stays(one.why or why, one.hint)
 
-    def _over(self) -> None:
+    def _finish(self) -> None:
         if self._what == "undrain":
             gone = [job for job, one in self._going.items() if one.state is not Leaving.STAYS or one.why == MOVED_SINCE]
             for job in gone:  # the others are retried by the next undrain

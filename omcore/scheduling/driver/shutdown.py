@@ -39,7 +39,7 @@ class GoingDown:
         self,
         context: Context,
         jobs: Jobs,
-        heirs: Takeovers,
+        takeovers: Takeovers,
         going: dict[JobId, Going],
         plan: Callable[[Iterable[Going]], Awaitable[None]],
         move: Callable[[Going, NodeId], Awaitable[None]],
@@ -48,7 +48,7 @@ class GoingDown:
     ) -> None:
         self._context = context
         self._jobs = jobs
-        self._heirs = heirs
+        self._takeovers = takeovers
         self._going = going
         self._plan = plan
         self._move = move
@@ -63,19 +63,19 @@ class GoingDown:
                 self._join()
                 for job, one in self._going.items():
                     if job not in at_work:
-                        at_work[job] = group.create_task(self._insist(one))
+                        at_work[job] = group.create_task(self._retry_move(one))
                 if all(task.done() for task in at_work.values()):
                     return
                 await asyncio.wait(at_work.values(), timeout=LOOK_S, return_when=asyncio.ALL_COMPLETED)
 
-    async def _insist(self, one: Going) -> None:
+    async def _retry_move(self, one: Going) -> None:
         tries = 0
         while await self._may_go(one, tries):
             if one.dest is None:  # it may have somewhere to go soon
                 await asyncio.sleep(PAUSE_S)
                 continue
             one.most_freeze_s = most_freeze_s(self._left_s())
-            await self._carried_out(one, one.dest)
+            await self._move_while_home_is_up(one, one.dest)
             if one.state is not Leaving.WAITS:
                 return
             tries += 1
@@ -90,7 +90,7 @@ class GoingDown:
         held = self._jobs.held.get(one.job)
         record = held.record if held else None
         if record is None or record.state in (CopyState.GONE, CopyState.ENDED):
-            await self._went(one)
+            await self._record_departure(one)
             return False
         if record.state is not CopyState.RUNNING:
             one.stays("it is in the middle of a move")
@@ -113,7 +113,7 @@ class GoingDown:
             one.plan is not None and may_change(one.plan, self._context.info.number, self._long_lost())
         )
 
-    async def _went(self, one: Going) -> None:
+    async def _record_departure(self, one: Going) -> None:
         """Find out whether a job that is no longer here has moved or ended."""
         one.state, one.plan = Leaving.WAITS, None
         await self._plan([one])
@@ -122,7 +122,7 @@ class GoingDown:
         else:
             one.state, one.dest = Leaving.LEFT, self._context.cluster.numbers.get(one.plan.source)
 
-    async def _carried_out(self, one: Going, dest: NodeId) -> None:
+    async def _move_while_home_is_up(self, one: Going, dest: NodeId) -> None:
         """Move a job, but stop waiting if its home, which alone can move it, is lost."""
         moving = asyncio.ensure_future(self._move(one, dest))
         try:
@@ -138,7 +138,7 @@ class GoingDown:
     async def _take_over(self, one: Going) -> None:
         """Become the home of a job whose home is lost; otherwise nobody could move it and it would end here."""
         try:
-            await self._heirs.take_over(one.job, anyway=True)
+            await self._takeovers.take_over(one.job, anyway=True)
         except OmError as error:
             one.why, one.hint = error.text.rstrip("."), error.hint
             return

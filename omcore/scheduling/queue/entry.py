@@ -215,7 +215,7 @@ class Entry(Queued):
             await home.ended.wait()
             await self._record_end(task, home)
         else:
-            await self._insist(lambda: self._shared.store.delete(self.settings.id))
+            await self._retry(lambda: self._shared.store.delete(self.settings.id))
             self._shared.remove(self.settings.id)
         if self.running.get(task.number) is home:
             del self.running[task.number]
@@ -229,7 +229,7 @@ class Entry(Queued):
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
         if outcome in ("failed", "interrupted"):
-            failures = await self._insist(lambda: self._shared.store.failures(self.settings.id, task.number))
+            failures = await self._retry(lambda: self._shared.store.failures(self.settings.id, task.number))
             again = (
                 failures < self.settings.retries if outcome == "failed" else task.runs - failures < MOST_INTERRUPTIONS
             )
@@ -239,7 +239,7 @@ class Entry(Queued):
         async def read() -> list[Chunk]:
             return output_of(home)
 
-        output = await self._insist(read)
+        output = await self._retry(read)
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
             task, output, size = (
                 replace(task, note="its output was not kept: your lists have used up their quota"),
@@ -260,7 +260,7 @@ class Entry(Queued):
                 if self.ready and not was_ready:
                     self._shared.dispatcher.changed()
 
-        await self._insist(write)
+        await self._retry(write)
         await self.conclude()
 
     async def conclude(self) -> None:
@@ -276,7 +276,7 @@ class Entry(Queued):
         self.counts[old] -= 1
         self.counts[new] += 1
 
-    async def _insist(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, work: Callable[[], Awaitable[T]]) -> T:
         """Retry `work` until it succeeds, so that a full or unresponsive disk loses no result."""
         while True:
             try:
