@@ -1,4 +1,4 @@
-"""The user's settings, read once from config.toml: one frozen value with a reason for every refusal.
+"""Loads and validates config.toml into one frozen value; every error explains what is allowed.
 
 An empty or missing file is a good one: every key has a default that works on a machine nobody configured.
 """
@@ -22,7 +22,7 @@ from omcore.errors import ConfigError
 
 DEFAULT_PORT = 4632
 ENGINE_PORTS = 14
-"""From `port` on: so many engines on one machine each find a port of their own."""
+"""The number of ports from `port` upward, so that this many engines can share a machine."""
 MOVE_PORTS = 19
 MIB = 1024 * 1024
 
@@ -56,18 +56,18 @@ Level = Annotated[str, Meta(pattern="^(debug|info|warning|error)$")]
 
 
 class GossipSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The table [gossip]: how fresh the figures are, and how soon a node is given up.  Best alike on all nodes."""
+    """The [gossip] table: how fresh metrics are, and how soon a node is lost.  Best kept equal on all nodes."""
 
     interval_s: Seconds = 1.0
     """Seconds between two messages with load figures, each to one node. Take 5 between sites."""
     window: Window = 0
     """Entries in such a message. 0 means an eighth of the nodes, at least 32 and at most 512."""
     stale_s: Stale = 3.0
-    """A younger figure never counts as stale."""
+    """Metrics younger than this never count as stale."""
     probe_s: Seconds = 1.0
     """Seconds between two checks whether a node is alive. Take 5 between sites."""
     suspicion: Times = 4.0
-    """A silent node is lost after so many `probe_s`; after more in clusters of over 10 nodes."""
+    """A silent node is lost after this many `probe_s`; it takes longer in clusters of over 10 nodes."""
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -84,37 +84,37 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     peers: tuple[str, ...] = ()
     """Nodes to dial at the start, besides those remembered."""
     map: str = ""
-    """A file with the nodes' addresses. A relative path begins beside config.toml."""
+    """A file with the nodes' addresses. A relative path starts in the directory of config.toml."""
     discover: bool = True
     """Look for members on the local network, once there is a second node."""
     share: Share = "work"
-    """What other nodes may do here. With `look` they only see figures."""
+    """What other nodes may do here. With `look` they can only read metrics."""
     invites: Invites = "members"
     """Whose invitations and removals this keyholder signs. With `keyholders` only its own."""
     pass_days: Days = 0
-    """Memberships that this keyholder signs expire after so many days, unless it renews them."""
+    """Memberships that this keyholder signs expire after this many days, unless it renews them."""
     balance: bool = False
-    """Jobs leave by themselves for nodes with more room, until `omview node` says otherwise."""
+    """Move jobs automatically to less loaded nodes, unless `omview node` overrides this."""
     suspend_for_memory: bool = False
     """When memory runs out, suspend a job of this node; resume it when it fits again."""
     adopt: Annotated[str, Meta(pattern="^(manual|auto)$")] = "manual"
     """With `auto`, root's engine also balances programs that nobody started as jobs."""
     adopt_users: Users = ()
-    """Whose programs it adopts."""
+    """The users whose programs are adopted automatically."""
     adopt_programs: tuple[str, ...] = ()
-    """Which programs it adopts."""
+    """The programs that are adopted automatically."""
     alerts: Alerts = ()
     """Alert rules that the engine watches."""
     alerts_act: bool = False
     """Alert rules may lock and move jobs. Otherwise they only say what they would do."""
     guest_tasks: Limit = 0
-    """Processes and threads of each guest. If the engine may not make cgroups, a limit keeps all guests away."""
+    """Maximum processes and threads per guest. With a limit, an engine that cannot create cgroups takes no guests."""
     guest_memory: Limit = 0
-    """Memory of each guest; one that wants more is killed. It needs cgroups, too."""
+    """Maximum memory per guest; a guest that exceeds it is killed. This also needs cgroups."""
     max_guests: Count = 64
-    """Guests at the same time."""
+    """Maximum number of guests at a time."""
     guests: Users = ()
-    """Whose jobs are taken from other nodes."""
+    """The users whose jobs are accepted from other nodes."""
     shutdown_s: Leave | Literal["auto"] = "auto"
     """How long jobs have to leave when the machine shuts down. `auto` is a minute, and more on a slow machine."""
     net: Annotated[str, Meta(pattern="^(host|home|none)$")] = "host"
@@ -127,13 +127,13 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Free addresses of the local network, for `omview run --net own`."""
     gossip: GossipSettings = GossipSettings()
     keys: Keys = {}
-    """Your own keys for the app."""
+    """Custom key bindings for the app."""
     grant_sync: bool = False
     """An arriving job resumes only after a disk write. A crash in that moment then leaves no doubt."""
     move_rate: Rate = 0
     """How fast each move from here may send."""
     copy_ahead: bool = True
-    """The memory of a large job leaves this node while the job still runs."""
+    """Copy a large job's memory to the destination while the job is still running."""
     compress: Compress = "off"
     """Compress memory on its way; with `auto` while that is faster. Both nodes need the extra `zstd`."""
     log_level: Level = "info"
@@ -145,7 +145,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     remote_pull: bool = False
     """System engine: other nodes may order a job from here to any node, not only home or back after a drain."""
     may_host: Nodes = ()
-    """System engine: nodes to which they may order it even without `remote_pull`."""
+    """System engine: nodes to which other nodes may move a job from here, even without `remote_pull`."""
     views: Views = "full"
     """System engine: users see others' command lines as /proc shows them, or only their names."""
     keep_files_bytes: FileBytes = 4096 * MIB
@@ -155,13 +155,13 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep_log_hours: Annotated[float, Meta(ge=0.01, le=87600)] = 24.0
     """How long an ended job and its output are kept: each user's last 50 jobs, and 50 lines of `run --each`."""
     checkpoint_files: FileBytes = 256 * MIB
-    """How much of the files that a job has open for writing a checkpoint copies; with more there is none."""
+    """Maximum size of the files open for writing that a checkpoint copies; above it, no checkpoint is taken."""
     users: Users = ()
     """System engine: accounts that may run programs although they are services or have no login shell."""
     user_share: Annotated[float, Meta(ge=0.01, le=1)] = 0.75
-    """System engine: one user gets so much of the places for jobs and of the disk that the others have left."""
+    """System engine: the fraction of the job slots and disk space left by other users that one user may take."""
     metrics: str = ""
-    """Address and port where Prometheus gets the figures, without a login; "": nowhere."""
+    """Address and port that serve Prometheus metrics, without authentication; "" disables them."""
     gpus: bool = True
     """Read the graphics cards. That keeps NVIDIA's driver in use."""
     queue_gpus: Annotated[tuple[Count, ...], Meta(max_length=64)] | Literal["auto"] = "auto"
@@ -242,7 +242,7 @@ def load_config(path: Path, environ: Mapping[str, str] | None = None) -> Config:
     except NotText as error:
         raise ConfigError(f"{path}, {error}", "is it the right file?") from error
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path} is not valid TOML: {error}", "mend that line, or move the file away") from error
+        raise ConfigError(f"{path} is not valid TOML: {error}", "fix that line, or move the file away") from error
     except (RecursionError, ValueError) as error:
         raise ConfigError(f"{path} has a value that is too long or too deeply nested", "remove that line") from error
     except OSError as error:
@@ -271,7 +271,7 @@ def parse_config(raw: Mapping[str, object], source: str) -> Config:
     first, last = _ends(config.move_ports or "1")
     if not 0 < first <= last < 65536:
         raise ConfigError(
-            f"{source}: move_ports = {_short(config.move_ports)} is no range of ports",
+            f"{source}: move_ports = {_short(config.move_ports)} is not a range of ports",
             f"move_ports takes {ALLOWED['move_ports']}",
         )
     for word in config.job_addresses:
@@ -289,7 +289,7 @@ def parse_config(raw: Mapping[str, object], source: str) -> Config:
 
 
 def move_ports(config: Config) -> range:
-    """Where this node takes in what comes for its jobs; empty: at any port, as the engine then has any itself."""
+    """Return the ports for incoming job transfers; empty means any port, which is the default when `port` is 0."""
     if config.move_ports:
         first, last = _ends(config.move_ports)
         return range(first, last + 1)
@@ -298,9 +298,9 @@ def move_ports(config: Config) -> range:
 
 
 def open_ports(config: Config, listening: Sequence[str] = ()) -> str:
-    """The TCP ports that a firewall here must let in, e.g. "4632-4664" or "4632,5000-5020"; "": nobody can say.
+    """Return the TCP ports that the firewall must allow, e.g. "4632-4664" or "4632,5000-5020"; "" if unpredictable.
 
-    `listening`: where the engine does listen, as "host:port"; another one may have had `port` before it.
+    `listening`: the engine's actual "host:port" addresses, since another engine may have taken `port`.
     """
     moves = move_ports(config)
     if not config.port or not moves:
@@ -317,7 +317,7 @@ def _ends(ports: str) -> tuple[int, int]:
 
 
 def split_peer(peer: str) -> tuple[str, int]:
-    """The host and port of "host:port" or "[v6]:port". Raises ConfigError."""
+    """Return the host and port of "host:port" or "[v6]:port". Raises ConfigError."""
     found = re.fullmatch(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9_.-]+)):(\d{1,5})", peer)
     if found is None or not 0 < int(found[3]) < 65536:
         raise ConfigError(f"peer {peer!r} is not host:port", 'for example "birch:4632" or "[fd00::5]:4632"')
@@ -325,7 +325,7 @@ def split_peer(peer: str) -> tuple[str, int]:
 
 
 def address_range(word: str) -> tuple[int, int]:
-    """First and last of "10.0.0.5", "10.0.0.5-10.0.0.9" or "10.0.0.0/28" (its hosts), as numbers. Raises ValueError."""
+    """Return the first and last host of "10.0.0.5", "10.0.0.5-10.0.0.9" or "10.0.0.0/28".  Raises ValueError."""
     if "/" in word:
         network = ipaddress.IPv4Network(word.strip())
         first, last = int(network.network_address), int(network.broadcast_address)
@@ -338,7 +338,7 @@ def address_range(word: str) -> tuple[int, int]:
 
 
 def allow_rule(word: str) -> tuple[ipaddress.IPv4Network | ipaddress.IPv6Network | None, range]:
-    """The network (None: any) and ports of "10.0.0.0/8", "[fd00::5]:22" or "*:8000-8099". Raises ValueError."""
+    """Return the network (None: any) and ports of "10.0.0.0/8", "[fd00::5]:22" or "*:8000-8099". Raises ValueError."""
     found = re.fullmatch(r"(\[.*\]|[^:]*):(\d{1,5}(?:-\d{1,5})?)", word)
     where, (first, last) = (found[1], _ends(found[2])) if found else (word, (0, 65535))
     if not first <= last < 65536:
@@ -396,7 +396,7 @@ def _check_range(word: str, source: str) -> None:
         address_range(word)
     except ValueError:
         raise ConfigError(
-            f"{source}: job_addresses = {_short(word)} is no IPv4 address, range or network",
+            f"{source}: job_addresses = {_short(word)} is not an IPv4 address, range or network",
             f"job_addresses takes {ALLOWED['job_addresses']}",
         ) from None
 
@@ -406,7 +406,8 @@ def _check_rule(word: str, source: str) -> None:
         allow_rule(word)
     except ValueError:
         raise ConfigError(
-            f"{source}: net_allow = {_short(word)} is no address or network", f"net_allow takes {ALLOWED['net_allow']}"
+            f"{source}: net_allow = {_short(word)} is not an address or network",
+            f"net_allow takes {ALLOWED['net_allow']}",
         ) from None
 
 

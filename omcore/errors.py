@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class OmError(Exception):
-    """Anything that can go wrong in a way we foresaw; caught at the edges: driver loop, CLI, UI worker."""
+    """Base class of all expected errors; caught at the edges: driver loop, CLI, UI worker."""
 
     title = "Something failed"
     exit_code = 1
@@ -22,27 +22,27 @@ class UsageError(OmError):
 
 
 class ConfigError(OmError):
-    """The user's file or flag: names key, value, and what is allowed."""
+    """A setting or option is invalid; the message names the key, the value and what is allowed."""
 
     title = "Bad configuration"
 
 
 class ProtocolError(OmError):
-    """Somebody broke the protocol."""
+    """This node or a peer violated the protocol."""
 
     title = "Protocol error"
 
 
 class LocalProtocolError(ProtocolError):
-    """Our own bug: let tests see it."""
+    """This node violated the protocol: a bug that tests must see."""
 
 
 class RemoteProtocolError(ProtocolError):
-    """A peer sent what it must not: dropped and counted, nothing changed."""
+    """A peer sent an invalid message, which is dropped and counted without changing any state."""
 
 
 class TransportError(OmError):
-    """The network, or a key."""
+    """A network or authentication failure."""
 
     title = "No connection"
 
@@ -66,18 +66,18 @@ class EngineUnreachable(TransportError):
 OTHER_FILES, AFTER_ROUNDS = "other_files", "after_rounds"
 """Codes of failed moves: a file was missing or differed at the restore; the freeze after copying ahead was undone."""
 IN_A_MOMENT = "Try again in a moment."
-"""The hint for an obstacle that comes and goes in a busy program.  A move follows it by itself, a few times."""
+"""The hint for a transient obstacle in a busy program.  A move retries such failures automatically a few times."""
 
 
 class MigrationError(OmError):
-    """A move that did not happen; the job goes on where it was."""
+    """A move failed; the job keeps running where it was."""
 
     title = "Not moved"
     code = ""  # for failures that another try may get past
 
 
 class Refused(MigrationError):
-    """Somebody said no before anything was touched."""
+    """A request was refused before anything was changed."""
 
 
 class NotMovable(MigrationError):
@@ -111,13 +111,13 @@ class PodError(OmError):
 
 
 class CommandNotFound(PodError):
-    """There is no such program; a shell says 127 then, and so do we."""
+    """The program does not exist; the exit code is 127, as in a shell."""
 
     exit_code = 127
 
 
 class CommandNotExecutable(PodError):
-    """It is there and cannot be executed."""
+    """The program exists but cannot be executed."""
 
     exit_code = 126
 

@@ -1,3 +1,3 @@
-"""Kept for programs that import it: what a front end and the engine say to each other."""
+"""Re-exports the control socket's requests and replies for programs that import them from here."""
 
 from omcore.cluster.protocol.requests import *  # noqa: F403

@@ -4,7 +4,7 @@
         async for view in client.snapshots():
             print([node.name for node in view.nodes])
 
-`Client` says what may be asked, `SocketClient` asks it, `Stream` is an answer of many parts.  `docs/api.md` has more.
+`Client` defines the requests, `SocketClient` sends them, and `Stream` is a multi-part reply.  See `docs/api.md`.
 """
 
 from omcore.client.api import Client

@@ -1,4 +1,4 @@
-"""What programs may ask of the engine: one method for each request, whatever carries it."""
+"""The engine's API: one method for each request, independent of the transport."""
 
 from __future__ import annotations
 
@@ -50,9 +50,9 @@ T = TypeVar("T")
 
 
 class Client:
-    """All that may be asked of an engine.  Every call may raise `OmError` with a sentence and a hint."""
+    """The requests that an engine accepts.  Every call may raise `OmError` with a message and a hint."""
 
-    # -- what people look at
+    # -- monitoring
 
     def snapshots(self) -> AsyncIterator[ClusterView]:
         """Follow the cluster: one view at once, then one whenever something changed, at most once a second
@@ -60,7 +60,7 @@ class Client:
         return self._items(requests.Follow(), ClusterView)
 
     async def snapshot(self) -> ClusterView:
-        """One view of the cluster."""
+        """Return one view of the cluster."""
         return await self._one(requests.Follow(once=True), ClusterView)
 
     def processes(self, nodes: tuple[int, ...] = (), once: bool = False) -> AsyncIterator[ProcDelta]:
@@ -71,71 +71,70 @@ class Client:
         return self._items(requests.FollowProcesses(nodes, once), ProcDelta)
 
     async def history(self) -> tuple[Series, ...]:
-        """Load of every node over the last ten minutes, as this engine heard it."""
+        """Return the load of every node over the last ten minutes, as this engine received it."""
         return (await self._one(requests.AskHistory(), requests.Histories)).series
 
     async def past(self, span_s: float, columns: int, age_s: float = 0.0, figures: bool = False) -> PastView:
-        """The last `span_s` seconds in columns, as this engine recorded them."""
+        """Return the last `span_s` seconds in columns, as this engine recorded them."""
         return await self._one(requests.AskPast(span_s, columns, age_s, figures), PastView)
 
     async def then(self, nodes: tuple[int, ...], age_s: float, span_s: float) -> requests.ThenSeen:
-        """What was busiest on these nodes, `span_s` long until `age_s` ago, as they kept it."""
+        """Return the busiest programs on these nodes during the `span_s` seconds that ended `age_s` ago."""
         return await self._one(requests.AskThen(nodes, age_s, span_s), requests.ThenSeen)
 
     def boards(self, everybody: bool = False) -> AsyncIterator[BoardView]:
-        """What this node knows of all nodes and how old it is; with `everybody` then the others' boards, as they
-        answer, or with an `error` where one does not."""
+        """Yield this node's load board; with `everybody` also each other node's, with `error` set if it is silent."""
         return self._items(requests.AskBoards(everybody), BoardView)
 
     async def net(self) -> NetView:
-        """What went to and came from each member, how the connections are, what was dropped and why."""
+        """Return traffic counters, connection state and dropped messages for each member."""
         return await self._one(requests.AskNet(), NetView)
 
     async def ways(self) -> tuple[Check, ...]:
-        """Try whether other nodes get through to the ports of this one: one finding for each that was asked."""
+        """Test whether other nodes can reach this node's ports; return one result for each node asked."""
         return (await self._one(requests.AskNet(ways=True), NetView)).ways
 
     async def sessions(self, node: int = 0) -> requests.SessionsSeen:
-        """Who is logged in to which node (or to this one only), and who came and went lately."""
+        """Return login sessions and recent logins and logouts, of all nodes or only of `node`."""
         return await self._one(requests.AskSessions(node), requests.SessionsSeen)
 
     async def tell(self, key: ProcKey, text: str) -> str:
-        """Write a line to the terminal of a session (its first process); answers a sentence."""
+        """Write a line to the terminal of a session (its first process); return a message."""
         return (await self._one(requests.TellTerminal(key, text), requests.Text)).text
 
     async def hardware(self, node: int) -> HardwareView:
-        """Each core, swap, disks and temperature of a node."""
+        """Return a node's per-core usage, swap, disk I/O and temperature."""
         return await self._one(requests.AskHardware(node), HardwareView)
 
     async def alerts(self, rule: str = "") -> tuple[RuleView, ...]:
-        """The engine's alert rules with what they hold for; or what `rule` would mean, without doing anything."""
+        """Return the alert rules and their matches; with `rule`, evaluate only that rule and take no action."""
         return (await self._one(requests.AskAlerts(rule), requests.Alerts)).rules
 
     # -- nodes
 
     async def set_node(self, node: str, words: tuple[str, ...]) -> str:
-        """Change what a node does (words of `omview node`); answers a sentence with all that is set there now."""
+        """Change a node's settings (arguments of `omview node`); return a message that lists the current ones."""
         return (await self._one(requests.SetNode(node, words), requests.Text)).text
 
     def drain_node(self, node: str, what: str, deadline_s: float = 0.0) -> AsyncIterator[DrainView]:
         """Empty a node ("drain"), send its guests away ("expel"), bring its own jobs home ("bring"), both ("isolate"),
-        or take that back ("undrain", "rejoin"), and follow it until it is over; "plan" and "look" only tell."""
+        or undo that ("undrain", "rejoin"), and follow it until it is over; "plan" and "look" only report."""
         return self._items(requests.Drain(node, what, deadline_s), DrainView)
 
     async def matrix(self, nodes: tuple[int, ...] = ()) -> MatrixView:
-        """Between which nodes jobs can move, as far as the machines decide that; none named: all."""
+        """Return which pairs of these nodes (default: all) are compatible enough for jobs to move between them."""
         return await self._one(requests.AskMatrix(nodes), MatrixView)
 
     async def best(self, mem_bytes: int = 0, count: int = 1) -> tuple[Place, ...]:
-        """The best places to start something that needs so much memory, best first."""
+        """Return the best nodes to start a job that needs `mem_bytes` of memory, best first."""
         return (await self._one(requests.AskBest(mem_bytes, count), requests.Places)).places
 
     async def local(self, jobs: bool = False) -> requests.Local:
-        """The nodes at once, and this node's prices of moves; with `jobs` also those, and their PIDs here."""
+        """Return the nodes and this node's move costs at once; with `jobs` also the jobs and their local PIDs."""
         return await self._one(requests.AskLocal(jobs), requests.Local)
 
     async def node_map(self) -> requests.NodeMap:
-        """The openmosix.map that the engine uses."""
+        """Return the openmosix.map that the engine uses."""
         return await self._one(requests.AskMap(), requests.NodeMap)
 
     async def set_map(self, source: str, text: str) -> None:
@@ -143,53 +142,53 @@ class Client:
         await self._done(requests.SetMap(requests.NodeMap(source, text)))
 
     async def stop_engine(self) -> None:
-        """End the engine; jobs go on under their shims until an engine comes back."""
+        """Stop the engine; jobs keep running under their shims until an engine starts again."""
         await self._done(requests.Stop())
 
     # -- jobs
 
     async def start(self, spec: RunSpec) -> requests.Attached:
-        """Start a job that nobody waits for (`spec.detach`); answers once it runs, or is queued (`spec.queue`)."""
+        """Start a detached job (`spec.detach`); return once it runs or is queued (`spec.queue`)."""
         return await self._one(requests.Run(spec), requests.Attached)
 
     async def checkpoint(self, job: JobId) -> str:
-        """Take a checkpoint of a job that was started with `checkpoints`; answers a sentence when it is kept."""
+        """Checkpoint a job that was started with `checkpoints`; return a message once the checkpoint is stored."""
         return (await self._one(requests.Checkpoint(job), requests.Text)).text
 
     async def checkpoints(self, here: bool = False) -> tuple[CheckpointView, ...]:
-        """The checkpoints on all nodes that answer, or on this one; the newest first."""
+        """Return the checkpoints on all responding nodes, or only those `here`, newest first."""
         return (await self._one(requests.ListCheckpoints(here), requests.Checkpoints)).found
 
     async def restore(self, wish: requests.Restore) -> RestorePlan:
-        """Let a lost job go on from a checkpoint; answers when it runs.  With `wish.dry` it only tells the cost."""
+        """Restore a lost job from a checkpoint and wait until it runs.  `wish.dry` only reports the cost."""
         return await self._one(wish, RestorePlan)
 
     async def save(self, wish: requests.Save) -> SavedView:
-        """Save a job of this home in a file; answers when the file is on the disk."""
+        """Save a job whose home is this node to a file; return once the file is on disk."""
         return await self._one(wish, SavedView)
 
     async def inspect_saved(self, path: str) -> SavedView:
-        """What the file of a saved job holds."""
+        """Return what the file of a saved job holds."""
         return await self._one(requests.InspectSaved(path), SavedView)
 
     async def resume_file(self, wish: requests.ResumeFile) -> SavedView:
-        """Resume the job in a file; answers when it runs.  With `wish.dry` it only tells whether it could."""
+        """Resume a saved job and wait until it runs.  `wish.dry` only reports whether that is possible."""
         return await self._one(wish, SavedView)
 
     async def suspend(self, wish: requests.Suspend) -> str:
-        """Write a job to the disk of its home and free its memory; answers a sentence."""
+        """Write a job to the disk of its home and free its memory; return a message."""
         return (await self._one(wish, requests.Text)).text
 
     async def resume(self, wish: requests.Resume) -> str:
-        """Resume a suspended job; answers a sentence when it runs."""
+        """Resume a suspended job; return a message when it runs."""
         return (await self._one(wish, requests.Text)).text
 
     async def set_job(self, job: JobId, words: tuple[str, ...]) -> str:
-        """Change what its owner wants of a job (words of `omview job`); answers a sentence with all of it."""
+        """Change a job's settings (arguments of `omview job`); return a message that lists the current ones."""
         return (await self._one(requests.SetJob(job, words), requests.Text)).text
 
     async def lock(self, job: JobId, locked: bool) -> None:
-        """Forbid or allow that the job moves."""
+        """Lock a job so that it cannot move, or unlock it."""
         await self._done(requests.Lock(job, locked))
 
     async def signal(self, job: JobId, signum: int) -> None:
@@ -199,7 +198,7 @@ class Client:
     async def send_signal(self, job: JobId, signum: int) -> str:
         """Send a signal to a job's whole foreground tree, wherever it runs; applied exactly once.
 
-        Answers "", or a sentence where the job's node has not taken it: then it waits until that is heard of again.
+        Returns "", or a message if the job's node has not acknowledged it; it is then queued until the node responds.
         """
         waits = ""
         async for said in self._items(requests.Signal(job, signum), requests.Text):
@@ -219,24 +218,24 @@ class Client:
     # -- lists of tasks; `SocketClient.submit` makes one
 
     async def tasks(self, job: JobId, state: TaskState | None = None, after: int = 0) -> AsyncIterator[TaskView]:
-        """The tasks of a list in their order, beginning after this number."""
+        """Yield the tasks of a list in order, starting after task number `after`."""
         while page := (await self._one(requests.AskTasks(job, after, state), requests.Tasks)).found:
             for task in page:
                 yield task
             after = page[-1].number
 
     async def task_output(self, job: JobId, number: int, offsets: tuple[int, int, int] = (0, 0, 0)) -> JobOutput:
-        """The next piece of what a task has printed in its latest run."""
+        """Return the next piece of what a task has printed in its latest run."""
         return await self._one(requests.AskTaskOutput(job, number, offsets), JobOutput)
 
     async def retry(self, job: JobId) -> str:
-        """Queue the failed and cancelled tasks of a list again; answers a sentence."""
+        """Queue the failed and cancelled tasks of a list again; return a message."""
         return (await self._one(requests.Retry(job), requests.Text)).text
 
     # -- moves
 
     async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
-        """Where the job could go and what would happen; touches nothing."""
+        """Return where a job could move and what would happen, without changing anything."""
         return await self._one(requests.AskPlan(job, choice), MovePlan)
 
     async def migrate(
@@ -250,43 +249,45 @@ class Client:
         park: bool = False,
         allow_unknown: bool = False,
     ) -> MoveResult:
-        """Move a job to a node (name, number or "home") and wait for the end, good or bad.
+        """Move a job to a node (name, number or "home") and wait until the move succeeds or fails.
 
-        `tcp`: what open connections do this time, "refuse" or "close"; "": as the job was started.  `files`: where it
-        finds its files there; None: as it was started.  `pace`: how its memory travels;
-        `lazy`: it follows after the job runs again, None: as it was started.  `park`: where it holds file locks, home
-        has its images on disk while no copy of it lives.  `allow_unknown`: it may hold what omview does not know.
+        `tcp`: "refuse" or "close" open connections.  `files`: where the job finds its files.  `lazy`: send its memory
+        after it resumes.  These three default to the job's start options.  `pace`: how memory is transferred.  `park`:
+        if the job holds file locks, store its images on the home node's disk while no copy of it exists.
+        `allow_unknown`: accept resources that omview does not recognize.
         """
         return await self._one(requests.Migrate(job, to, tcp, files, pace, lazy, park, allow_unknown), MoveResult)
 
     async def move_part(
         self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
     ) -> MoveResult:
-        """Move one process of a job, with all below it; its deputy keeps its PID there.
+        """Move one process of a job with its descendants; a deputy keeps its PID in the job.
 
         `pid`: its number as the job itself sees it, or on the node that runs the job.
         """
         return await self._one(requests.MovePart(job, pid, to, files, allow_unknown), MoveResult)
 
     async def plan_part(self, job: JobId, pid: int) -> MovePlan:
-        """What `move_part` would do; touches nothing."""
+        """Return what `move_part` would do, without changing anything."""
         return await self._one(requests.AskPart(job, pid), MovePlan)
 
     async def cancel_move(self, job: JobId) -> str:
-        """Take the open move of a job back; answers a sentence.  Raises `Refused` where it is too late."""
+        """Cancel a job's move in progress; return a message.  Raises `Refused` if it is too late."""
         return (await self._one(requests.CancelMove(job), requests.Text)).text
 
     async def resolve(self, job: JobId, choice: str, node: str = "") -> str:
-        """A person's choice about a job in doubt ("rerun", "salvage", "drop"), or "off" with a node that is off or was
-        rebooted; answers a sentence."""
+        """Resolve a job in doubt and return a message.
+
+        `choice` is "rerun", "salvage", "drop", or "off" to confirm that `node` is powered off or was rebooted.
+        """
         return (await self._one(requests.Resolve(job, choice, node), requests.Text)).text
 
     async def carry(self, job: JobId, word: str, said: str = "") -> str:
-        """A word to the stopped copy on this very node: "void", "voided" or "drop"; answers a sentence."""
+        """Apply "void", "voided" or "drop" to a job's stopped copy on this node; return a message."""
         return (await self._one(requests.Carry(job, word, said), requests.Text)).text
 
     def stopped(self) -> AsyncIterator[StoppedView]:
-        """The stopped copies of this node, then those of all others, as they answer."""
+        """Yield the stopped copies on this node, then those on each other node as it replies."""
         return self._items(requests.AskStopped(), StoppedView)
 
     async def adopt(
@@ -296,28 +297,28 @@ class Client:
         return await self._one(requests.Adopt(pid, to, files, container, allow_unknown), MoveResult)
 
     async def plan_process(self, pid: int, container: bool = False) -> MovePlan:
-        """The same for a process of this machine: that of its job, or what adopting it would do.
+        """Return the move plan for a local process: its job's plan, or what adopting it would do.
 
-        `container`: members of a container may be meant.
+        `container`: allow processes inside a container.
         """
         return await self._one(requests.AskProcess(pid, container), MovePlan)
 
     async def moves_of(self, program: str) -> requests.MovesCounted:
-        """How often jobs with this program have moved in the cluster, and failed to."""
+        """Count the successful and failed moves of jobs that run this program, across the cluster."""
         return await self._one(requests.AskMovesOf(program), requests.MovesCounted)
 
     async def rebalance(self) -> RebalanceView:
-        """All moves that would help the cluster now, with before and after; touches nothing."""
+        """Return the moves that would improve the balance, with loads before and after; changes nothing."""
         return await self._one(requests.AskRebalance(), RebalanceView)
 
     async def decisions(self, everybody: bool = True, *, job: str = "", age_s: float = 0.0) -> requests.Decisions:
-        """What the balancers decided until `age_s` ago, newest first; with `job`, a name or id, only about that."""
+        """Return balancer decisions at least `age_s` old, newest first; `job` filters by name or id."""
         return await self._one(requests.AskDecisions(everybody, job, age_s), requests.Decisions)
 
     # -- processes
 
     async def inside(self, key: ProcKey) -> tuple[ProcSection, ...]:
-        """What a process has: place, files, sockets, threads, limits, environment; for whom may look into it."""
+        """Return a process's location, files, sockets, threads, limits and environment, if the caller has access."""
         return (await self._one(requests.AskInside(key), requests.Inside)).sections
 
     async def signal_process(self, key: ProcKey, signum: int) -> None:
@@ -329,87 +330,87 @@ class Client:
         await self._done(requests.Renice(key, nice))
 
     async def adoptable(self, key: ProcKey) -> tuple[Check, ...]:
-        """What speaks against adopting a process of this machine; no other node is asked."""
+        """Return the obstacles to adopting a local process, without asking other nodes."""
         return (await self._one(requests.AskAdoptable(key), MovePlan)).checks
 
     async def output(self, job: JobId, offsets: tuple[int, int, int] = (0, 0, 0), last_bytes: int = 65536) -> JobOutput:
-        """The next piece of what a job of any home printed, at most `last_bytes` before the end of each stream."""
+        """Return the next piece of any job's output, starting at most `last_bytes` before the end of each stream."""
         return await self._one(requests.AskOutput(job, offsets, last_bytes), JobOutput)
 
     async def criu_log(self, job: JobId) -> str:
-        """What CRIU said where a move of this job failed."""
+        """Return CRIU's log from each node on which a move of this job failed."""
         return (await self._one(requests.AskCriuLog(job), requests.Text)).text
 
     # -- members and keys
 
     async def invite(self, look: bool = False) -> str:
-        """A token that admits one more node; with `look` it may see figures only."""
+        """Create a token that admits one node; with `look` the node may only read metrics."""
         return (await self._one(requests.Invite(look), requests.Text)).text
 
     async def revoke_invitations(self) -> str:
-        """End all open invitations of this node; answers a sentence."""
+        """End all open invitations of this node; return a message."""
         return (await self._one(requests.RevokeInvitations(), requests.Text)).text
 
     async def join(self, token: str) -> str:
-        """Join the cluster of a token; answers a sentence."""
+        """Join the cluster of a token; return a message."""
         return (await self._one(requests.Join(token), requests.Text)).text
 
     async def admit_key(self, key: str, look: bool = False) -> tuple[bytes, NodeId, tuple[str, ...]]:
-        """Admit the machine with this public key; what it needs to know: roster, who we are and where."""
+        """Admit the machine with this public key; return the roster bundle and this node's id and addresses."""
         answer = await self._one(requests.AdmitKey(key, look), requests.Admitted)
         return answer.bundle, answer.inviter, answer.addresses
 
     async def take_seat(self, bundle: bytes, inviter: str, addresses: tuple[str, ...], again: bool = False) -> str:
-        """Become a member by what another machine's `admit_key` gave; answers a sentence."""
+        """Join a cluster with the result of another machine's `admit_key`; return a message."""
         return (await self._one(requests.TakeSeat(bundle, NodeId(inviter), addresses, again), requests.Text)).text
 
     async def forget_node(self, node: str, with_invited: bool = False) -> str:
-        """Remove a node from the cluster, or all that it brought as well; answers a sentence."""
+        """Remove a node from the cluster, optionally with the nodes that it invited; return a message."""
         return (await self._one(requests.Forget(node, with_invited), requests.Text)).text
 
     async def leave(self, anyway: bool = False) -> str:
-        """Leave the cluster; answers a sentence, then the engine starts anew and this connection ends."""
+        """Leave the cluster and return a message.  The engine then restarts, which closes this connection."""
         return (await self._one(requests.Leave(anyway), requests.Text)).text
 
     async def keys(self) -> KeysView:
-        """Who this node is and who may change the membership."""
+        """Return who this node is and who may change the membership."""
         return await self._one(requests.AskKeys(), KeysView)
 
     async def fingerprint(self, node: str) -> str:
-        """The fingerprint of a member's present key; "" from an engine that is too old to tell."""
+        """Return the fingerprint of a member's present key; "" from an engine that is too old to tell."""
         return (await self._one(requests.AskKeys(node), KeysView)).member
 
     async def security(self) -> SecurityView:
-        """What the engine lets others do, where it listens, and what it refused."""
+        """Return what the engine lets others do, where it listens, and what it refused."""
         return await self._one(requests.AskSecurity(), SecurityView)
 
     async def rotate_key(self, node: bool = False) -> str:
-        """Replace the cluster key, or this node's own; answers a sentence."""
+        """Replace the cluster key, or this node's own; return a message."""
         return (await self._one(requests.RotateKey(node), requests.Text)).text
 
     async def accept_key(self, fingerprint: str) -> str:
-        """Decide between two rival new cluster keys; answers a sentence."""
+        """Decide between two rival new cluster keys; return a message."""
         return (await self._one(requests.AcceptKey(fingerprint), requests.Text)).text
 
     async def export_key(self, passphrase: str) -> bytes:
-        """The cluster key, sealed with a passphrase."""
+        """Return the cluster key, sealed with a passphrase."""
         return (await self._one(requests.ExportKey(passphrase), requests.Sealed)).data
 
     async def import_key(self, data: bytes, passphrase: str) -> str:
-        """Become a keyholder by a backup; answers a sentence."""
+        """Become a keyholder by importing a key backup; return a message."""
         return (await self._one(requests.ImportKey(data, passphrase), requests.Text)).text
 
     async def share_key(self, node: str) -> str:
-        """Make another node a keyholder; answers a sentence."""
+        """Make another node a keyholder; return a message."""
         return (await self._one(requests.ShareKey(node), requests.Text)).text
 
-    # -- how it is asked
+    # -- transport
 
     async def close(self) -> None:
-        """Hang up; the engine and the jobs go on."""
+        """Close the connection; the engine and its jobs keep running."""
 
     def _items(self, request: object, kind: type[T]) -> AsyncIterator[T]:
-        """What the engine answers, as far as it is of this kind."""
+        """Send a request and yield the replies of type `kind`."""
         raise NotImplementedError
 
     async def _one(self, request: object, kind: type[T]) -> T:

@@ -1,4 +1,4 @@
-"""The way to an engine: this user's own, that of all users of the machine, or one on another machine through ssh."""
+"""Connects to an engine: the user's own, the system engine, or one on another machine over ssh."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ class Elsewhere:
     """Where front ends find their engine, and what they may ask there.  `host` is reached by ssh; "": this machine."""
 
     host = ""
-    looking = False  # nothing that changes anything may be asked
-    door: Callable[[], Awaitable[socket.socket]] | None = None  # who answers front ends in this very process
-    asked = False  # ssh has asked what it had to: from now on nobody is at hand to type, the app has the screen
+    looking = False  # allow read-only requests only
+    door: Callable[[], Awaitable[socket.socket]] | None = None  # connects to an engine inside this process
+    asked = False  # ssh has logged in once and must not prompt again, because the app now owns the screen
 
 
 async def connect(path: Path | None = None, *, here: bool = False) -> SocketClient:
-    """Connect to this user's engine, else to that of all users of the machine, here or where `Elsewhere` says.
+    """Connect to the user's engine, or else to the system engine, locally or where `Elsewhere` points.
 
-    `here`: that of this machine, wherever front ends look.
+    `here`: ignore `Elsewhere` and use this machine's engine.
 
     Raises `EngineUnreachable` when none answers and `NotTrusted` when the socket belongs to somebody else.
     """
@@ -68,9 +68,9 @@ async def connect(path: Path | None = None, *, here: bool = False) -> SocketClie
 
 
 async def dial(path: Path | None = None, *, here: bool = False) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A connection to a control socket of this machine, not greeted yet; raises as `connect` does.
+    """Open a local control socket without sending the greeting; raises the same errors as `connect`.
 
-    None named: where `Elsewhere.door` leads, else that of this user's own engine, else of the system's.
+    Without `path`, use `Elsewhere.door` if set, else the user's engine, else the system engine.
     """
     if path is None and Elsewhere.door is not None and not here:
         return await asyncio.open_unix_connection(sock=await Elsewhere.door(), limit=MAX_CONTROL_BYTES)
@@ -121,7 +121,7 @@ async def _connect_over(host: str) -> SocketClient:
 
 
 def _named(error: OmError, host: str) -> OmError:
-    """The same, for who is not there: its sentences speak of "here"."""
+    """Reword an error from a remote machine so that it names the host instead of "here"."""
     if isinstance(error, EngineUnreachable):
         return EngineUnreachable(f"No engine of yours runs on {host}.", f"ssh {host} omview serve --daemon")
     return error

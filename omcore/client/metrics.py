@@ -1,4 +1,4 @@
-"""The figures of nodes and jobs as metrics for Prometheus; docs/metrics.md lists them.  What is unknown is left out."""
+"""Node and job metrics for Prometheus, as listed in docs/metrics.md.  Unknown values are omitted."""
 
 from __future__ import annotations
 

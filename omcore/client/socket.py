@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 def error_of(failed: requests.Failed) -> OmError:
-    """The error that the engine tells of."""
+    """Convert the engine's `Failed` reply to an exception."""
     kind = getattr(errors, failed.kind, OmError)
     if not (isinstance(kind, type) and issubclass(kind, OmError)):
         kind = OmError
@@ -31,7 +31,7 @@ def error_of(failed: requests.Failed) -> OmError:
 
 
 class Stream:
-    """The engine's items under one request; further frames may be sent under it (an attached terminal)."""
+    """The engine's replies to one request.  The caller may send more frames, as an attached terminal does."""
 
     def __init__(self, client: SocketClient, number: int) -> None:
         self._client = client
@@ -56,11 +56,11 @@ class Stream:
         self._client.write(self._number, message)
 
     async def drain(self) -> None:
-        """Wait until what was sent is on its way."""
+        """Wait until the connection's write buffer has drained."""
         await self._client.drain()
 
     def cancel(self) -> None:
-        """Tell the engine that nobody listens any more; nothing once the request is answered."""
+        """Cancel the request, unless it has already finished."""
         if self._client.forget(self._number):
             self._client.write(self._number, requests.Cancel())
 
@@ -78,11 +78,11 @@ class SocketClient(Client):
         self._reader = reader
         self._writer = writer
         self._session = session
-        self._looking = looking  # nothing that changes anything may be asked
+        self._looking = looking  # allow read-only requests only
         self._streams: dict[int, Stream] = {}
         self._next = 1
         self._gone = False
-        self.other_version = ""  # a sentence, if the engine is not of our version
+        self.other_version = ""  # a warning, if the engine's version differs from ours
         self._task = asyncio.create_task(self._read())
 
     async def __aenter__(self) -> Self:
@@ -126,10 +126,7 @@ class SocketClient(Client):
             await self._writer.drain()
 
     def forget(self, number: int) -> bool:
-        """Drop what still comes under this request, and what came: nobody else shall wait behind it.
-
-        False when it was dropped before.
-        """
+        """Discard queued and future replies to a request, so that they block no other; False if already done."""
         stream = self._streams.pop(number, None)
         while stream is not None and not stream.inbox.empty():
             stream.inbox.get_nowait()
@@ -176,11 +173,11 @@ class SocketClient(Client):
         return self.open(request)
 
     def logs(self, job: JobId, follow: bool = False) -> Stream:
-        """Kept output of a job as `Output` items."""
+        """Stream a job's saved output as `Output` items."""
         return self.open(requests.AskLogs(job, follow))
 
     def peer_pid(self) -> int:
-        """The engine's process ID, for looking at it."""
+        """Return the engine's process ID."""
         return peer_pid(self._writer.get_extra_info("socket"))
 
     async def close(self) -> None:
@@ -212,5 +209,5 @@ _GONE = requests.Failed("EngineUnreachable", "The engine went away.", "Start it 
 
 def _cut(host: str) -> requests.Failed:
     return requests.Failed(
-        "EngineUnreachable", f"The line to {host} was cut.", "The engine and its jobs keep running there."
+        "EngineUnreachable", f"The connection to {host} was lost.", "The engine and its jobs keep running there."
     )

@@ -1,4 +1,4 @@
-"""Waiting for the end of jobs.  It looks at the cluster now and then, which works for the jobs of any home."""
+"""Waits for jobs to end by polling the cluster view, which works whichever node is their home."""
 
 from __future__ import annotations
 
@@ -36,6 +36,6 @@ async def watch(
 
 
 def has_ended(job: JobView) -> bool:
-    """A lost job has not ended while it can be restored from a checkpoint."""
+    """Return True if a job has ended, or is lost and cannot be restored from a checkpoint."""
     restorable = job.checkpoints is not None and job.checkpoints.age_s is not None
     return job.state is JobState.ENDED or (job.state is JobState.LOST and not restorable)

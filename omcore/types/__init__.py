@@ -1,4 +1,4 @@
-"""The shared vocabulary: what a node, a job, a move and a process look like to every part of the house.
+"""The value types that all of omview shares: nodes, jobs, moves and processes.
 
 All values are frozen and hold only tuples, so that a snapshot can be compared, kept and drawn without copying.
 Units: durations and ages in seconds (float), sizes in bytes (int), CPU in percent of one core, load in runnable

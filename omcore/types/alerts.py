@@ -1,4 +1,4 @@
-"""Alert rules, and what they hold for."""
+"""Alert rules and their matches."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from omcore.types.ids import JobId
 
 
 class AlertView(msgspec.Struct, frozen=True):
-    """A node, job or process for which a rule holds, and has for as long as the rule wants."""
+    """A node, job or process that has matched an alert rule for the required duration."""
 
     rule: str
     node: int  # node number: it, or where the job or process runs
@@ -22,7 +22,7 @@ class AlertView(msgspec.Struct, frozen=True):
 
 
 class PastAlert(msgspec.Struct, frozen=True):
-    """When a rule would have spoken of a node, by the figures kept of each minute."""
+    """A time at which a rule would have fired for a node, according to the per-minute history."""
 
     node: int
     at: float  # Unix seconds
@@ -30,12 +30,12 @@ class PastAlert(msgspec.Struct, frozen=True):
 
 
 class RuleView(msgspec.Struct, frozen=True):
-    """An alert rule and what it means now."""
+    """An alert rule and its current matches."""
 
     rule: str
     about: str  # "nodes" "jobs" "processes"
     deeds: tuple[str, ...]  # "notify" "mark" "lock" "migrate best"
-    acts: bool  # False: what would change something is only said
+    acts: bool  # False: actions are reported but not performed
     holds: tuple[AlertView, ...] = ()
     past: tuple[PastAlert, ...] = ()  # newest first; of a rule that is tried
     past_s: float = 0.0  # how far back was looked; 0: not at all

@@ -10,7 +10,7 @@ from omcore.types.ids import JobId
 
 
 class Rule(StrEnum):
-    """Which rule looked at a job."""
+    """The balancing rule that evaluated a job."""
 
     USHER = "memory"
     BALANCE = "load"
@@ -25,7 +25,7 @@ class ProposedMove(msgspec.Struct, frozen=True):
     source: int  # node number
     dest: int
     rule: Rule
-    gain_s: float | None  # what the job is expected to save, its move paid
+    gain_s: float | None  # what the job is expected to save, net of the move
     source_loads: tuple[float, float]
     dest_loads: tuple[float, float]
 
@@ -40,7 +40,7 @@ class RebalanceView(msgspec.Struct, frozen=True):
 
 
 class Leaving(StrEnum):
-    """How far one job of a drain is."""
+    """The progress of one job in a drain."""
 
     WAITS = "waits"  # for its turn
     MOVES = "moves"
@@ -62,11 +62,11 @@ class DrainRow(msgspec.Struct, frozen=True):
     total_s: float = 0.0  # expected; once it left: measured
     why: str = ""  # why it stays
     hint: str = ""
-    unseen: str = ""  # how it is, where it left and was not seen running elsewhere
+    unseen: str = ""  # its state, if it left but was not seen running elsewhere
 
 
 class DrainView(msgspec.Struct, frozen=True):
-    """What becomes of the jobs of a node that is emptied, blocked for good, or filled again.
+    """The progress of a drain or similar action on a node, job by job.
 
     `what`: "drain", "shutdown" (the machine goes down), "expel" (guests), "bring" (its own jobs), "isolate" (both),
     "undrain", "rejoin"; "" nothing was begun.
@@ -95,7 +95,7 @@ class DrainView(msgspec.Struct, frozen=True):
 
 
 class Thought(StrEnum):
-    """What became of one node that was looked at for a job."""
+    """The balancer's verdict on one candidate node for a job."""
 
     ASKED = "asked"
     ACCEPTED = "accepted"
@@ -128,15 +128,15 @@ class Considered(msgspec.Struct, frozen=True):
 
 
 class Weighed(msgspec.Struct, frozen=True):
-    """One job as it was when it was decided which should go."""
+    """A job's state at the time when the balancer chose which job to move."""
 
     job: JobId
     load: float  # runnable tasks on average
     rss_bytes: int
     gain_s: (
         float | None
-    )  # what leaving would have saved it, its move paid; None: it could not leave, or that decided nothing
-    why: str  # it was chosen, or was not
+    )  # what leaving would have saved it, net of the move; None: it could not leave, or that decided nothing
+    why: str  # why it was or was not chosen
     name: str = ""
 
 
@@ -151,7 +151,7 @@ class DecisionView(msgspec.Struct, frozen=True):
     job: JobId | None = None
     name: str = ""
     dest: int | None = None  # None: it stayed
-    gain_s: float | None = None  # what the job was expected to save, its move paid
+    gain_s: float | None = None  # what the job was expected to save, net of the move
     considered: tuple[Considered, ...] = ()
     outcome: str = ""  # how the move went, once it is known
-    weighed: tuple[Weighed, ...] = ()  # the jobs that ran there, what was decided about first; of many the busiest
+    weighed: tuple[Weighed, ...] = ()  # the jobs that ran there (the busiest, if many), the chosen job first

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    # Of Structs, too, mypy knows the fields by it, and checks what is given for them.
+    # With this import mypy checks field names and types, for Structs too.
     from dataclasses import replace  # noqa: TID251
 else:
     from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""Checkpoints: images of a running job from which it can go on when its machine is gone."""
+"""Checkpoints: images of a running job from which it can be restored if its machine fails."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ class CheckpointPolicy(msgspec.Struct, frozen=True):
     """What `omview run --checkpoint` asks for."""
 
     every_s: float
-    restart: Restart = "auto"  # "auto": by itself, where the old copy is proven gone
+    restart: Restart = "auto"  # "auto": restart automatically if the old copy is proven gone
     keep: int = 2
 
 
 class Protection(msgspec.Struct, frozen=True):
-    """How well checkpoints protect a job, as its home tells."""
+    """How well checkpoints protect a job, as its home reports."""
 
     policy: CheckpointPolicy
     age_s: float | None = None  # of the newest checkpoint; None: there is none
@@ -29,7 +29,7 @@ class Protection(msgspec.Struct, frozen=True):
 
 
 class CheckpointView(msgspec.Struct, frozen=True):
-    """One checkpoint, as the nodes tell that keep it and answer."""
+    """One checkpoint, as reported by the responding nodes that store it."""
 
     job: JobId
     name: str

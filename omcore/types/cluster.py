@@ -1,4 +1,4 @@
-"""All of it at one moment."""
+"""A snapshot of the whole cluster."""
 
 from __future__ import annotations
 
@@ -27,4 +27,4 @@ class ClusterView(msgspec.Struct, frozen=True):
     serial: int = 0
     warnings: tuple[str, ...] = ()  # e.g. "no CRIU here: omview doctor --fix"
     best_move: ProposedMove | None = None  # the one that helps most now
-    alerts: tuple[AlertView, ...] = ()  # what this engine's alert rules hold for
+    alerts: tuple[AlertView, ...] = ()  # current matches of this engine's alert rules

@@ -1,4 +1,4 @@
-"""What nodes, jobs, processes and users are called."""
+"""Identifiers of nodes, jobs, processes and users."""
 
 from __future__ import annotations
 
@@ -10,33 +10,33 @@ NodeId = NewType("NodeId", str)
 """A node is its X25519 public key: 64 lower-case hexadecimal digits."""
 
 JobId = NewType("JobId", str)
-"""A job's name for machines: 32 lower-case hexadecimal digits (16 random bytes)."""
+"""A job's unique id: 32 lower-case hexadecimal digits (16 random bytes)."""
 
 Direction = Literal["in", "out", "err", "tty"]
 
 Files = Literal["check", "ship", "home"]
-"""Where a job finds its files on another node: there, compared; there, and what differs is taken along; at home."""
+"""How a moved job gets its files: "check" compares them, "ship" also copies those that differ, "home" uses home's."""
 
 FILES: tuple[Files, ...] = get_args(Files)
 
 
 class Actor(msgspec.Struct, frozen=True):
-    """Who wants something done: a user as the node knows him where he asked.
+    """The user behind a request, as identified by the node on which it was made.
 
-    It crosses the network as that node's word; by whose word it came only the transport says.
+    Over the network this is only that node's claim; the transport authenticates which node sent it.
     """
 
     uid: int
-    name: str = ""  # in that node's user database; "": it has none for him
+    name: str = ""  # from that node's user database; "" if it has no entry
 
 
 class Account(msgspec.Struct, frozen=True):
-    """As whom something is done here: what the kernel compares, from this machine's own user database."""
+    """The local credentials with which an action runs, from this machine's user database."""
 
     uid: int
     gid: int
     groups: tuple[int, ...] = ()
-    cgroups: tuple[str, ...] = ()  # directories of the control groups whose limits hold for his job
+    cgroups: tuple[str, ...] = ()  # directories of the cgroups whose limits apply to the user's job
 
 
 class ProcKey(msgspec.Struct, frozen=True):

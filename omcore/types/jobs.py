@@ -1,4 +1,4 @@
-"""Jobs: where they are, what their owners wish, what only a person can settle."""
+"""Jobs: their state, placement rules, and doubts that only the user can resolve."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
 
 
 class JobState(StrEnum):
-    """Where a job stands, as its home says."""
+    """A job's state, according to its home."""
 
     STARTING = "starting"
     RUNNING = "running"
     STOPPED = "stopped"  # by its user (^Z, SIGSTOP)
     MOVING = "moving"
-    DOUBT = "doubt"  # a move that only a person can settle, or a job whose node is not heard of
+    DOUBT = "doubt"  # a move that only the user can resolve, or a job whose node is not responding
     ENDED = "ended"
     LOST = "lost"
 
@@ -59,23 +59,23 @@ class DoubtView(msgspec.Struct, frozen=True):
     holder: int  # node number: it holds a stopped copy
     missing: int  # node number: it lost its copy, or does not answer
     waits: bool = False
-    runs: bool = False  # nothing stands still: it runs on `holder`, but its home, `missing`, is not heard of
-    unheard_s: float | None = None  # it ran on `missing`, which was not heard of for so long: it may be lost
+    runs: bool = False  # the job still runs on `holder`, but its home, `missing`, is not responding
+    unheard_s: float | None = None  # it ran on `missing`, which has been silent this long, so it may be lost
 
 
 class JobWishes(msgspec.Struct, frozen=True):
-    """What its owner wants of a job; it holds for all its processes, and wherever it runs."""
+    """A job's placement rules, which apply to all its processes wherever it runs."""
 
     only: str = ""  # host list: it runs on these nodes and no others; "": on any
     never: str = ""  # host list: not on these
-    priority: int = 0  # -9 to 9: who has more chooses first where several could go, and leaves last for want of memory
-    moves_hour: int = -1  # how often an hour it may be moved by itself; -1: any number
+    priority: int = 0  # -9 to 9: a higher priority moves first to a better node, and last when memory is short
+    moves_hour: int = -1  # maximum automatic moves per hour; -1: unlimited
     hint: str = ""  # "cpu": it will always compute; "io": it should stay near its files; "": by what is measured
     together: bool = False  # balancing takes no single processes out of it
 
     @property
     def words(self) -> tuple[str, ...]:
-        """What is set, in the words that set it."""
+        """The non-default rules, as arguments of `omview job`."""
         only = (f"only {self.only}",) if self.only else ()
         never = (f"not {self.never}",) if self.never else ()
         priority = (f"priority {self.priority}",) if self.priority else ()
@@ -93,7 +93,7 @@ class JobPort(msgspec.Struct, frozen=True):
 
     @property
     def word(self) -> str:
-        """As `omview run --port` takes it."""
+        """The port mapping in the syntax of `omview run --port`."""
         address = (
             "" if self.address == "0.0.0.0" else f"[{self.address}]:" if ":" in self.address else f"{self.address}:"
         )
@@ -101,7 +101,7 @@ class JobPort(msgspec.Struct, frozen=True):
 
 
 class JobView(msgspec.Struct, frozen=True):
-    """One job, as its home tells."""
+    """One job, as reported by its home."""
 
     id: JobId
     name: str
@@ -141,7 +141,7 @@ class JobView(msgspec.Struct, frozen=True):
 
     @property
     def state_word(self) -> str:
-        """Its state as the user sees it."""
+        """The job's state as shown to the user."""
         if self.queue is not None and self.state is JobState.STARTING:
             return "running" if self.queue.is_list and self.queue.running > self.queue.suspended else "waiting"
         if self.frozen and self.state is JobState.RUNNING:
@@ -150,16 +150,16 @@ class JobView(msgspec.Struct, frozen=True):
 
     @property
     def files_note(self) -> str:
-        """Its note, if that says that its files in /tmp wait or are not where the job put them."""
+        """The job's note if it reports pending or relocated /tmp files, otherwise ""."""
         return self.note if "its files in /tmp" in self.note else ""
 
 
 class StoppedCopy(msgspec.Struct, frozen=True):
-    """A copy of a job that a node holds stopped, or the images of one: it waits for a word."""
+    """A stopped copy of a job, or its images, which a node keeps until it is told what to do."""
 
     job: JobId
     state: str  # "frozen" "sealed" "parked" | "invited" "held" "restoring" "ready" "void"
-    home: NodeId  # whose word it waits for
+    home: NodeId  # the node whose decision it waits for
     peer: NodeId  # the other end of the move; "" none
     epoch: tuple[int, int]
     images_bytes: int

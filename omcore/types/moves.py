@@ -1,4 +1,4 @@
-"""Moves: can it, how long, how far, how it went."""
+"""Moves: checks, forecasts, progress and results."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Step(StrEnum):
     RESTORE = "restore"
     COMMIT = "commit"
     DONE = "done"
-    BACK = "back"  # taken back: the job goes on at the source
+    BACK = "back"  # rolled back: the job resumes at the source
     REFUSED = "refused"  # nothing was touched
 
 
@@ -29,17 +29,17 @@ Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 
 
 class CopiedAhead(msgspec.Struct, frozen=True):
-    """How far a move is with the memory that it copies while the job runs.  That is a part of the step `prepare`."""
+    """Progress of copying memory while the job still runs, which is part of the `prepare` step."""
 
     rounds: Amount = 0  # begun so far
     bytes_done: Amount = 0
     bytes_total: Amount = 0  # of these rounds
     bytes_per_s: Amount = 0
-    given_up: str = ""  # why the move goes on as a plain one
+    given_up: str = ""  # why the move fell back to a plain one
 
 
 BY_SHARING = "sharing"
-"""Who has moved a worker that needed its job's node for a call."""
+"""`MoveView.by` for a worker that needed its job's node for a call."""
 BY_PROCESSOR = "processor"
 """`MoveView.by` for a job that needed an instruction which its node lacks."""
 
@@ -74,7 +74,7 @@ class MoveView(msgspec.Struct, frozen=True):
 
     @property
     def stage(self) -> str:
-        """The step in words for people."""
+        """The move's current step, as shown to the user."""
         return COPY_AHEAD if self.copies_ahead else self.step.value
 
 
@@ -99,7 +99,7 @@ class Pace(msgspec.Struct, frozen=True):
 
 
 PACE = Pace()
-"""As fast as it can, compressed where the settings say so."""
+"""The default pace: no rate limit, and compression as configured."""
 
 
 class MoveResult(msgspec.Struct, frozen=True):
@@ -114,7 +114,7 @@ class MoveResult(msgspec.Struct, frozen=True):
     bytes: int = 0
     error: str = ""
     hint: str = ""
-    forecast_freeze_s: float | None = None  # what was said of the two before; None: it did not come to that
+    forecast_freeze_s: float | None = None  # predicted before the move; None if it did not get that far
     forecast_total_s: float | None = None
     files_bytes: int = 0  # of files that were taken along; those that were there already do not count
     ahead: CopiedAhead | None = None
@@ -139,7 +139,7 @@ class Forecast(msgspec.Struct, frozen=True):
     checks: tuple[Check, ...] = ()  # of that node
     files_bytes: int = 0  # of files that would be taken along
     ahead_bytes: int = 0  # of memory that would be copied while it runs
-    ahead_why_not: str = ""  # why a large job would stand still for all of its memory
+    ahead_why_not: str = ""  # why a large job's memory cannot be copied ahead
 
 
 class Verdict(StrEnum):
@@ -162,14 +162,14 @@ class Check(msgspec.Struct, frozen=True):
 
 
 def verdict(checks: tuple[Check, ...]) -> Verdict:
-    """What a list of checks comes to."""
+    """Return the overall verdict for a list of checks."""
     if any(check.fatal for check in checks):
         return Verdict.NO
     return Verdict.LOSS if any(check.loss for check in checks) else Verdict.YES
 
 
 class MoveChoice(msgspec.Struct, frozen=True):
-    """What somebody wants of one move; None and "": as the job was started."""
+    """Options for a single move; None and "" mean the job's start options."""
 
     files: Files | None = None
     tcp: str = ""  # "refuse" | "close"
@@ -196,7 +196,7 @@ class MovePlan(msgspec.Struct, frozen=True):
 
 
 class ShippedFile(msgspec.Struct, frozen=True):
-    """One file of a parcel (what goes along with a job): where it must be, and what it is."""
+    """One file shipped with a job: its path, size, mode and digest."""
 
     path: str
     size: int
@@ -205,12 +205,12 @@ class ShippedFile(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """Under which it travels and is kept: one content with two modes is two files."""
+        """The file's name in transfer and storage; the same content with two modes makes two files."""
         return f"{self.digest}-{self.mode:04o}.img"
 
 
 class HomeDoor(msgspec.Struct, frozen=True):
-    """Where a pod finds home's files, and how it shows that it may."""
+    """The endpoint at which a pod reaches its home node's files, with the credentials for it."""
 
     host: str
     port: int

@@ -13,11 +13,11 @@ from omcore.types.nodes import NodeState
 class Drop(StrEnum):
     """Why a message was not delivered; a closed list, so that counters stay few."""
 
-    STRANGER = "stranger"  # came: nobody who may talk to us proved to have sent it
-    MALFORMED = "malformed"  # came: not what its kind must look like
-    NOT_ALLOWED = "not_allowed"  # came: its sender may not say that, or not yet
-    TOO_MANY = "too_many"  # came: more than one key may send
-    VERSION = "version"  # came, or not sent: that node speaks another version of the protocol
+    STRANGER = "stranger"  # received: not from an authenticated member
+    MALFORMED = "malformed"  # received: invalid for its kind
+    NOT_ALLOWED = "not_allowed"  # received: the sender may not send it, or not yet
+    TOO_MANY = "too_many"  # received: over the sender's rate limit
+    VERSION = "version"  # received or not sent: the node uses another protocol version
     NO_ADDRESS = "no_address"  # not sent: nobody knows where that node is
     WAITING = "waiting"  # not sent: its addresses did not answer, and the pause before the next dial runs
     QUEUE_FULL = "queue_full"  # not sent: the connection takes no more just now
@@ -35,7 +35,7 @@ class LinkState(StrEnum):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """What went between this node and one member since the start; bytes of messages, without what encryption adds."""
+    """Traffic between this node and one member since the start; byte counts exclude encryption overhead."""
 
     state: LinkState = LinkState.IDLE
     address: str = ""  # dialled now, or next
@@ -74,7 +74,7 @@ class NetView(msgspec.Struct, frozen=True):
     inbound: int  # connections that members made to this node, open now
     inbound_most: int
     refused: int  # handshakes with a key that nobody admitted
-    dropped: tuple[tuple[Drop, int], ...] = ()  # of nobody known
+    dropped: tuple[tuple[Drop, int], ...] = ()  # from non-members
     ways: tuple[Check, ...] = ()  # how others get through to this node, where that was asked for
 
 
@@ -88,7 +88,7 @@ class BoardRow(msgspec.Struct, frozen=True):
 
 
 class BoardView(msgspec.Struct, frozen=True):
-    """One node's board: who it knows, and how old that is.  With an `error` it did not answer."""
+    """One node's load board with the age of each entry; `error` is set if the node did not answer."""
 
     node: int
     name: str

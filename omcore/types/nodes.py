@@ -1,4 +1,4 @@
-"""Nodes: what they are, what they measure, what is set for them, between which of them jobs can move."""
+"""Nodes: identity, metrics, settings and compatibility for moves."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from omcore.types.past import PastProgram
 from omcore.types.queue import Resources
 
 KNOWS_NEWS = 1
-"""From this `NodeInfo.knows` on an engine answers questions for news and job output, and renices."""
+"""The `NodeInfo.knows` level from which an engine serves news and job output, and renices processes."""
 KNOWS_GPUS = 2
-"""From this one on it reads GPUs in messages of the load board."""
+"""The `NodeInfo.knows` level from which an engine reads GPU data in load board messages."""
 KNOWS_PROOF = 3
-"""From this one on it compares a restored copy with the original."""
+"""The `NodeInfo.knows` level from which an engine compares a restored copy with the original."""
 KNOWS_QUEUE = 4
-"""From this one on it has a queue, and reserves room."""
+"""The `NodeInfo.knows` level from which an engine has a queue and reserves resources."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""
@@ -31,7 +31,7 @@ class NodeState(StrEnum):
 
     UP = "up"
     STALE = "stale"  # news older than it should be; figures are shown with their age
-    LOST = "lost"  # not heard for so long that the detector gave it up
+    LOST = "lost"  # declared dead by the failure detector
 
 
 class GpuLoad(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class LoadSample(msgspec.Struct, frozen=True):
 
 
 class PastFigures(msgspec.Struct, frozen=True, array_like=True):
-    """Means of a node over one step of the last minutes; None: not known, or not its own."""
+    """A node's average metrics over one step of recent history; None if unknown or not specific to the node."""
 
     cpu_percent: float
     mem_used_bytes: int
@@ -81,7 +81,7 @@ class PastFigures(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HardwareView(msgspec.Struct, frozen=True):
-    """What a node says to one who looks at it; None: not known, or not its own (a part of a machine)."""
+    """A node's hardware metrics; None if unknown, or if the node is only a part of the machine."""
 
     cores: tuple[float, ...] = ()  # how busy each is, 0..100; empty: not known
     swap_used_bytes: int | None = None
@@ -90,7 +90,7 @@ class HardwareView(msgspec.Struct, frozen=True):
     disk_written_bps: float | None = None
     temperature_c: float | None = None  # of the CPU, its hottest place
     past: tuple[bytes, ...] = ()  # how busy each core was, one byte with its percent; oldest first
-    past_step_s: float = 10.0  # over so long each of them
+    past_step_s: float = 10.0  # duration of each step
     past_figures: tuple[PastFigures, ...] = ()  # in the same steps, oldest first
     load_averages: tuple[float, ...] = ()  # the kernel's, over 1, 5 and 15 minutes; empty: not known
 
@@ -155,15 +155,15 @@ class Gauges(msgspec.Struct, frozen=True):
 
 
 class NodeSettings(msgspec.Struct, frozen=True):
-    """What people want of a node (`omview node`): kept by it, spread with its `NodeInfo`, heeded by all."""
+    """A node's settings (`omview node`): stored on that node, spread with its `NodeInfo`, and respected by all."""
 
-    stay: bool = False  # nothing leaves it by itself
-    lstay: bool = False  # of what runs on it only guests leave by themselves
+    stay: bool = False  # nothing leaves it automatically
+    lstay: bool = False  # of what runs on it only guests leave automatically
     block: bool = False  # no guests come
-    quiet: bool = False  # no part in balancing: nothing comes or leaves by itself
-    balance: bool | None = None  # jobs leave it by themselves when it is loaded; None: as its config.toml says, or off
-    speed: float = 0.0  # of a core, set by hand; 0: as measured
-    guests_most: int = -1  # set by hand; -1: as its config.toml says
+    quiet: bool = False  # no part in balancing: nothing comes or leaves automatically
+    balance: bool | None = None  # jobs leave automatically under load; None: as in config.toml, or off
+    speed: float = 0.0  # of a core, set manually; 0: as measured
+    guests_most: int = -1  # set manually; -1: as its config.toml says
     drain: bool = False  # it is to be empty: all jobs leave, none come or start
     isolated: bool = False  # on its own for now: guests left, its own jobs came home
     together: bool = False  # balancing takes no single processes out of the jobs that run on it
@@ -173,12 +173,12 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
     @property
     def takes_part(self) -> bool:
-        """Whether jobs come and leave by themselves."""
+        """Whether jobs come and leave automatically."""
         return not (self.quiet or self.drain or self.isolated)
 
     @property
     def guests_why_not(self) -> str:
-        """Why it takes no guests at all; "": it does."""
+        """Why the node takes no guests; "" if it does."""
         if self.drain:
             return "it is drained"
         if self.isolated:
@@ -191,7 +191,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> tuple[str, ...]:
-        """What is set, in the words that set it."""
+        """The non-default settings, as arguments of `omview node`."""
         names = ("drain", "isolated", "stay", "lstay", "block", "quiet", "together")
         flags = tuple(name for name in names if getattr(self, name))
         speed = (f"speed {self.speed:g}",) if self.speed else ()
@@ -215,7 +215,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     settings: NodeSettings = NodeSettings()
     ports: str = ""  # that its firewall must let in, e.g. "4632-4664"
     firewall: str = ""  # which one it has, of `omcore.host.linux.firewall`
-    knows: int = 0  # which later questions it answers, see `KNOWS_NEWS`; others would count them as nonsense
+    knows: int = 0  # feature level, see `KNOWS_NEWS`; newer requests would count as invalid there
     processor: str = ""  # see `omcore.host.processor.kind`; "": no x86-64, or an older omview
     live_tmp: bool = False  # a part can see its job's /tmp live here
     queue_gpus: int = 0  # that jobs can reserve
@@ -239,19 +239,19 @@ class NodeView(msgspec.Struct, frozen=True):
 
     @property
     def gpu(self) -> GpuLoad | None:
-        """Its GPUs by the load board, else by its gauges; None if it has none, or is lost."""
+        """The node's GPU load from the load board, else from its gauges; None if it has no GPU or is lost."""
         if self.state is NodeState.LOST:
             return None
         return self.sample.gpu or (self.gauges.gpu if self.gauges else None)
 
     @property
     def view_only(self) -> bool:
-        """Whether it has no engine and is only looked at; its `id` is then the word by which ssh reaches it."""
+        """Whether the node has no engine and is only monitored over ssh; its `id` is then the ssh destination."""
         return self.why_not.startswith(VIEW_ONLY)
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """What decides whether programs of one node can go on at another."""
+    """The hardware and software properties that decide whether a job can move between two nodes."""
 
     arch: str
     kernel: str
@@ -262,7 +262,7 @@ class Machine(msgspec.Struct, frozen=True):
     features: tuple[str, ...]  # instruction sets that programs may use, sorted
     cpuinfo: bytes = b""  # as `criu cpuinfo dump` says it; empty: not known
     page_bytes: int = 0  # of memory; 0: not known
-    keeps_clocks: bool = True  # time namespaces: a job's clocks can go on where they stood
+    keeps_clocks: bool = True  # has time namespaces, so a job's clocks continue where they stopped
     processor: str = ""  # as in `NodeInfo`
 
 
@@ -277,7 +277,7 @@ class MatrixNode(msgspec.Struct, frozen=True):
 
 
 class MatrixCell(msgspec.Struct, frozen=True):
-    """What stands in the way from one node to another; pairs without a cell are fine."""
+    """The obstacles to moving jobs from one node to another; pairs without a cell have none."""
 
     source: int
     dest: int

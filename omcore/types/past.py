@@ -1,4 +1,4 @@
-"""What happened, and figures of minutes to days."""
+"""Event and metric history, from minutes to days."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class PastSeries(msgspec.Struct, frozen=True):
 class PastProgram(msgspec.Struct, frozen=True, array_like=True):
     """What all processes of one program of one user, or of one job, used of a node over some time."""
 
-    name: str  # of the program, never its words; of a job that of its first process
+    name: str  # the program's name without arguments; for a job, that of its first process
     user: str
     cpu_percent: float  # of one core, with children that ended meanwhile
     rss_bytes: int
@@ -60,7 +60,7 @@ class PastProgram(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodeThen(msgspec.Struct, frozen=True):
-    """What a node itself kept of some time."""
+    """The busiest programs that a node recorded for a period."""
 
     node: int
     programs: tuple[PastProgram, ...] | None  # the busiest first; None: nothing is kept of it

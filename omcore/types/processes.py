@@ -1,4 +1,4 @@
-"""Rows of process lists, what a process has, and what a job printed."""
+"""Process list rows, process details and job output."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from omcore.types.ids import JobId, ProcKey
 
 
 class ProcView(msgspec.Struct, frozen=True):
-    """One row of a process list, as the node that has the process tells."""
+    """One row of a process list, as reported by the process's node."""
 
     key: ProcKey
     ppid: int
@@ -42,11 +42,11 @@ class ProcDelta(msgspec.Struct, frozen=True):
 
 
 class ProcSection(msgspec.Struct, frozen=True):
-    """Some of what a process has, in lines for people."""
+    """One section of a process's details, as lines of text."""
 
     title: str
     lines: tuple[str, ...]
-    count: int  # of all lines, also those that are not told
+    count: int  # total lines, including those omitted
 
 
 class JobOutput(msgspec.Struct, frozen=True):

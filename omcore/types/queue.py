@@ -29,7 +29,7 @@ class Resources(msgspec.Struct, frozen=True):
         return Resources(self.cores + other.cores, self.mem_bytes + other.mem_bytes, self.gpus + other.gpus)
 
     def __sub__(self, other: Resources) -> Resources:
-        """Nothing goes below zero, so `request - free` is what is lacking."""
+        """Subtract resources, clamping at zero, so that `request - free` is the shortfall."""
         return Resources(
             max(0, self.cores - other.cores), max(0, self.mem_bytes - other.mem_bytes), max(0, self.gpus - other.gpus)
         )
@@ -38,7 +38,7 @@ class Resources(msgspec.Struct, frozen=True):
         return bool(self.cores or self.mem_bytes or self.gpus)
 
     def __str__(self) -> str:
-        """For example "2 cores, 1.5 GiB and 1 GPU"."""
+        """Format the resources, for example "2 cores, 1.5 GiB and 1 GPU"."""
         mib = -(-self.mem_bytes >> 20)
         words = [f"{self.cores} core{'s' * (self.cores > 1)}"] * bool(self.cores)
         words += [f"{round(mib / 1024, 1):,.12g} GiB" if mib >= 1024 else f"{mib} MiB"] * bool(mib)
@@ -46,7 +46,7 @@ class Resources(msgspec.Struct, frozen=True):
         return " and ".join(filter(None, (", ".join(words[:-1]), *words[-1:]))) or "nothing"
 
     def share_of(self, whole: Resources) -> float:
-        """The largest fraction that this is of any one resource."""
+        """Return the largest fraction of `whole` that any one of these resources takes."""
         return max(
             self.cores / max(1, whole.cores), self.mem_bytes / max(1, whole.mem_bytes), self.gpus / max(1, whole.gpus)
         )
@@ -75,7 +75,7 @@ class QueueView(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> str:
-        """For example "12/500 done, 2 failed, 6 running"."""
+        """The task counts as text, for example "12/500 done, 2 failed, 6 running"."""
         counts = {"failed": self.failed, "cancelled": self.cancelled}
         counts |= {"running": self.running - self.suspended, "suspended": self.suspended}
         others = (f"{count} {name}" for name, count in counts.items() if count)

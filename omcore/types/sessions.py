@@ -1,4 +1,4 @@
-"""Who is logged in."""
+"""Login sessions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Connection(msgspec.Struct, frozen=True):
     far_port: int
 
     def turned(self) -> Connection:
-        """The same as the far end sees it."""
+        """Return the connection as seen from its remote end."""
         return Connection(self.far_address, self.far_port, self.address, self.port)
 
 
@@ -51,7 +51,7 @@ class SessionView(msgspec.Struct, frozen=True):
 
 
 class SessionEvent(msgspec.Struct, frozen=True):
-    """Somebody came or went."""
+    """A login or logout."""
 
     node: int
     age_s: float

@@ -1,4 +1,4 @@
-"""Keys and what was refused."""
+"""Views of the cluster's keys and of refused connections and messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from omcore.types.ids import NodeId
 
 
 class Keyholder(msgspec.Struct, frozen=True):
-    """A node that holds the cluster key; `up`: it is heard of."""
+    """A node that holds the cluster key; `up`: it is responding."""
 
     name: str
     fingerprint: str
@@ -38,7 +38,7 @@ class KeysView(msgspec.Struct, frozen=True):
 
 
 class Dropped(msgspec.Struct, frozen=True):
-    """Messages of a member that were not taken."""
+    """The number of a member's messages that were dropped for one reason."""
 
     node: str
     why: str

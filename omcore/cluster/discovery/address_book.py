@@ -1,4 +1,4 @@
-"""The addresses of each member, best first: its own word, then the local network, map and list.  Pure."""
+"""Each member's addresses, best first: self-reported, then from the local network, map and peer list.  Pure."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from omcore.cluster.keys.tokens import join_address
 from omcore.config import split_peer
 from omcore.types import NodeId, NodeInfo
 
-MAX_HINTS = 4  # newest first: a forger of hints cannot push out what a node said itself
-MAX_TRIED = 64  # of the list, for one node; those further off are heard of by gossip
+MAX_HINTS = 4  # newest first; forged hints cannot displace a node's self-reported addresses
+MAX_TRIED = 64  # peer list entries tried per node; the rest are learned by gossip
 
 
 class AddressBook:
@@ -66,7 +66,7 @@ class AddressBook:
         known = (*info.addresses, *self._hints.get(info.id, ()), *self._numeric(self._mapped.get(info.number, ())))
         if info.serial or not static:
             return tuple(dict.fromkeys(known))
-        # Each begins at another place of the list, or all would try the first address at once.
+        # Start at a different offset for each node, so that they do not all try the first address at once.
         turn = info.number % len(static)
         return tuple(dict.fromkeys((*known, *(static[turn:] + static[:turn])[:MAX_TRIED])))
 

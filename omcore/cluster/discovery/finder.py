@@ -22,7 +22,7 @@ SEEK_S = 4.0
 
 
 class Finder:
-    """Calls `changed()` when a member may have another address, and `met(node)` when the local network told one."""
+    """Address discovery: calls `changed()` when addresses may be new, `met(node)` when the LAN announces a member."""
 
     def __init__(
         self, me: NodeId, config: Config, folder: Path, changed: Callable[[], None], met: Callable[[NodeId], None]
@@ -47,11 +47,11 @@ class Finder:
 
     @property
     def state(self) -> str:
-        """Return in words what discovery does."""
+        """The state of discovery, as text for users."""
         return self._lan.state if self._lan else "off"
 
     def update(self, situation: Situation) -> None:
-        """Take in that members, invitations or our own addresses changed."""
+        """Handle a change of members, invitations or this node's addresses."""
         if self._lan:
             self._lan.update(situation)
 
@@ -60,7 +60,7 @@ class Finder:
         return await self._lan.seek(invitation, listening, SEEK_S, but) if self._lan else ()
 
     def work(self) -> tuple[Coroutine[Any, Any, None], ...]:
-        """Run for as long as the engine does."""
+        """Return the background coroutines that must run as long as the engine does."""
         names = self._look_up_names()
         return (names, self._lan.run()) if self._lan else (names,)
 

@@ -30,9 +30,9 @@ log = logging.getLogger(__name__)
 
 TYPE = "_omview._tcp.local."
 VERSION = b"1"
-AGAIN_S = 60.0  # after a failure: no multicast here, or somebody has the port for himself
-SPREAD_S = 30.0  # all clocks strike at once; the announcements shall not
-MAX_ASKING = 8  # announcements whose missing parts are asked for, at the same time
+AGAIN_S = 60.0  # retry delay if multicast is unavailable or another program holds the port exclusively
+SPREAD_S = 30.0  # jitter, so that nodes do not all announce exactly on the hour
+MAX_ASKING = 8  # concurrent queries for incomplete announcements
 MAX_ADDRESSES = 4
 MAX_INVITATIONS = 8
 ASK_MS = 2000
@@ -71,7 +71,7 @@ class Lan:
 
     @property
     def state(self) -> str:
-        """Return in words on which addresses it works, or why not."""
+        """The addresses on which discovery runs, or why it does not, as text for users."""
         if self._voice is not None:
             return "on " + ", ".join(self._voice.hosts)
         if self.trouble:
@@ -79,7 +79,7 @@ class Lan:
         return "starting" if self._situation.social else "silent: there is nobody to be found"
 
     def update(self, situation: Situation) -> None:
-        """Take in that members, invitations or our own addresses changed."""
+        """Handle a change of members, invitations or this node's addresses."""
         if situation != self._situation:
             self._situation = situation
             self._changed.set()
@@ -178,10 +178,7 @@ class Lan:
 
 
 class _Voice:
-    """zeroconf on the given addresses: one browser, and at times one announcement.
-
-    Instance and host have random labels, drawn anew each time.
-    """
+    """A zeroconf browser and optional announcement, with new random instance and host labels each time."""
 
     def __init__(self, listening: tuple[str, ...], zeroconf: AsyncZeroconf, heard: Callable[..., None]) -> None:
         self.listening = listening
@@ -231,7 +228,7 @@ class _Voice:
             parsed_addresses=list(self.hosts),
         )
         if self._said is None:
-            # Labels of 64 random bits are nobody else's: no need to ask the whole network whether they are free.
+            # 64-bit random labels do not collide, so skip probing the network for conflicts.
             self._saying = await self._zeroconf.async_register_service(info, cooperating_responders=True)
         elif info.text != self._said.text:
             self._saying = await self._zeroconf.async_update_service(info)
@@ -240,7 +237,7 @@ class _Voice:
         self._said = info
 
     async def close(self) -> None:
-        """Say goodbye and stop."""
+        """Withdraw the announcement and shut zeroconf down."""
         for task in tuple(self._asking):
             task.cancel()
         await asyncio.gather(*self._asking, return_exceptions=True)
@@ -308,7 +305,7 @@ def _ascii(value: bytes | None) -> str:
 
 
 def _load() -> None:
-    """Import zeroconf in a thread, so that the engine goes on meanwhile."""
+    """Import zeroconf; called in a thread so that it does not block the engine."""
     import zeroconf
     import zeroconf.asyncio
 
@@ -367,14 +364,11 @@ class _Filter(asyncio.DatagramProtocol):
         self._near = near
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
-        """A packet came."""
         if self._near.holds(addr):
             self._inner.datagram_received(data, addr)
 
     def error_received(self, exc: Exception) -> None:
-        """The socket complains."""
         self._inner.error_received(exc)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed."""
         self._inner.connection_lost(exc)

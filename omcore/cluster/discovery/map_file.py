@@ -20,14 +20,14 @@ USUAL = (Path("/etc/openmosix.map"), Path("/etc/hpc.map"), Path("/etc/mosix.map"
 
 
 def map_path(config: Config, folder: Path) -> Path | None:
-    """Return the map that holds; a relative path begins in `folder`."""
+    """Return the path of the map in effect; a relative path is resolved against `folder`."""
     if config.map:
         return folder / Path(config.map).expanduser()
     return next(filter(os.path.isfile, USUAL), None)
 
 
 def read_file(path: Path) -> NodeMap:
-    """Read a map without looking at its lines.  Raises ConfigError."""
+    """Read a map file without parsing it.  Raises ConfigError."""
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_MAP_BYTES + 1)

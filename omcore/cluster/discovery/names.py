@@ -1,4 +1,4 @@
-"""Looking up host names of the list of peers and the map, again and again, because addresses change."""
+"""Resolves the host names in the peer list and the map periodically, because addresses change."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def look_up(name: str) -> tuple[str, ...]:
 
 
 async def keep_resolved(book: AddressBook, changed: Callable[[], None], rng: random.Random) -> None:
-    """Look up all names of the book, one after the other, for ever; calls `changed` after news."""
+    """Resolve the address book's host names in an endless loop; call `changed` when a result differs."""
     silent: set[str] = set()
     while book.names:
         news, failed = False, False
@@ -37,7 +37,7 @@ async def keep_resolved(book: AddressBook, changed: Callable[[], None], rng: ran
                 silent.discard(name)
             except (OSError, UnicodeError) as error:  # an address found earlier stays
                 failed = True
-                if name not in silent:  # told once, until it works again
+                if name not in silent:  # log once until the name resolves again
                     log.warning("name not found name=%s error=%s", name, error)
                     silent.add(name)
         if news:

@@ -82,7 +82,7 @@ def parse_lines(text: str, source: str) -> tuple[tuple[MapEntry, ...], dict[int,
 def _check_new(line: _Line, entries: list[MapEntry], numbers: dict[int, int], hosts: dict[str, int]) -> None:
     for entry in entries:
         if entry.host.lower() in hosts:
-            raise line.error(f"{entry.host} is in line {hosts[entry.host.lower()]} already", "each address once")
+            raise line.error(f"{entry.host} is in line {hosts[entry.host.lower()]} already", "list it only once")
         if not entry.alias and entry.number in numbers:
             hint = "each number once; a further address of a node is an ALIAS"
             raise line.error(f"node {entry.number} is in line {numbers[entry.number]} already", hint)
@@ -90,7 +90,7 @@ def _check_new(line: _Line, entries: list[MapEntry], numbers: dict[int, int], ho
 
 def _entries(line: _Line, words: list[str]) -> list[MapEntry]:
     if len(words) != 3:
-        raise line.error(f"{len(words)} word(s), where three belong")
+        raise line.error(f"expected three fields, found {len(words)}")
     first = _whole(line, words[0], 1, MAX_NUMBER, "node number")
     host = words[1]
     if words[2].upper() == "ALIAS":
@@ -114,7 +114,7 @@ def _entries(line: _Line, words: list[str]) -> list[MapEntry]:
 
 def _whole(line: _Line, word: str, low: int, high: int, what: str) -> int:
     if not re.fullmatch(r"[0-9]{1,9}", word) or not low <= int(word) <= high:
-        raise line.error(f"{ascii(word[:40])} is no {what}", f"{what}: {low} to {high}")
+        raise line.error(f"{ascii(word[:40])} is not a valid {what}", f"{what}: {low} to {high}")
     return int(word)
 
 

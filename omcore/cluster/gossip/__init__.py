@@ -1,6 +1,8 @@
-"""Load figures of all nodes, and which nodes run.  Pure: the engine passes messages and the time in.
+"""Spreads load samples and detects failed nodes.  Pure: the engine passes in messages and the time.
 
-The engine uses `Gossip`.  `Board` (loads) and `Members` (failure detection) are its two halves.
+The engine uses `Gossip`, which combines `Board` (loads) and `Members` (failure detection).  Clocks of different nodes
+are never compared: each sample travels with its age.  A node that does not run at all for longer than the suspicion
+timeout (at least 4 s up to 10 nodes, 8 s at 100) counts as lost until it responds again.
 """
 
 from omcore.cluster.gossip.board import Board

@@ -32,15 +32,15 @@ from omcore.errors import LocalProtocolError
 from omcore.types import LoadSample
 
 RESTART_MS = 5000
-EMPTIED_CORES = 4.0  # a node of this size that runs empty is news for everybody at once
-BUSY_LOAD, EMPTY_LOAD = 0.5, 0.1  # what counts as having had work, and as empty, in tasks per core
+EMPTIED_CORES = 4.0  # when a node with this many cores becomes idle, its entry is spread as urgent
+BUSY_LOAD, EMPTY_LOAD = 0.5, 0.1  # thresholds for busy and idle, in tasks per core
 RESENDS = 3  # after failed connects, per interval
-PULL_PAUSE_S = 0.2  # between two answers to pulls: nobody makes us talk more than this
-REST_MORE = 10  # intervals, and twice the sends: by then an urgent piece of news has died out everywhere
+PULL_PAUSE_S = 0.2  # rate limit: minimum time between replies to pulls
+REST_MORE = 10  # intervals; after these plus twice the urgent sends, an urgent entry has stopped circulating
 KEEP_LEAST_S = 60.0  # entries older than this, and than KEEP_AGES average ages, are neither sent nor taken
 KEEP_AGES = 12.0
 NEVER = -(1 << 62)  # ms; before all times
-NOBODY = 1 << 62  # ms; the time of the slot behind the last, which stands for strangers: nothing is ever newer
+NOBODY = 1 << 62  # ms; timestamp of the extra last slot, used for unknown nodes so that no entry is ever newer
 
 
 class Board:
@@ -92,7 +92,7 @@ class Board:
 
     @property
     def stale_after_s(self) -> float:
-        """From which age on a figure counts as stale."""
+        """The age in seconds after which a sample is stale."""
         running, config = self._roster.running, self._config
         return formulas.stale_after(running, self.window, config.interval_s, config.stale_least_s)
 
@@ -196,19 +196,19 @@ class Board:
         return self._send(sender, t, spend=False)
 
     def age(self, number: int, now: float) -> float | None:
-        """Seconds since the figures of `number` were measured; None: never heard."""
+        """Return the age in seconds of a node's latest sample; None if there is none."""
         slot = self._cast.slots.get(number)
         if slot is None or self._born[slot] == NEVER:
             return None
         return self._clock.peek(now) - self._born[slot] / 1000
 
     def sample(self, number: int) -> LoadSample | None:
-        """The last known figures of `number`; None: never heard."""
+        """Return the last known figures of `number`; None: never heard."""
         slot = self._cast.slots.get(number)
         return codec.unpack_figures(self._figures[slot]) if slot is not None and self._figures[slot] else None
 
     def entries(self, now: float) -> tuple[tuple[int, LoadSample, float], ...]:
-        """All that is known, oneself included: (number, sample, age in seconds)."""
+        """Return (number, sample, age in seconds) for every node with a sample, including this one."""
         t = self._clock.peek(now)
         return tuple(
             (number, codec.unpack_figures(figures), t - born / 1000)
@@ -217,7 +217,7 @@ class Board:
         )
 
     def ages(self, now: float) -> list[float]:
-        """The ages of all others' entries, in seconds, in order of number; infinite where nothing was heard; cheap."""
+        """Return the age in seconds of each other node's entry, by node number; infinite if there is none.  Cheap."""
         t, own = self._clock.peek(now), self._own
         others = self._born[:own] + self._born[own + 1 : -1]
         return [t - born * 0.001 if born != NEVER else inf for born in others]
@@ -236,7 +236,7 @@ class Board:
         now = self._ms(t)
         chosen, urgent, own_urgent = self._choose(now, spend)
         if len(chosen) > 1:
-            take = itemgetter(*chosen)  # of a thousand entries twice as fast as one after the other
+            take = itemgetter(*chosen)  # twice as fast as a loop for a thousand entries
             born, numbers, serials = take(self._born), take(self._cast.numbers), take(self._serials)
             figures = take(self._figures)
         else:
@@ -283,7 +283,7 @@ class Board:
         return self._top
 
     def _look_at_all(self) -> None:
-        """Find the newest entries anew, after members or the window changed."""
+        """Recompute the newest entries after the members or the window changed."""
         born, own = self._born, self._own
         known = [slot for slot in range(len(self._cast)) if born[slot] != NEVER and slot != own]
         self._top = nlargest(self._most, known, key=born.__getitem__)

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from itertools import count
 
 EPSILON_S = 1e-6  # a caller that wakes exactly at a deadline must find it due, whatever float rounding did
-STALL_S = 0.25  # later than this, the process was frozen or starved: that time taught it nothing about others
-BEHIND_MOST_S = 10.0  # who never gets to the end of its messages judges this much later, but it does judge
+STALL_S = 0.25  # any later, and the process was frozen or starved, so the silence of other nodes proves nothing
+BEHIND_MOST_S = 10.0  # a permanent message backlog delays failure detection by at most this much
 
 
 class Clock:
@@ -49,7 +49,7 @@ class Clock:
         step = max(0.0, read - self._seen)
         self.late_s = max(now - read, step - max(0.0, due - self.t))
         self._seen = max(read, self._seen) if read < now else now
-        if self._hold > 0:  # a process that is late every time must get on: no second stall at once
+        if self._hold > 0:  # do not count a second stall at once: a process that is always late must progress
             used = min(self._hold, step)
             self._hold = 0.0 if used >= self._hold - EPSILON_S else self._hold - used
             self.t += min(step - used, max(0.0, due - self.t))

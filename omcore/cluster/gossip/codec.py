@@ -35,7 +35,7 @@ ENTRY_SIZE = 10 + FIGURES_SIZE
 GPU = Struct("<BBIIBH")
 ENTRY_GPU = Struct(f"<H{GPU.size}s")
 WINDOW_LIMIT = 4096
-ABSURD_AGE_MS = 24 * 3600 * 1000  # no right node passes on what is a day old
+ABSURD_AGE_MS = 24 * 3600 * 1000  # a correct node never forwards an entry that is a day old
 
 MEMORY_UNIT = 64 * 1024
 HALF_MAX = 65504.0
@@ -69,7 +69,7 @@ class Window(msgspec.Struct, frozen=True):
 
 
 def pack_figures(s: LoadSample) -> bytes:
-    """38 bytes for one sample: loads to 0.1 %, CPU to 0.5 %, memory to 64 KiB; greater values are capped.
+    """Pack a sample into 38 bytes: loads to 0.1 %, CPU to 0.5 %, memory to 64 KiB; larger values are capped.
 
     GPUs add 13 bytes.
     Raises LocalProtocolError for NaN, infinity or a negative figure: a sensor's bug, not to be spread.
@@ -112,7 +112,7 @@ def _unpack_gpu(data: bytes) -> GpuLoad:
 
 @lru_cache(maxsize=1024)  # boards are looked at more often than figures change; 0.6 MB when it is full
 def unpack_figures(figures: bytes) -> LoadSample:
-    """The sample in the checked bytes of one entry."""
+    """Decode the load sample from the validated bytes of one entry."""
     (load, own, guest, cpu, wait, used, total, cores, speed, uptime, net_in, net_out, *jobs) = FIGURES.unpack_from(
         figures
     )
@@ -144,7 +144,7 @@ def pack_window(
     urgent: int,
     own_urgent: bool,
 ) -> bytes:
-    """One message: own entry first, then `urgent` urgent ones, then the rest."""
+    """Encode a board message: the sender's entry, then `urgent` urgent entries, then the rest."""
     count = len(figures)
     columns = pack(f"<BBHH{2 * count}I{count}H", *_head(count, urgent, own_urgent), *ages_ms, *numbers, *serials)
     joined = b"".join(figures)
@@ -155,18 +155,18 @@ def pack_window(
 
 
 def without_gpus(data: bytes) -> bytes:
-    """Any message of the gossip as engines before `KNOWS_GPUS` take it."""
+    """Strip the GPU data from a gossip message, for engines older than `KNOWS_GPUS`."""
     return data[: HEAD.size + HEAD.unpack_from(data)[2] * ENTRY_SIZE] if data[0] == KIND else data
 
 
 def split_figures(window: Window) -> Iterator[bytes]:
-    """The bytes of each entry of a checked message."""
+    """Yield the sample bytes of each entry in a validated message."""
     each = chain.from_iterable(ENTRY_FIGURES.iter_unpack(window.figures))
     return (one + window.gpus.get(at, b"") for at, one in enumerate(each)) if window.gpus else each
 
 
 def pack_pull() -> bytes:
-    """The question "send me your window"."""
+    """Encode a request for the receiver's window."""
     return HEAD.pack(KIND, PULL, 0, 0)
 
 

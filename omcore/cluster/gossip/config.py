@@ -1,4 +1,4 @@
-"""The numbers gossip runs by, checked once."""
+"""Gossip parameters, validated on construction."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class GossipConfig(msgspec.Struct, frozen=True):
     probe_s: float = 1.0
     ack_s: float = 0.5  # then `helpers` others are asked to try
     helpers: int = 3
-    suspicion_mult: float = 4.0  # least time to object = mult * max(1, log10 n) * probe_s
-    suspicion_max_mult: float = 6.0  # greatest = this many times the least
-    confirmations: int = 2  # independent suspicions that bring it down to the least
+    suspicion_mult: float = 4.0  # minimum suspicion timeout = mult * max(1, log10 n) * probe_s
+    suspicion_max_mult: float = 6.0  # maximum timeout, as a multiple of the minimum
+    confirmations: int = 2  # independent suspicions that reduce the timeout to the minimum
     health_max: int = 8
     news_s: float = 0.2  # while there is news: to `news_fanout` nodes each
     news_fanout: int = 3

@@ -1,4 +1,4 @@
-"""What a right gossip should show: average and greatest age of a load entry, in gossip intervals (u).
+"""Predicted average and maximum age of a load entry, in gossip intervals (u).
 
 n is the number of nodes (self included), W the window (entries per message), X the entries younger than T.
 `published_*` are the formulas of Amar, Barak, Drezner & Okun (CPE 21:1907, 2009) as their code has them
@@ -11,11 +11,11 @@ from __future__ import annotations
 from math import ceil, exp, log
 
 EULER = 0.5772156649
-CHANCE = 1e-4  # of a figure that is well to look stale
+CHANCE = 1e-4  # probability that a healthy node's sample looks stale
 
 
 def window_size(n: int, low: int = 32, high: int = 512) -> int:
-    """How many entries a message carries: an eighth of the nodes, at least `low`, at most `high`, never over n.
+    """Return the entries per message: an eighth of the nodes, at least `low`, at most `high`, never over n.
 
     Source: own choice; an eighth costs 5.4 u over the full vector, less than a sixteenth makes age grow as n/W.
     """
@@ -99,7 +99,7 @@ def urgent_sends(n: int) -> int:
 
 
 def stale_after(n: int, window: int, interval_s: float, least_s: float = 3.0) -> float:
-    """Seconds after which a load figure counts as stale: an age that chance alone gives one entry in 10,000.
+    """Return the age in seconds at which a sample is stale: one entry in 10,000 reaches it by chance.
 
     Beyond the average the ages fall off exponentially, by the share of the others that one message tells of in each
     interval (own derivation; simulated q99.99 at n = 3, 16, 64: 8.0, 11.1, 21.6 u; this gives 10.0, 11.9, 22.8).

@@ -30,10 +30,10 @@ Row = tuple[int, NodeState, LoadSample | None, float | None]
 
 
 class Gossip:
-    """What one node sends and receives about loads and about who runs.
+    """One node's side of the gossip protocol: load samples and failure detection.
 
     `me` and all other numbers are those of the roster (u32).  `rng` decides phases and targets.  `incarnation` must
-    grow from one life of the node to the next; seconds since 1970 will do.
+    grow with each restart of the node; seconds since 1970 will do.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Gossip:
         self.board.refresh(sample, now)
 
     def unread(self, since: float | None) -> None:
-        """Say since when (caller's time) messages wait that were not handed over yet; None if there are none."""
+        """Record since when (in the caller's time) messages have been waiting unread; None if none are."""
         self.members.unread(since)
 
     def tick(self, now: float) -> list[Output]:
@@ -92,17 +92,17 @@ class Gossip:
         return self.members.arrive(now)
 
     def leave(self, now: float) -> list[Output]:
-        """Say goodbye.  Keep ticking for a second afterwards if possible, so that the word spreads."""
+        """Announce that this node leaves.  Keep calling `tick` for a second if possible, so that the news spreads."""
         return self.members.leave(now)
 
     def state(self, number: int, now: float) -> NodeState:
-        """Whether a node runs, as far as this one knows."""
+        """Return whether a node runs, as far as this one knows."""
         if number == self.me:
             return NodeState.UP
         return self._state(number, self.board.age(number, now), self.board.stale_after_s, now)
 
     def view(self, now: float) -> tuple[Row, ...]:
-        """All members, oneself first, then by number: (number, state, last figures, their age in seconds)."""
+        """Return (number, state, latest sample, its age in seconds) for this node, then for the others by number."""
         known = {number: (sample, age_s) for number, sample, age_s in self.board.entries(now)}
         stale_after_s = self.board.stale_after_s
         rows: list[Row] = []
@@ -115,7 +115,7 @@ class Gossip:
         return tuple(rows)
 
     def lost(self, now: float) -> set[int]:
-        """The nodes that were declared dead."""
+        """Return the nodes that were declared dead."""
         return {number for number, state, _, _ in self.view(now) if state is NodeState.LOST}
 
     def _state(self, number: int, age_s: float | None, stale_after_s: float, now: float) -> NodeState:

@@ -1,4 +1,4 @@
-"""What the parts of the failure detector share: this node's identity, its clock, timers, dice and outgoing messages."""
+"""State shared within the failure detector: node identity, clock, timers, random generator and outgoing messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from omcore.cluster.gossip.outputs import Output
 
 
 class Local:
-    """The shared state.
+    """The failure detector's shared state.
 
     `health` is the "local health" of Lifeguard: 0 is well, `config.health_max` the worst.  A node that misses answers
     which others get doubts itself first, and waits longer before it accuses anybody.
@@ -31,7 +31,7 @@ class Local:
 
     @property
     def t(self) -> float:
-        """Inner time."""
+        """The failure detector's time, which excludes stalls."""
         return self.clock.t
 
     @property

@@ -1,4 +1,4 @@
-"""Filter for gossip of members that may only *look*: such a member may report its own load and ask questions.
+"""Filters gossip from read-only members, which may only report their own load and ask questions.
 
 What it says about other nodes is dropped, so it cannot accuse, invent or spread anything.
 """
@@ -14,10 +14,7 @@ _ASKS = (Kind.DIGEST, Kind.PULL)
 
 
 def modest(data: bytes, sender: int) -> bytes | None:
-    """The part of a gossip message that counts when it comes from a *look* member; None: nothing of it.
-
-    Raises RemoteProtocolError where it is no right message at all.
-    """
+    """Return the permitted part of a read-only member's message, or None.  Raises RemoteProtocolError if malformed."""
     if data[:1] == bytes((codec.KIND,)):
         return _own_entry(data, sender)
     if data[:1] != bytes((messages.KIND,)):

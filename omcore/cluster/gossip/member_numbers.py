@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 
 class Cast:
-    """The numbers of all members, oneself included, ascending; `slots` says where each stands.
+    """The numbers of all members including this node, ascending; `slots` maps each to its index.
 
     Never changed once made, so that all who need it share one (in the simulator: ten thousand nodes).
     """
@@ -25,7 +25,7 @@ class Cast:
         return number in self.slots
 
     def page(self, low: int, size: int) -> tuple[int, ...]:
-        """Up to `size` numbers, from `low` on."""
+        """Return up to `size` member numbers, starting at `low`."""
         first = bisect_left(self.numbers, low)
         return self.numbers[first : first + size]
 

@@ -2,7 +2,7 @@
 
 The roster says who is a member (`set_members`); this module says which members run.  It promises:
   * a crash is suspected by the first node after about two probe periods, and a node is declared dead no sooner
-    than the least time to object after that (`suspicion.least_s`);
+    than the minimum suspicion timeout after that (`suspicion.least_s`);
   * a node that is frozen or starved for less than that time is never declared dead, since it objects when it wakes;
   * a node that was frozen itself judges nobody by answers it missed: its inner time stands still meanwhile, and as
     long as messages wait to be read (`unread`);
@@ -28,15 +28,15 @@ from omcore.cluster.gossip.suspicion import least_s
 from omcore.cluster.gossip.sync import Sync
 from omcore.errors import LocalProtocolError
 
-TOLD = 16  # nodes told directly that we come or leave; the news goes on from there
-INSIST_PART = 0.5  # of the least time to object: who was late by so much objects before it has heard of a suspicion
+TOLD = 16  # nodes notified directly when we join or leave; gossip informs the rest
+INSIST_PART = 0.5  # a node late by this fraction of the minimum suspicion timeout refutes suspicion in advance
 INSIST_PAUSE_S = 2.0
 
 
 class Members:
     """The failure detector of one node.
 
-    `incarnation` must be greater than in earlier lives of the node (seconds since 1970 will do).  If it is not, the
+    `incarnation` must be greater than in earlier runs of the node (seconds since 1970 will do).  If it is not, the
     node learns so from the others and raises it.
     """
 
@@ -82,19 +82,19 @@ class Members:
         return self._opinions.roster.running
 
     def status(self, number: int) -> Status | None:
-        """Whether a node is alive, suspected, dead or gone; None if it is no member or was never heard of."""
+        """Return whether a node is alive, suspected, dead or gone; None if it is no member or was never heard of."""
         if number == self._local.me:
             return Status.LEFT if self._local.leaving else Status.ALIVE
         member = self._opinions.peek(number)
         return member.status if member else None
 
     def waited_s(self, number: int, now: float) -> float:
-        """How long a member has been in the roster, in seconds (0 before the first tick)."""
+        """Return how long a member has been in the roster, in seconds (0 before the first tick)."""
         member = self._opinions.peek(number)
         return max(0.0, self._local.clock.peek(now) - member.added) if member else 0.0
 
     def set_members(self, numbers: Iterable[int] | Cast) -> None:
-        """Who is a member; new ones count as down until they are heard of."""
+        """Set the members; new ones count as down until they respond."""
         self._opinions.set_members(cast_with(self._local.me, numbers))
         self._prober.members_changed()
 
@@ -106,7 +106,7 @@ class Members:
         self._opinions.fill(cast)
 
     def unread(self, since: float | None) -> None:
-        """Say since when (caller's time) messages wait that were not handed over yet; None if there are none.
+        """Record since when (in the caller's time) messages have been waiting unread; None if none are.
 
         While some wait, nobody is judged by a missing answer: it may be among them.
         """
@@ -143,14 +143,14 @@ class Members:
         return self._local.collect()
 
     def arrive(self, now: float) -> list[Output]:
-        """Say that this node runs, to those who may still hold its goodbye."""
+        """Announce this node to members that may still believe it has left."""
         self._advance(now)
         for number in self._opinions.roster.down.draw(self._local.rng, TOLD):
             self._opinions.send(number, Kind.NEWS)
         return self._local.collect()
 
     def leave(self, now: float) -> list[Output]:
-        """Say goodbye, and contradict nothing afterwards.  Keep ticking for a second if possible."""
+        """Announce that this node leaves, and stop refuting claims.  Keep calling `tick` for a second if possible."""
         self._advance(now)
         local = self._local
         local.leaving = True

@@ -24,13 +24,13 @@ _RECORD = Struct("<BIII")
 
 
 class Kind(IntEnum):
-    """The types of message.  Beside each stands what the fields `a` and `b` mean."""
+    """Failure detector message types; the comments give the meaning of the fields `a` and `b`."""
 
     PING = 1  # a: sequence number, to be given back
     ACK = 2  # a: the ping's sequence number
     ASK = 3  # a: sequence number for the answer, b: whom to ping for me
     NACK = 4  # a: the ask's sequence number: no answer so far, but I am here
-    NEWS = 5  # passengers only
+    NEWS = 5  # piggybacked records only
     DIGEST = 6  # a..b: a page; answer with what you know better
     PAGE = 7  # a..b: an answer to DIGEST or PULL; no answer to this
     PULL = 8  # a: from which number on I want a page

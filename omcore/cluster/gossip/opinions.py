@@ -22,7 +22,7 @@ from omcore.cluster.gossip.roster import Roster
 from omcore.cluster.gossip.suspicion import Suspicion, retransmits
 
 NEVER = -inf
-INSIST_TOLD = 8  # nodes told directly that we run; the news goes on from there
+INSIST_TOLD = 8  # nodes told directly that we are alive; gossip informs the rest
 
 
 class Member:
@@ -39,7 +39,7 @@ class Member:
         self.pinged = NEVER  # when last asked "do you run after all?"
 
     def copy(self, number: int) -> Member:
-        """Return an equal belief about another node."""
+        """Return a copy of this row for another node number."""
         made = Member(number, self.added)
         made.status, made.incarnation = self.status, self.incarnation
         return made
@@ -76,12 +76,12 @@ class Opinions:
             self.roster.lower(number)
 
     def fill(self, cast: Cast) -> None:
-        """Start with these members, all running in their first life.  The roster must hold them already."""
+        """Start with these members, all alive in incarnation 1.  The roster must already contain them."""
         self.cast = cast
         self._initial.status, self._initial.incarnation = Status.ALIVE, 1
 
     def started(self) -> None:
-        """Start the time in which members should be heard of, as the clock was read for the first time."""
+        """Start each member's first-contact timeout; called when the clock is first read."""
         self._initial.added = self._local.t
         for member in self._members.values():
             member.added = self._local.t
@@ -131,7 +131,7 @@ class Opinions:
         self.spread(Status.ALIVE, self._local.me, self._local.incarnation)
 
     def insist(self) -> None:
-        """Say that this node runs, above any claim that may be about by now, and tell a few others at once."""
+        """Raise this node's incarnation to refute any circulating claim, and notify a few nodes at once."""
         local = self._local
         if local.incarnation + 2 >= INCARNATION_LIMIT:
             return
@@ -191,7 +191,7 @@ class Opinions:
                 self._wait_for(member)
 
     def left(self, number: int, incarnation: int) -> None:
-        """Note that `number` said goodbye."""
+        """Record that node `number` announced its departure."""
         member = self.find(number)
         if member is None or incarnation < member.incarnation or member.status is Status.LEFT:
             return
@@ -227,7 +227,7 @@ class Opinions:
         self._local.emit(Send(to, pack(message)))
 
     def spread(self, status: Status, number: int, incarnation: int, by: int | None = None) -> None:
-        """Make news of this claim."""
+        """Queue a claim about a node for gossip."""
         local = self._local
         record = Record(status, number, incarnation, local.me if by is None else by)
         self._news.put(record, retransmits(self.roster.running, local.config))

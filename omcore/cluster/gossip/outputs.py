@@ -19,7 +19,7 @@ class NodeJoined(msgspec.Struct, frozen=True):
 
 
 class NodeSuspected(msgspec.Struct, frozen=True):
-    """Event: `number` does not answer; its time to object has begun."""
+    """Event: node `number` does not answer; its suspicion timeout has started."""
 
     number: int
 
@@ -38,7 +38,7 @@ class NodeLost(msgspec.Struct, frozen=True):
 
 
 class NodeLeft(msgspec.Struct, frozen=True):
-    """Event: `number` said goodbye."""
+    """Event: node `number` announced its departure."""
 
     number: int
 

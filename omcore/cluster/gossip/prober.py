@@ -1,4 +1,4 @@
-"""Asking members in turn whether they run: SWIM's probes, direct and through others, with Lifeguard's self-doubt."""
+"""SWIM's direct and indirect liveness probes, with Lifeguard's local health."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ class Prober:
         self._eager = START_ROUNDS
 
     def start(self) -> None:
-        """Begin, at a random phase."""
+        """Start probing, at a random phase."""
         self._local.timers.at(self._local.t + self._local.rng.random() * self._local.config.probe_s, self._round)
 
     def members_changed(self) -> None:
-        """Ask faster for a while, as there are new members."""
+        """Probe more often for a while, because there are new members."""
         self._eager = START_ROUNDS
 
     def failed(self, number: int) -> None:
@@ -61,7 +61,7 @@ class Prober:
         self._local.timers.at(self._local.t + wait_s, self._ended, sequence)
 
     def ping(self, number: int, records: list[Record] | None = None) -> None:
-        """Ask a node without holding a missing answer against it."""
+        """Ping a node without suspecting it if it does not answer."""
         self._opinions.send(number, Kind.PING, self._next(), records=records)
 
     def heard(self, number: int) -> None:
@@ -171,7 +171,7 @@ class Prober:
             self._ask_again(probe.target)
 
     def _ask_again(self, number: int) -> None:
-        """Tell a suspected node so, until it objects or is lost, because a single message may get lost."""
+        """Keep telling a node that it is suspected until it refutes that or is lost, since messages can be dropped."""
         member = self._opinions.find(number)
         if member is None or member.status is not Status.SUSPECT:
             self._pinging.discard(number)

@@ -8,12 +8,12 @@ from omcore.cluster.gossip.config import GossipConfig
 
 
 def least_s(running: int, config: GossipConfig) -> float:
-    """The shortest time to object, in seconds, with `running` nodes (memberlist: 4 * max(1, log10 n) * probe)."""
+    """Return the minimum suspicion timeout in seconds (memberlist: 4 * max(1, log10 n) * probe)."""
     return config.suspicion_mult * max(1.0, log10(max(1, running))) * config.probe_s
 
 
 def retransmits(running: int, config: GossipConfig) -> int:
-    """How often each holder passes a piece of membership news on: 4 * ceil(log10(n + 1))."""
+    """Return how often each holder passes a piece of membership news on: 4 * ceil(log10(n + 1))."""
     return config.retransmit_mult * ceil(log10(running + 1))
 
 
@@ -36,7 +36,7 @@ class Suspicion:
 
     @property
     def deadline(self) -> float:
-        """When the time is over, unless the node objects."""
+        """The time at which the node is declared dead, unless it refutes the suspicion."""
         if self._k == 0:
             return self.start + self._least_s
         part = log(len(self._confirmed_by) + 1) / log(self._k + 1)
@@ -50,5 +50,5 @@ class Suspicion:
         return True
 
     def settle(self) -> None:
-        """Shorten the time to the least, because another node's time for it is over already."""
+        """Reduce the timeout to the minimum, because it has already expired on another node."""
         self._k = 0

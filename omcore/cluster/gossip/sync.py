@@ -37,11 +37,11 @@ class Sync:
         opinions.on_met = self.met
 
     def start(self) -> None:
-        """Begin, at a random phase."""
+        """Start sending digests, at a random phase."""
         self._local.timers.at(self._local.t + self._local.rng.random() * self._local.config.digest_s, self._digest)
 
     def met(self, number: int) -> None:
-        """Learn what a node knows that was thought down and now spoke to us."""
+        """Pull the member table from a node that was believed down and has just contacted us."""
         if self._peer is None and self._local.t >= self._ready:
             self._peer, self._low = number, 0
             self._pull()

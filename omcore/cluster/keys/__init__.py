@@ -1,1 +1,1 @@
-"""Who belongs to the cluster, and how that is proven: keys, passes, roster, invitations (SECURITY sections 5 and 6)."""
+"""Proof of cluster membership: keys, passes, the roster and invitations (see docs/security.md)."""

@@ -31,14 +31,14 @@ class Verdict(StrEnum):
 
 
 _BAD = (Verdict.UNKNOWN, Verdict.MALFORMED, Verdict.ROLE)
-"""What an honest engine never does.  Being too fast, or not knowing of `share`, is none of it."""
+"""Verdicts that an honest engine never causes; exceeding a rate or being unaware of `share` can be innocent."""
 
 
 _ROLES = {Who.ALL: frozenset((Role.LOOK, Role.WORK)), Who.WORK: frozenset((Role.WORK,))}
 
 
 class _Key:
-    """What is remembered of one key."""
+    """Rate limit and ban state of one key."""
 
     __slots__ = ("bad", "cut_until", "left")
 
@@ -49,7 +49,7 @@ class _Key:
 
 
 class Guard:
-    """Judge of what members send.  `role` is the roster's; `share` what this node lets members do at most.
+    """Authorizes members' messages.  `role` looks up the roster; `share` is the most that this node permits.
 
     `sure`: the roster was confirmed since the start; until then nothing new is obeyed.  `on_drop` is called for each
     message that is not taken, `on_cut` with a key that was just cut off.
@@ -67,7 +67,7 @@ class Guard:
     def judge(self, sender: NodeId, kind: type | None, now: float, question: bool = False) -> Verdict:
         """Return whether to accept a message of `kind` (None: unknown) from `sender`, and count refusals.
 
-        A `question` beyond the sender's role may be a person's honest wish, unless it comes faster than people type.
+        A `question` beyond the sender's role may be a user's honest mistake, unless it comes faster than people type.
         """
         verdict = self._judge(sender, kind, now)
         if verdict is not Verdict.OK:

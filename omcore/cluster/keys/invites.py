@@ -1,4 +1,4 @@
-"""Open invitations and what happens when somebody uses one (SECURITY section 6, steps 1 to 3).
+"""Open invitations and the join handshake (see docs/security.md).
 
 The token itself is never stored: only the public half of its one-time key, when it expires, and which node used it.
 """
@@ -53,7 +53,7 @@ class Joined(msgspec.Struct, frozen=True, tag="joined", array_like=True):
 
 
 class JoinRefused(msgspec.Struct, frozen=True, tag="refused", array_like=True):
-    """Not admitted, and why, in a sentence. `alarm`: the inviter's owner must see this (never sent as True)."""
+    """A refused join, with the reason.  `alarm`: alert the inviting user (never sent as True)."""
 
     text: Annotated[str, msgspec.Meta(max_length=300)]
     hint: Annotated[str, msgspec.Meta(max_length=300)] = ""
@@ -73,12 +73,12 @@ _answer_decoder = msgspec.msgpack.Decoder(Joined | JoinRefused)
 
 
 def encode(message: Join | Joined | JoinRefused) -> bytes:
-    """The bytes of a join message."""
+    """Encode a join message."""
     return _encoder.encode(message)
 
 
 def decode_join(data: bytes) -> Join:
-    """What came from an invitation key. Raises RemoteProtocolError for anything but a Join (then cut the sender)."""
+    """Decode a Join.  Raises RemoteProtocolError for anything else; the caller must then disconnect the sender."""
     try:
         return _join_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -86,7 +86,7 @@ def decode_join(data: bytes) -> Join:
 
 
 def decode_answer(data: bytes) -> Joined | JoinRefused:
-    """What the inviter answered. Raises RemoteProtocolError."""
+    """Decode the inviter's reply to a Join.  Raises RemoteProtocolError."""
     try:
         answer: Joined | JoinRefused = _answer_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -95,7 +95,7 @@ def decode_answer(data: bytes) -> Joined | JoinRefused:
 
 
 class Invite(msgspec.Struct, frozen=True):
-    """One open invitation; `bound` is the node that used it, "" while nobody did."""
+    """An open invitation; `bound` is the node that used it, or None while it is unused."""
 
     key: NodeId
     expires: int
@@ -125,11 +125,11 @@ class Invites:
             self._open[node_id(key)] = Invite(node_id(key), expires, Role(role), user)
 
     def live(self, now: float) -> frozenset[NodeId]:
-        """The invitation keys to admit at wall-clock `now`: for `Transport.set_invitations`."""
+        """Return the invitation keys to admit at wall-clock `now`: for `Transport.set_invitations`."""
         return frozenset(key for key, invite in self._open.items() if now < invite.expires)
 
     def get(self, key: NodeId, now: float) -> Invite | None:
-        """The open invitation with this key."""
+        """Return the open invitation with this key."""
         invite = self._open.get(key)
         return invite if invite and now < invite.expires else None
 
@@ -196,7 +196,7 @@ def handle_join(
     if invite.bound is None:
         invites.bind(invitation, node)
         if entry and not entry.gone and entry.node != node:
-            return JoinRefused("that key was replaced by another one", "a new one: omview leave, then join again")
+            return JoinRefused("that key was replaced by another one", "run omview leave, then join again")
         if not roster.is_member(node, now):
             entry = None  # a removed node comes back by invitation only with a new pass
     if entry is None:
@@ -210,7 +210,7 @@ def handle_join(
 
 
 def make_join(key: NodeKey, name: str, version: str, addresses: tuple[str, ...]) -> bytes:
-    """What the newcomer sends with the token's key."""
+    """Encode the Join that a new node sends using the token's key."""
     return encode(Join(PROTO, key.id, name[:64], version[:64], addresses[:16]))
 
 
@@ -228,7 +228,7 @@ def check_token(token: Token, roster: Roster, me: NodeId, now: float) -> None:
 
 
 def accept_joined(token: Token, answer: bytes, me: NodeId, now: float) -> Roster:
-    """The roster the inviter sent, proven to be the token's cluster and to admit `me`; not yet saved.
+    """Return the inviter's roster, unsaved, after verifying that it is the token's cluster and admits `me`.
 
     Raises NotTrusted (refused, or not what the token promised) or RemoteProtocolError.
     """

@@ -1,4 +1,4 @@
-"""The chain of a cluster's keys, from the one it began with to the one that signs now, and quarrels about it."""
+"""The chain of cluster keys from the first to the current one, and conflicts between rival rotations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
 
 TURNS = "turns"
 OPEN_S = 24 * 3600.0
-"""The longest time for which the key before counts as well."""
+"""The longest time for which the previous cluster key stays valid after a rotation."""
 _MAX_BYTES = 64 * 1024 * 1024
 _MAX_REJECTED = 64
 
@@ -29,9 +29,10 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 class Rotation:
-    """`publics[e]` is the key of epoch e.  `open`: entries of the epoch before count as well, since `opened`.
+    """The history of cluster key rotations (turns).  `publics[e]` is the key of epoch e.
 
-    `rival`: another valid turn to an epoch that has one; until a person decides, nothing changes.
+    `open`: entries of the previous epoch are still valid; `opened` is when that began.  `rival`: a second valid turn to
+    an existing epoch, which blocks all changes until the user chooses one.
     """
 
     def __init__(self, cluster: bytes, first_public: bytes) -> None:
@@ -56,21 +57,21 @@ class Rotation:
 
     @property
     def choice(self) -> tuple[Turn, ...]:
-        """The two between which a person has to decide; none: there is no quarrel."""
+        """The two conflicting turns that the user must choose between; empty if there is no conflict."""
         return () if self.rival is None else (self._chain[self.rival.epoch - 1], self.rival)
 
     def export(self) -> bytes:
-        """All turns, and the rival."""
+        """Serialize all turns, including a rival one."""
         turns = (*self._chain, *((self.rival,) if self.rival else ()))
         return b"".join(turn.raw for turn in turns)
 
     def merge(self, data: bytes, roster: bytes, now: float) -> bool:
-        """Take in turns; `roster` is what it is before them. True where one was news."""
+        """Merge turns and return True if any was new; `roster` is the exported roster from before them."""
         news = False
         for turn in sorted(parse_turns(data), key=lambda turn: turn.epoch):
             known = turn.raw in self._rejected or any(turn.raw == other.raw for other in (*self._chain, *self.choice))
             if known or turn.epoch > self.epoch + 1 or self.rival is not None:
-                continue  # one quarrel at a time
+                continue  # one conflict at a time
             verify_turn(turn, self._cluster, self.publics[turn.epoch - 1])
             news = True
             if turn.epoch <= self.epoch:
@@ -86,7 +87,7 @@ class Rotation:
         self.open, self.opened = True, now
 
     def accept(self, word: str, now: float) -> tuple[Turn, bytes | None]:
-        """Decide a quarrel by the new key's fingerprint; also the roster to go back to, None: as it is."""
+        """Resolve a conflict by fingerprint; return the chosen turn and the roster to roll back to, if any."""
         wanted = "".join(char for char in word.upper() if char.isalnum())
         for turn in self.choice:
             if wanted == turn.fingerprint.replace("-", ""):
@@ -95,7 +96,7 @@ class Rotation:
             if not self.choice:
                 raise UsageError("There are no two new cluster keys to decide between.", "omview key show")
             names = " or ".join(turn.fingerprint for turn in self.choice)
-            raise UsageError("That is none of the two new cluster keys.", f"It is {names}")
+            raise UsageError("That fingerprint matches neither of the two new cluster keys.", f"Use {names}")
         mine, rival = self.choice
         self.rival = None
         self._rejected = [*self._rejected, (rival if turn is mine else mine).raw][-_MAX_REJECTED:]
@@ -107,7 +108,7 @@ class Rotation:
         return turn, before
 
     def save(self, directory: Path) -> None:
-        """Write the file, unless there was never a turn."""
+        """Write the `turns` file, unless the cluster key was never rotated."""
         if not self._chain and not (directory / TURNS).exists():
             return
         stored = _Stored(

@@ -1,4 +1,4 @@
-"""A cluster key hands over to the next: the turn, signed by both (SECURITY section 6, rotation).
+"""A turn: the record of a cluster key rotation, signed by both the old and the new key.
 
 210 bytes, big endian: `OMVTURN1 | cluster 16 | old id 16 | new public 32 | epoch u16 | issued u64 | signature by the
 old key 64 | signature by the new key 64`, both over the first 82.  Turn n leads from epoch n - 1 to epoch n; the
@@ -34,7 +34,7 @@ class Turn(msgspec.Struct, frozen=True):
 
     @property
     def fingerprint(self) -> str:
-        """The new key as people compare it."""
+        """The fingerprint of the new cluster key."""
         return fingerprint(self.new)
 
 
@@ -48,7 +48,7 @@ def sign_turn(old: ClusterKey, new: ClusterKey, cluster: bytes, epoch: int, now:
 
 
 def parse_turn(raw: bytes) -> Turn:
-    """Read one turn; says nothing about its signatures. Raises RemoteProtocolError."""
+    """Parse a turn without verifying its signatures.  Raises RemoteProtocolError."""
     if len(raw) != TURN_BYTES:
         raise RemoteProtocolError(f"a turn has {TURN_BYTES} bytes, not {len(raw)}")
     magic, cluster, old, new, epoch, issued = _BODY.unpack_from(raw)
@@ -58,14 +58,14 @@ def parse_turn(raw: bytes) -> Turn:
 
 
 def parse_turns(data: bytes) -> list[Turn]:
-    """Turns one after the other. Raises RemoteProtocolError."""
+    """Parse concatenated turns.  Raises RemoteProtocolError."""
     if len(data) % TURN_BYTES or len(data) > MAX_TURNS * TURN_BYTES:
         raise RemoteProtocolError(f"turns of {len(data)} bytes in all")
     return [parse_turn(data[start : start + TURN_BYTES]) for start in range(0, len(data), TURN_BYTES)]
 
 
 def verify_turn(turn: Turn, cluster: bytes, old_public: bytes) -> None:
-    """Check that the old key hands over and the new one takes. Raises NotTrusted if not."""
+    """Verify that both the old and the new key signed a turn.  Raises NotTrusted if not."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 

@@ -52,42 +52,42 @@ class ClusterKey(msgspec.Struct, frozen=True):
 
 
 def node_id(public: bytes) -> NodeId:
-    """The name of the node with this 32-byte public key. Raises ValueError for another length."""
+    """Return the name of the node with this 32-byte public key. Raises ValueError for another length."""
     if len(public) != KEY_BYTES:
         raise ValueError(f"a public key has {KEY_BYTES} bytes, not {len(public)}")
     return NodeId(public.hex())
 
 
 def to_z85(node: NodeId) -> bytes:
-    """The 40 characters in which ZeroMQ's tools print this key."""
+    """Return the 40 characters in which ZeroMQ's tools print this key."""
     encoded: bytes = z85.encode(bytes.fromhex(node))
     return encoded
 
 
 def from_z85(text: bytes) -> NodeId:
-    """The node whose key ZeroMQ prints as `text`. Raises ValueError."""
+    """Return the node whose key ZeroMQ prints as `text`. Raises ValueError."""
     return node_id(z85.decode(text))
 
 
 def short_id(public: bytes) -> bytes:
-    """BLAKE2b-128 of a public key: what a fingerprint shows and what a pass keeps of the inviter."""
+    """Return a public key's BLAKE2b-128, which fingerprints show and passes use to name the inviter."""
     return hashlib.blake2b(public, digest_size=16).digest()
 
 
 def fingerprint(public: bytes) -> str:
-    """A public key for people to compare: base32 of its BLAKE2b-128 in groups of 4."""
+    """Return a public key's fingerprint: its BLAKE2b-128 in base32, in groups of 4."""
     text = base64.b32encode(short_id(public)).decode().rstrip("=")
     return "-".join(text[start : start + 4] for start in range(0, len(text), 4))
 
 
 def generate_node_key() -> NodeKey:
-    """A fresh pair, not stored anywhere."""
+    """Generate a node key pair without storing it."""
     public, secret = zmq.curve_keypair()
     return NodeKey(from_z85(public), z85.decode(secret))
 
 
 def node_key_of(secret: bytes) -> NodeKey:
-    """The pair to a known 32-byte secret (the one-time key of an invitation)."""
+    """Derive the key pair from a 32-byte secret, such as an invitation's one-time key."""
     return NodeKey(from_z85(zmq.curve_public(z85.encode(secret))), secret)
 
 
@@ -117,13 +117,13 @@ def create_node_key(directory: Path) -> NodeKey:
 
 
 def load_node_key(directory: Path) -> NodeKey:
-    """This node's key. Raises FileNotFoundError before the first run, NotTrusted if the file is not to be trusted."""
+    """Load this node's key.  Raises FileNotFoundError before the first run, NotTrusted for an unsafe file."""
     public, secret = _load(directory / NODE_KEY, _NODE_MAGIC)
     return NodeKey(node_id(public), secret)
 
 
 def generate_cluster_key() -> ClusterKey:
-    """A fresh signing pair, not stored anywhere."""
+    """Generate a cluster signing key pair without storing it."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey  # 8.8 MiB, so only here
 
     private = Ed25519PrivateKey.generate()
@@ -136,13 +136,13 @@ def store_cluster_key(directory: Path, key: ClusterKey) -> None:
 
 
 def store_next_cluster_key(directory: Path, key: ClusterKey) -> None:
-    """Keep a key that will be the cluster's: before the turn to it is known anywhere, so that a crash loses nothing."""
+    """Store the next cluster key.  Call this before announcing the rotation, so that a crash cannot lose the key."""
     (directory / NEXT_CLUSTER_KEY).unlink(missing_ok=True)
     _store(directory / NEXT_CLUSTER_KEY, _CLUSTER_MAGIC, key.public, key.secret)
 
 
 def take_next_cluster_key(directory: Path, public: bytes) -> ClusterKey | None:
-    """If the key kept for later is the cluster's by now, let it take the old one's place."""
+    """Install and return the stored next cluster key if it matches `public`; otherwise return None."""
     try:
         found, secret = _load(directory / NEXT_CLUSTER_KEY, _CLUSTER_MAGIC)
     except FileNotFoundError:
@@ -154,7 +154,7 @@ def take_next_cluster_key(directory: Path, public: bytes) -> ClusterKey | None:
 
 
 def load_cluster_key(directory: Path) -> ClusterKey | None:
-    """The cluster key if this node holds it. Raises NotTrusted if the file is not to be trusted."""
+    """Return the cluster key if this node holds it. Raises NotTrusted if the file is not to be trusted."""
     try:
         public, secret = _load(directory / CLUSTER_KEY, _CLUSTER_MAGIC)
     except FileNotFoundError:

@@ -21,9 +21,9 @@ NEXT = "next"
 _ASKED = "asked"
 """File beside the new key: a keyholder was asked to sign for it, and may have done so."""
 _GO = "go"
-"""File beside the new key: this node leaves, there is no way back."""
+"""Marker file beside the new key: this node is committed to leaving the cluster."""
 _NAME = "name.before"
-"""File in the state directory: what papers call this node, though its name is another one by now."""
+"""File in the state directory with this node's previous name, which stored records still use."""
 _KEY_DIGITS = 64
 
 

@@ -1,9 +1,8 @@
-"""Passes that run out (`pass_days`), and when a keyholder signs them anew.  Pure; times are wall-clock seconds.
+"""Decides when a keyholder renews expiring passes (`pass_days`).  Pure; times are wall-clock seconds.
 
-A keyholder renews the pass of every member that it hears of once half of it is over.  So a clock may be wrong by half a
-life before it costs a living member anything; a member that nobody hears of for a whole life is out.  Whose
-keyholders do not want passes to run out, too, renew those that are about to, for good: a setting that was switched off
-on one node only shall lock nobody out.
+A keyholder renews a responding member's pass after half its lifetime.  A clock can therefore be off by half a lifetime
+without harm, while a member that is silent for a whole lifetime drops out.  A keyholder without `pass_days` makes
+passes permanent shortly before they expire, so that disabling the setting on only one node locks nobody out.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from omcore.types import NodeId
 
 DAY_S = 24 * 3600
 LAST_S = 6 * 3600
-"""So soon before the end a keyholder without `pass_days` steps in: half of the shortest half-life."""
+"""A keyholder without `pass_days` renews a pass this long before expiry: a quarter of the shortest lifetime."""
 
 
 def due(roster: Roster, up: Callable[[NodeId], bool], now: float, first: bool) -> list[NodeId]:
-    """Whose passes to sign anew now: those of members that are `up`.
+    """Return the members that are `up` and whose passes are due for renewal.
 
-    Of several living keyholders the `first` does it; the others only where it has not, a tenth of a life later.
+    The `first` running keyholder renews them; the others step in a tenth of a lifetime later if it has not.
     """
     life = roster.life_s
     left_s = (life / 2 if first else life * 2 / 5) if life else LAST_S
@@ -37,6 +36,6 @@ def due(roster: Roster, up: Callable[[NodeId], bool], now: float, first: bool) -
 
 
 def expired(roster: Roster, node: NodeId, now: float) -> int:
-    """When the pass of `node` ran out; 0: it did not."""
+    """Return when the pass of `node` expired, or 0 if it has not."""
     entry = roster.entry(node)
     return entry.expires if entry and not entry.gone and entry.expires and entry.expires <= now else 0

@@ -1,4 +1,4 @@
-"""One entry of the roster: a signed pass that admits a node, or its signed removal (SECURITY section 6).
+"""One entry of the roster: a signed pass that admits a node, or its signed removal.
 
 168 bytes, big endian: `magic 8 | cluster 16 | node key 32 | number u32 | role u8 | flags u8 | epoch u16 | serial u64 |
 issued u64 | expires u64 (0: never) | inviter 16 | signature 64`; the Ed25519 signature covers the first 104.  The pass
@@ -20,7 +20,7 @@ from omcore.types import NodeId
 ENTRY_BYTES = 168
 KEYHOLDER = 1  # flag: this node holds the cluster key
 HEIR = 2  # flag: a later key of the node whose first key `inviter` names
-REPLACED = 4  # flag, of a removal: an heir goes on
+REPLACED = 4  # flag on a removal: the node continues under a later key
 _SIGNED_BYTES = 104
 _ADMITS = b"OMVPASS1"
 _REMOVES = b"OMVGONE1"
@@ -52,7 +52,7 @@ class Entry(msgspec.Struct, frozen=True):
     raw: bytes
 
     def beats(self, other: Entry | None) -> bool:
-        """Whether this entry replaces `other` of the same node: newest wins, at equality the removal."""
+        """Return whether this entry replaces `other` of the same node: newest wins, at equality the removal."""
         if other is None:
             return True
         return (self.epoch, self.serial, self.gone, self.raw) > (other.epoch, other.serial, other.gone, other.raw)
@@ -74,7 +74,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 def cluster_id(first_public: bytes) -> bytes:
-    """16 bytes that name a cluster for ever: a hash of its first cluster public key."""
+    """Return a cluster's permanent 16-byte id: a hash of its first public key."""
     return hashlib.blake2b(first_public, digest_size=16, person=b"omview-cluster1").digest()
 
 
@@ -100,7 +100,7 @@ def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> Entry:
 
 
 def parse(raw: bytes) -> Entry:
-    """Read one entry; says nothing about its signature. Raises RemoteProtocolError."""
+    """Parse a roster entry without verifying its signature.  Raises RemoteProtocolError."""
     if len(raw) != ENTRY_BYTES:
         raise RemoteProtocolError(f"a roster entry has {ENTRY_BYTES} bytes, not {len(raw)}")
     magic, cluster, key, number, role, flags, epoch, serial, issued, expires, inviter, _ = _LAYOUT.unpack(raw)

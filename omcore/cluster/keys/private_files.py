@@ -1,4 +1,4 @@
-"""Private files: made whole or not at all, and refused when anybody else could have read or written them."""
+"""Private files: written atomically, and rejected if another user could have read or written them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _owner_problem(path: Path, info: os.stat_result, mode: str) -> NotTrusted | 
 def private_directory(path: Path) -> Path:
     """Make `path` (and missing parents) with mode 0700, or check that an existing one is ours alone.
 
-    Raises NotTrusted for a symlink, a foreign owner or a mode others can use; the hint mends it.
+    Raises NotTrusted for a symlink, a foreign owner or a mode others can use; the hint fixes it.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     try:
@@ -47,7 +47,7 @@ def private_directory(path: Path) -> Path:
 
 @bounded
 def read_private(path: Path, max_bytes: int) -> bytes:
-    """The content of a file that is ours, 0600, regular and at most `max_bytes` long.
+    """Return the content of a file that is ours, 0600, regular and at most `max_bytes` long.
 
     Raises FileNotFoundError when absent, NotTrusted for everything else; never follows a symlink.
     """
@@ -89,7 +89,7 @@ def _write_new(path: Path, data: bytes) -> Path:
 
 
 def sync_path(path: Path) -> None:
-    """Wait until the disk has a file or directory; raises OSError."""
+    """Flush a file or directory to disk; raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

@@ -52,13 +52,13 @@ def pack_seat(roster: Roster, node: NodeId) -> bytes:
 
 
 def take_seat(state: State, bundle: bytes, now: float, again: bool = False) -> Roster:
-    """On the new node: check what came over ssh, and join; return the new roster.
+    """Verify the roster bundle received over ssh, join its cluster, and return the new roster.
 
     A node in another cluster with others refuses, and so does one with two rival cluster keys, unless `again`: then the
     new cluster replaces the old one.  Raises UsageError, OmError; then nothing has changed.
     """
     if len(bundle) < _HEADER_BYTES or bundle[:8] != _BUNDLE_MAGIC:
-        raise RemoteProtocolError("that is no bundle of omview add")
+        raise RemoteProtocolError("that is not a bundle from omview add")
     roster = Roster(bundle[8:24], bundle[24:56])
     if cluster_id(roster.first_public) != roster.cluster:
         raise NotTrusted("the bundle's cluster key is not that cluster's")

@@ -1,10 +1,10 @@
-"""The roster: the set of signed passes and removals that every node of a cluster holds and passes on.
+"""The roster: the set of signed passes and removals that every node of a cluster stores and forwards.
 
-Merging is commutative, associative and idempotent, so any order of gossip gives the same roster.  With each turn of the
-cluster key all entries are signed anew; until that is over (`open`) the entries of the epoch before count as well.
+Merging is commutative, associative and idempotent, so any gossip order gives the same roster.  Each rotation (turn) of
+the cluster key re-signs all entries; while it is `open`, entries of the previous epoch remain valid.
 
-A node is named by its first key for ever.  When it gets another one that is an heir's entry, and the old key's removal;
-all else (its number, its jobs' papers, who talks to it) stays.  Methods take and return names; what is signed has keys.
+A node's name is always its first key.  A new key adds a HEIR entry and a removal of the old key; the node keeps its
+number, job records and peers.  Methods take and return names, whereas signed entries contain keys.
 """
 
 from __future__ import annotations
@@ -61,15 +61,15 @@ class Roster:
         self.rotation = Rotation(cluster, first_public)
         self._entries: dict[NodeId, Entry] = {}  # by key
         self._current: dict[NodeId, Entry] = {}  # by name: the one that counts
-        self._names: dict[NodeId, NodeId] = {}  # of heirs
+        self._names: dict[NodeId, NodeId] = {}  # later key -> node name
         self._digest: bytes | None = None
         self.max_serial = 0  # the newest entry's
-        self.life_s = 0  # of passes that are signed here; 0: for good
+        self.life_s = 0  # lifetime of passes signed here; 0: unlimited
         self._changing = threading.Lock()
 
     @classmethod
     def new(cls, cluster_public: bytes) -> Roster:
-        """An empty roster of the cluster that begins with this key."""
+        """Return an empty roster of the cluster that begins with this key."""
         return cls(cluster_id(cluster_public), cluster_public)
 
     def __len__(self) -> int:
@@ -86,24 +86,24 @@ class Roster:
         return self.rotation.publics[-1]
 
     def name(self, key: NodeId) -> NodeId:
-        """The node that has, or had, this key."""
+        """Return the node that has, or had, this key."""
         return self._names.get(key, key)
 
     def key(self, node: NodeId) -> NodeId:
-        """The key that `node` has now."""
+        """Return the key that `node` has now."""
         entry = self.entry(node)
         return entry.node if entry else node
 
     def inviter(self, node: NodeId) -> bytes:
-        """Short id of the node that brought `node`."""
+        """Return the short id of the node that invited `node`."""
         return self._entries[self.name(node)].inviter
 
     def entry(self, node: NodeId) -> Entry | None:
-        """What the roster says of `node`, pass or removal; `node.key` of it is its present key."""
+        """Return the current pass or removal of `node`; the entry's `node` field is its current key."""
         return self._current.get(self.name(node))
 
     def members(self, now: float) -> tuple[Member, ...]:
-        """The nodes admitted at wall-clock time `now` (seconds), by number."""
+        """Return the nodes admitted at wall-clock time `now` (seconds), by number."""
         holder: dict[int, Entry] = {}
         live = [entry for entry in self._current.values() if self._admits(entry, now)]
         for entry in live:
@@ -118,12 +118,12 @@ class Roster:
         )
 
     def is_member(self, node: NodeId, now: float) -> bool:
-        """Whether `node` is admitted at wall-clock time `now`."""
+        """Return whether `node` is admitted at wall-clock time `now`."""
         entry = self.entry(node)
         return entry is not None and self._admits(entry, now)
 
     def keyholders(self, now: float) -> tuple[NodeId, ...]:
-        """Members that hold the cluster key."""
+        """Return the members that hold the cluster key."""
         found = self._current.items()
         return tuple(name for name, entry in found if entry.flags & KEYHOLDER and self._admits(entry, now))
 
@@ -139,33 +139,33 @@ class Roster:
 
     @property
     def removals(self) -> int:
-        """Nodes that were removed for good."""
+        """The number of removed nodes."""
         return sum(entry.gone for entry in self._current.values())
 
     def digest(self) -> bytes:
-        """16 bytes, equal exactly when two rosters say the same."""
+        """Return a 16-byte digest for comparing rosters."""
         if self._digest is None:
             state = hashlib.blake2b(self.rotation.export(), digest_size=16, person=b"omview-roster")
-            for raw in self._sorted():  # what is left of the epoch before is no part of it: it is about to go
+            for raw in self._sorted():  # skip entries of the previous epoch, which are about to be dropped
                 if parse(raw).epoch == self.epoch:
                     state.update(raw)
             self._digest = state.digest()
         return self._digest
 
     def export(self) -> bytes:
-        """All entries, 168 bytes each, for a file or another node's stdin."""
+        """Return all entries, 168 bytes each, for a file or another node's stdin."""
         return b"".join(self._sorted())
 
     def pages(self) -> Iterator[bytes]:
-        """All entries in pieces that fit a message; each can be merged alone."""
+        """Yield all entries in pages that each fit a message and can be merged independently."""
         entries = self._sorted()
         for start in range(0, len(entries), PAGE_ENTRIES):
             yield b"".join(entries[start : start + PAGE_ENTRIES])
 
     def merge(self, data: bytes) -> tuple[Entry, ...]:
-        """Take in entries from anywhere, all or none; returns those that changed something.
+        """Merge entries from any source, all or none; return those that changed the roster.
 
-        Entries of an epoch that is over are passed over, and while two turns are rivals all are.
+        Entries of a closed epoch are ignored, and so are all entries while two turns conflict.
         Only entries that would change something are verified. Raises RemoteProtocolError for bad bytes, NotTrusted
         for an entry the cluster key did not sign or that is of another cluster; then nothing has changed.
         """
@@ -194,18 +194,18 @@ class Roster:
     # -- turns of the cluster key
 
     def merge_turns(self, data: bytes, now: float) -> bool:
-        """Take in turns from anywhere; True where one was news. Two different ones to one epoch freeze the roster.
+        """Merge key rotations; return True if any was new.  Two different turns to one epoch freeze the roster.
 
-        Raises RemoteProtocolError or NotTrusted for what is no turn of this cluster's key.
+        Raises RemoteProtocolError or NotTrusted for anything but a turn of this cluster's key.
         """
-        with self._changing:  # the same turn from two at once is one turn, no rival of itself
+        with self._changing:  # a turn that arrives from two nodes at once must not conflict with itself
             news = self.rotation.merge(data, self.export(), now)
             if news:
                 self._digest = None
         return news
 
     def rotate(self, old: ClusterKey, new: ClusterKey, me: NodeId, now: float) -> Turn:
-        """Hand over to a new key, and sign every entry anew with it; `me` is the one keyholder at first."""
+        """Rotate the cluster key and re-sign every entry; `me` is initially the only keyholder."""
         self._check_key(old)
         turn = sign_turn(old, new, self.cluster, self.epoch + 1, now)
         self.merge_turns(turn.raw, now)
@@ -218,7 +218,7 @@ class Roster:
         return turn
 
     def close_turn(self) -> bool:
-        """The key before is over: what it alone signed does not count any more. True where that was news."""
+        """Finish a rotation by dropping entries that only the previous key signed; False if none was open."""
         with self._changing:
             if not self.rotation.open:
                 return False
@@ -227,9 +227,9 @@ class Roster:
             return True
 
     def accept_turn(self, word: str, now: float) -> Turn:
-        """A person decides between two rival turns by the new key's fingerprint. Raises UsageError.
+        """Choose between two conflicting turns by the new key's fingerprint.  Raises UsageError.
 
-        If it is not the one that was followed so far, the entries are again those from before it.
+        Choosing the turn that this node did not follow rolls the entries back to before the conflict.
         """
         turn, before = self.rotation.accept(word, now)
         if before is not None:
@@ -239,10 +239,9 @@ class Roster:
         return turn
 
     def rekey(self, key: ClusterKey, old: NodeId, new: NodeId, now: float) -> tuple[Entry, Entry]:
-        """The member `old` has a new key: remove the one before, let the new one be its heir.
+        """Replace a member's key: sign and return a removal of its old key and a HEIR pass for `new`.
 
-        Asked again for the same, the answer is the same.  Raises UsageError where `old` is no member, or the new key
-        is or was somebody's.
+        Idempotent.  Raises UsageError if `old` is not a member or `new` has ever been in the roster.
         """
         entry = self.entry(old)
         name = self.name(old)
@@ -250,7 +249,7 @@ class Roster:
             replaced = [e for e in self._entries.values() if e.flags & REPLACED and self.name(e.node) == name]
             return max(replaced, key=lambda e: (e.epoch, e.serial)), entry
         if entry is None or entry.gone or new in self._entries:
-            raise UsageError("that key cannot be replaced by that one")
+            raise UsageError("the key cannot be replaced: the node is not a member, or the new key was used before")
         serial = self._next_serial()
         gone = replace(self._grant(entry, now), gone=True, flags=entry.flags & HEIR | REPLACED, expires=0)
         heir = Grant(
@@ -272,13 +271,13 @@ class Roster:
         *,
         keyholder: bool = False,
     ) -> Entry:
-        """Sign a pass for `node` and take it in; a node that was here before gets its old number back if it is free.
+        """Sign and add a pass for `node`; a returning node gets its old number if that is free.
 
-        Raises UsageError for a key that was replaced: whoever comes with it is not its node any more.
+        Raises UsageError for a replaced key, which no longer identifies its node.
         """
         old = self.entry(node)
         if old is not None and old.node != node:
-            raise UsageError("that key was replaced by another one", "a new one: omview leave, then join again")
+            raise UsageError("that key was replaced by another one", "run omview leave, then join again")
         taken = {entry.number for entry in self._entries.values() if self.name(entry.node) != self.name(node)}
         heir = old.flags & HEIR if old else 0
         number = old.number if old and old.number not in taken else max(taken, default=0) + 1
@@ -298,7 +297,7 @@ class Roster:
         )
 
     def forget(self, key: ClusterKey, node: NodeId, by: NodeId, now: float) -> Entry:
-        """Sign the removal of `node` and take it in. Raises UsageError for a node that is not here."""
+        """Sign and add the removal of `node`.  Raises UsageError if it is not in the roster."""
         old = self.entry(node)
         if old is None or old.gone:
             raise UsageError("that node is not in the roster")
@@ -319,21 +318,21 @@ class Roster:
         )
 
     def reissue(self, key: ClusterKey, node: NodeId, now: float, *, flags: int) -> Entry:
-        """Sign the pass of a member anew with other flags. Raises UsageError for a node that is not here."""
+        """Re-sign a member's pass with different flags.  Raises UsageError if it is not in the roster."""
         old = self.entry(node)
         if old is None or old.gone:
             raise UsageError("that node is not in the roster")
         return self._issue(key, self._grant(old, now, flags=flags))
 
     def renew(self, key: ClusterKey, node: NodeId, now: float) -> Entry:
-        """Sign the pass of a member anew, for a whole life from now, or for good. Raises UsageError."""
+        """Renew a member's pass for `life_s` from now, or permanently if that is 0.  Raises UsageError."""
         old = self.entry(node)
         if old is None or old.gone:
             raise UsageError("that node is not in the roster")
         return self._issue(key, replace(self._grant(old, now), expires=self._until(now, old.expires)))
 
     def _until(self, now: float, before: int = 0) -> int:
-        """When a pass signed now ends; never sooner than the one `before`, whatever this node's clock says.
+        """Return when a pass signed now expires; never earlier than `before`, whatever this node's clock says.
 
         The cluster's newest signature is a clock, too: one that is at most a day ahead of ours is believed.
         """
@@ -343,7 +342,7 @@ class Roster:
         return max(max(int(now), newest) + self.life_s, before)
 
     def _flags(self, entry: Entry, holder: NodeId) -> int:
-        """An entry's flags where `holder` alone holds the cluster key."""
+        """Return an entry's flags, adjusted so that `holder` is the only keyholder."""
         holds = self.name(entry.node) == holder and not entry.gone
         return entry.flags & ~KEYHOLDER | (KEYHOLDER if holds else 0)
 
@@ -430,7 +429,7 @@ class Roster:
             self._set(found)
 
     def _set(self, entries: dict[NodeId, Entry]) -> None:
-        """These are the entries: find out whose they are, and which one counts for each node."""
+        """Replace all entries, and rebuild the indexes of node names and of each node's current entry."""
         heirs = [entry for entry in entries.values() if entry.flags & HEIR]
         first = {short_id(bytes.fromhex(key)): key for key in entries} if heirs else {}
         names = {entry.node: first[entry.inviter] for entry in heirs if entry.inviter in first}
@@ -452,7 +451,7 @@ class Roster:
 
 
 def _rank(entry: Entry | None) -> tuple[bool, int, int]:
-    """Of a node's keys the one counts that was not replaced, then the newest."""
+    """Return a sort key for a node's entries that prefers keys that were not replaced, then the newest."""
     return (not entry.flags & REPLACED, entry.epoch, entry.serial) if entry else (False, -1, 0)
 
 

@@ -1,4 +1,4 @@
-"""A keyholder's word about the roster, each minute: whoever withholds a removal from a node cannot forge this.
+"""The roster head: a summary that a keyholder signs every minute, so that a node hiding a removal cannot forge it.
 
 127 bytes, big endian: `OMVHEAD1 | cluster 16 | epoch u16 | flags u8 | max serial u64 | count u32 | digest 16 |
 time u64 | signature 64`; the Ed25519 signature covers the first 63.
@@ -14,13 +14,13 @@ from omcore.cluster.keys.keys import ClusterKey
 from omcore.errors import NotTrusted, RemoteProtocolError
 
 HEAD_BYTES = 127
-CLOSED = 1  # flag: the key before this epoch is over
+CLOSED = 1  # flag: the previous cluster key is no longer valid
 _MAGIC = b"OMVHEAD1"
 _BODY = struct.Struct(">8s16sHBQI16sQ")
 
 
 class Head(msgspec.Struct, frozen=True):
-    """What a keyholder says that the roster is; `time`: its wall clock, whole seconds."""
+    """A keyholder's summary of the roster; `time` is its wall clock in whole seconds."""
 
     cluster: bytes
     epoch: int
@@ -33,7 +33,7 @@ class Head(msgspec.Struct, frozen=True):
 
 
 def sign_head(key: ClusterKey, head: Head) -> Head:
-    """The same head, signed."""
+    """Return a copy of the roster head, signed with the cluster key."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     flags = CLOSED if head.closed else 0
@@ -42,7 +42,7 @@ def sign_head(key: ClusterKey, head: Head) -> Head:
 
 
 def parse_head(raw: bytes) -> Head:
-    """Read a head; says nothing about its signature. Raises RemoteProtocolError."""
+    """Parse a roster head without verifying its signature.  Raises RemoteProtocolError."""
     if len(raw) != HEAD_BYTES:
         raise RemoteProtocolError(f"a roster head has {HEAD_BYTES} bytes, not {len(raw)}")
     magic, cluster, epoch, flags, serial, count, digest, time = _BODY.unpack_from(raw)
@@ -52,7 +52,7 @@ def parse_head(raw: bytes) -> Head:
 
 
 def verify_head(head: Head, public: bytes) -> None:
-    """Check that the cluster key signed it. Raises NotTrusted if not."""
+    """Verify that the cluster key signed a roster head.  Raises NotTrusted if not."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 

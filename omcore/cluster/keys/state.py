@@ -28,7 +28,7 @@ from omcore.types import NodeId
 
 
 class State(msgspec.Struct):
-    """The content of the directory.  `roster` is replaced when the node joins a cluster."""
+    """The contents of a node's state directory.  `roster` is replaced when the node joins a cluster."""
 
     directory: Path
     key: NodeKey
@@ -42,7 +42,7 @@ class State(msgspec.Struct):
 
     @bounded
     def cluster_key(self) -> ClusterKey | None:
-        """Read the cluster key, each time anew so that it does not stay in memory; None if this is no keyholder."""
+        """Read the cluster key, uncached so that it does not stay in memory; None if this node is not a keyholder."""
         key = load_cluster_key(self.directory)
         if key and key.public == self.roster.cluster_public:
             return key
@@ -72,7 +72,7 @@ def node_key(directory: Path) -> NodeKey:
 def open_state(directory: Path, now: float) -> State:
     """Open this node's state, making it at the first run: both keys, and a roster of one with number 1.
 
-    `now`: wall-clock seconds. Raises NotTrusted if a file must not be trusted, with the command that mends it.
+    `now`: wall-clock seconds. Raises NotTrusted if a file must not be trusted, with the command that fixes it.
     The caller holds whatever lock keeps two engines out of one directory.
     """
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

@@ -25,7 +25,7 @@ from omcore.types import NodeId
 
 PREFIX = "omv1."
 _VERSION = 1
-_LOOK = 1  # flag: the newcomer may only look
+_LOOK = 1  # flag: the new node is read-only
 _HEAD = struct.Struct(">BBI16s32s32s")
 _CHECK_BYTES = 4
 _MAX_ADDRESSES = 8
@@ -54,7 +54,7 @@ class Token(msgspec.Struct, frozen=True):
 def make_token(
     cluster: bytes, inviter: NodeId, addresses: Sequence[str], expires: int, role: Role = Role.WORK
 ) -> tuple[str, Token]:
-    """A new token with a fresh one-time key; the text is shown once and stored nowhere.
+    """Return a new token with a fresh one-time key; the text is shown once and stored nowhere.
 
     Raises UsageError without an address, for the newcomer must know where to dial.
     """
@@ -70,7 +70,7 @@ def make_token(
 
 
 def parse_token(text: str, now: float) -> Token:
-    """Read what somebody typed. Raises UsageError (mistyped) or NotTrusted (expired at wall-clock `now`)."""
+    """Parse an invitation token.  Raises UsageError (mistyped) or NotTrusted (expired at wall-clock `now`)."""
     text = "".join(text.split())
     if not text.startswith(PREFIX) or len(text) > 1024:
         raise UsageError(_MISTYPED, f"a token begins with {PREFIX}")
@@ -78,10 +78,10 @@ def parse_token(text: str, now: float) -> Token:
     try:
         data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError) as error:
-        raise UsageError(_MISTYPED, "copy it whole") from error
+        raise UsageError(_MISTYPED, "copy the entire token") from error
     body, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
     if len(body) <= _HEAD.size or not hmac.compare_digest(check, _check(body)):
-        raise UsageError(_MISTYPED, "copy it whole")
+        raise UsageError(_MISTYPED, "copy the entire token")
     version, flags, expires, cluster, inviter, secret = _HEAD.unpack_from(body)
     if version != _VERSION:
         raise UsageError(f"This token is of version {version}; this omview knows version {_VERSION}", "update omview")
@@ -95,7 +95,7 @@ def parse_token(text: str, now: float) -> Token:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of "host:port" or "[v6]:port". Raises UsageError."""
+    """Split "host:port" or "[v6]:port" into host and port.  Raises UsageError."""
     host, colon, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -107,7 +107,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def join_address(host: str, port: int) -> str:
-    """ "host:port", with brackets for IPv6."""
+    """Return "host:port", with brackets for IPv6."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -141,5 +141,5 @@ def _unpack_addresses(data: bytes) -> tuple[str, ...]:
             host = packed.decode() if kind == 1 else str(ipaddress.ip_address(packed))
             found.append(join_address(host, int.from_bytes(port, "big")))
     except (IndexError, ValueError) as error:
-        raise UsageError(_MISTYPED, "copy it whole") from error
+        raise UsageError(_MISTYPED, "copy the entire token") from error
     return tuple(found)

@@ -1,4 +1,4 @@
-"""Images of a job on a disk: one file, encrypted under a key that lies beside the node's own (SECURITY section 9).
+"""Stores a job's images on disk in one file, encrypted with a key that is kept beside the node key.
 
 The file: `OMVVAULT` | salt 16, then frames `length u32 | last u8 | ciphertext + tag` of at most 1 MiB.  AES-256-GCM;
 its key is BLAKE2b-256(vault key, salt), the nonce a counter.  A frame is bound to whose images they are, and to whether
@@ -27,7 +27,7 @@ from omcore.cluster.keys.private_files import create_private, read_private, sync
 from omcore.errors import NotTrusted
 
 VAULT_KEY = "vault.key"
-NEW = ".new"  # what a file is called until it is whole
+NEW = ".new"  # suffix of an incomplete file
 _MAGIC = b"OMVVAULT"
 _SALT, _TAG = 16, 16
 CHUNK = 1 << 20
@@ -41,7 +41,7 @@ Sizes = list[tuple[str, Annotated[int, msgspec.Meta(ge=0)]]]
 
 
 def vault_key(state: Path) -> bytes:
-    """The key of what this node keeps on its disk, made when it is first needed.  Raises OSError or NotTrusted."""
+    """Return the key that encrypts this node's stored images, creating it if needed.  Raises OSError or NotTrusted."""
     with contextlib.suppress(FileExistsError):
         if not (state / VAULT_KEY).exists():
             create_private(state / VAULT_KEY, secrets.token_bytes(32))
@@ -52,7 +52,7 @@ def vault_key(state: Path) -> bytes:
 
 
 class _Cipher:
-    """Frames of one file, in their order."""
+    """Encrypts or decrypts the frames of one vault file, in order."""
 
     def __init__(self, key: bytes, salt: bytes, whose: bytes) -> None:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # 8.8 MiB, so only here
@@ -91,7 +91,7 @@ class _Cipher:
 
 
 def keyed_digest(key: bytes) -> Callable[[memoryview], bytes]:
-    """Return a function that makes 16 bytes of a block.  Key and digests must stay secret, or blocks can be forged.
+    """Return a function that hashes a block to 16 bytes.  Key and digests must stay secret, or blocks can be forged.
 
     It is GMAC: over the choice of the key, two blocks of 4 KiB collide with a chance below 2^-119.  On a processor
     without instructions for SHA it takes a tenth of the time of SHA-256.
@@ -102,9 +102,9 @@ def keyed_digest(key: bytes) -> Callable[[memoryview], bytes]:
 
 
 def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:
-    """Write all images of a directory into the file `to`, whole and on the disk or not at all; its bytes.
+    """Encrypt a directory's images into the file `to`, atomically and durably; return its size.
 
-    `whose` must be said again to get them back.  Blocking; raises OSError.
+    Decryption needs the same `whose`.  Blocking; raises OSError.
     """
     sizes = sizes_of(images)
     temporary = to.with_name(to.name + NEW)
@@ -125,7 +125,7 @@ def sizes_of(images: Path) -> Sizes:
 
 
 def chunks_of(images: Path, sizes: Sizes) -> Iterator[bytes]:
-    """Read these images; no chunk has bytes of two."""
+    """Yield the contents of these images in chunks; no chunk spans two images."""
     for name, size in sizes:
         with open(images / name, "rb") as file:
             while size:
@@ -153,7 +153,7 @@ def encrypt(file: IO[bytes], sizes: Sizes, chunks: Iterable[bytes], key: bytes, 
 def take_out(file_path: Path, images: Path, key: bytes, whose: str) -> None:
     """Put the images back into an empty directory.  Blocking; raises OSError, or NotTrusted where anything was altered.
 
-    After an error the directory holds a part of them: it must go.
+    After an error the directory is incomplete, and the caller must delete it.
     """
     with open(file_path, "rb") as file:
         lay_out(decrypt(file, key, whose), images)

@@ -1,7 +1,7 @@
-"""Being introduced: whose address we lack, we ask of those whom we can reach.
+"""Asks reachable members for the names and addresses of members that this node has not heard from.
 
-A greeting goes to nodes with a known address only, so a member that came later, or that was never near, would stay
-a number without a name.  One question every two seconds to one node that answers, while there is anybody unheard.
+Greetings go only to known addresses, so a member that joined later or is on another network would otherwise remain a
+number without a name.  While any member is unknown, one node is asked every two seconds.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MOST = 64
 
 
 class Introductions:
-    """Asks for and gives infos of members."""
+    """Requests and serves the `NodeInfo` of members."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -31,7 +31,7 @@ class Introductions:
         return Handlers(nodes={messages.AskInfos: lambda _, question: self.answer(question)})
 
     def tick(self, now: float) -> None:
-        """Ask somebody, if it is time and there is anybody to be asked for."""
+        """Ask a random known node about unknown members, if a request is due."""
         if now < self._next or self._asking:
             return
         self._next = now + EVERY_S
@@ -56,7 +56,7 @@ class Introductions:
             self._asking = False
 
     def answer(self, question: messages.AskInfos) -> messages.Infos:
-        """What we heard of these nodes."""
+        """Return the known `NodeInfo` of the requested nodes."""
         cluster = self._context.cluster
         keys = [cluster.numbers.get(number) for number in question.numbers[:MOST]]
         infos = [cluster.infos[key] for key in keys if key is not None and key in cluster.infos]

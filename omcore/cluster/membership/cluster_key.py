@@ -1,4 +1,4 @@
-"""Another cluster key without a pause (SECURITY section 6, rotation)."""
+"""Rotates the cluster key without downtime."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ClusterKeyRotation:
     async def rotate(self, without: Iterable[NodeId] = ()) -> str:
         """Replace the cluster key and hand the new one to the keyholders, but not to those `without`.
 
-        A crash at any point leaves a key that signs: the new one lies on the disk before anybody hears of it.
+        A crash at any point leaves a key that signs: the new one is stored before it is announced.
         """
         context = self._context
         old = self._signers.my_key()
@@ -59,7 +59,7 @@ class ClusterKeyRotation:
         return True
 
     async def accept(self, word: str) -> str:
-        """A person has decided which of two new cluster keys is right."""
+        """Apply the user's choice between two conflicting new cluster keys."""
         context = self._context
         turn = await asyncio.to_thread(context.state.roster.accept_turn, word, time.time())
         context.warnings = tuple(text for text in context.warnings if text != FROZEN)
@@ -68,7 +68,7 @@ class ClusterKeyRotation:
         return f"This node follows the cluster key {turn.fingerprint}. Do the same on every node."
 
     async def mark_keyholder(self, holder: NodeId) -> None:
-        """Let everybody know that a node holds the key: it can be asked, and is missed."""
+        """Flag a node as a keyholder in the roster, so that members can ask it to sign and notice when it is down."""
         roster = self._context.state.roster
         entry = roster.entry(holder)
         if entry is not None and not entry.flags & KEYHOLDER:

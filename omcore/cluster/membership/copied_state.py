@@ -20,7 +20,7 @@ def lock_state(directory: Path) -> int:
     """Take the lock of a state directory, and write the host's name into it.  Raises ConfigError if it is held."""
     try:
         lock = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    except OSError:  # a file system that became read-only: who began there before can be locked all the same
+    except OSError:  # the file system became read-only; an existing lock file can still be locked
         lock = os.open(directory / "lock", os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -45,7 +45,7 @@ def unlock_state(lock: int) -> None:
 
 
 async def refuse_copy(state: State) -> None:
-    """Raise ConfigError if this node answers already, where it was before.
+    """Raise ConfigError if an engine with this node's key already answers at one of its previous addresses.
 
     The members cannot tell the copy: what they send to this node goes to the original.
     """

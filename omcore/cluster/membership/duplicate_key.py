@@ -1,8 +1,8 @@
-"""One key at two places (a cloned disk): found out from what others repeat of "us", and the later one gives way.
+"""Detects two engines with the same key (a cloned disk); the one that started later stops.  Pure.
 
-Pure.  Each start and each change of a node has a serial of its own, by its clock.  A member passes on the newest it
-heard from us directly; so a serial that we never said, from one that has already passed on one of ours, is another
-engine's under our key.
+Each start and each change of a node gets a new serial from its clock.  A member repeats the newest serial that it
+received from us directly.  If a member that has repeated one of ours reports a serial that we never used, another
+engine is using our key.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from omcore.types import NodeId, NodeInfo
 
 
 class Twin(Enum):
-    """What a hearsay about ourselves means."""
+    """Whether another engine uses this node's key, and which of the two started first."""
 
     NONE = "none"
     LATER = "later"  # the other one started after us: it must stop, we raise the alarm
@@ -21,7 +21,7 @@ class Twin(Enum):
 
 
 class Twins:
-    """Judge of hearsay about ourselves."""
+    """Checks other members' reports about this node for signs of a duplicate engine."""
 
     def __init__(self) -> None:
         self._mine: set[int] = set()
@@ -29,12 +29,12 @@ class Twins:
         self._first = 0
 
     def said(self, serial: int) -> None:
-        """We speak of ourselves under this serial from now on."""
+        """Record a serial that this node uses in its own `NodeInfo`."""
         self._first = self._first or serial
         self._mine.add(serial)
 
     def judge(self, teller: NodeId, info: NodeInfo) -> Twin:
-        """What `teller` passes on about us."""
+        """Return whether the report of `teller` about this node reveals a duplicate."""
         if info.serial in self._mine:
             self._told_mine.add(teller)
             return Twin.NONE

@@ -1,4 +1,4 @@
-"""Greeting other members: who we are, whom we know, and how our roster is."""
+"""Sends Hello messages with this node's info, some known members and the roster digest."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ KNOWN = 8
 
 
 class Greeting:
-    """Says hello when it is due, and when somebody is new."""
+    """Greets members periodically, and new members at once."""
 
     def __init__(self, context: Context, head: Callable[[], bytes]) -> None:
-        """`head`: a keyholder's newest word about the roster, see `RosterFreshness`."""
+        """`head` returns the newest signed roster head; see `RosterFreshness`."""
         self._context = context
         self._head = head
         self._greeted: dict[NodeId, float] = {}
 
     def greet(self, nodes: list[NodeId], want: bool = True) -> None:
-        """Tell nodes who we are; a single one also of some whom we know.
+        """Send this node's info to `nodes`; a single recipient also gets a sample of known members.
 
-        It asks for the rest by itself (`introductions`).  To tell all of all would be n^2 infos: 24 kB/s at n = 64.
+        It requests the rest itself (`address_lookup`).  Sending all to all would take n^2 infos: 24 kB/s at n = 64.
         """
         context = self._context
         heard = [info for info in context.cluster.infos.values() if info.serial] if len(nodes) == 1 else []
@@ -54,6 +54,6 @@ class Greeting:
             self.greet([node])
 
     def met_at(self, node: NodeId, addresses: tuple[str, ...]) -> None:
-        """A new neighbour: greet it where we can reach it, and it tells us the rest."""
+        """Record a new member's addresses and greet it; its reply supplies the rest of its info."""
         self._context.cluster.reached(node, addresses)
         self.greet([node])

@@ -46,7 +46,7 @@ class Joining:
         keyholder: ClusterSigner,
         restart: Callable[[], None],
     ) -> None:
-        """`restart`: begins a new life."""
+        """`restart` restarts the engine."""
         self._context = context
         self._transport = transport
         self._listening = listening
@@ -74,7 +74,7 @@ class Joining:
         try:
             token = state.invites.make(state.roster, state.key.id, self._listening.addresses, time.time(), role=role)
         except OSError as error:
-            text = f"The invitation cannot be written down: {error.strerror}."
+            text = f"The invitation cannot be saved: {error.strerror}."
             raise UsageError(text, f"Make room in {state.directory}") from error
         await self._news.heed()
         context.audit.note("invited", role=role.name.lower(), invitations=len(state.invites.live(time.time())))
@@ -85,11 +85,11 @@ class Joining:
         try:
             state.invites.revoke()
         except OSError as error:
-            text = f"The end of the invitations cannot be written down: {error.strerror}."
+            text = f"The revocation cannot be saved: {error.strerror}."
             raise UsageError(text, f"Make room in {state.directory}") from error
         await self._news.heed()
         self._context.audit.note("invitations revoked")
-        return "No token of this node admits anybody now; a machine that has joined stays until: omview forget NODE"
+        return "Revoked all invitations of this node. To remove a machine that has already joined: omview forget NODE"
 
     async def _join(self, text: str) -> str:
         context = self._context
@@ -105,7 +105,7 @@ class Joining:
             address = await self._ask_inviter(token)
         entry = context.state.roster.entry(context.state.me)
         done = f"This machine is now node {entry.number if entry else 0} of that cluster."
-        if context.state.me != context.me:  # its first key there is a later one here: its papers have to be rewritten
+        if context.state.me != context.me:  # our name differs in the new cluster, so stored records must be rewritten
             await asyncio.to_thread(own_key.note_name, context.paths.state, context.me)
             self._restart()
             return done
@@ -132,10 +132,10 @@ class Joining:
             raise UsageError("A node cannot forget itself.", "omview leave")
         names = await self._keyholder.forget(key, with_invited)
         verb = "is" if len(names) == 1 else "are"
-        return f"{', '.join(names)} {verb} removed from the cluster; every node cuts it off as it hears."
+        return f"{', '.join(names)} {verb} removed from the cluster; each node disconnects it once notified."
 
     def joins(self, packet: Any) -> None:
-        """A newcomer with an invitation: the only thing it may say is Join."""
+        """Handle a packet sent with an invitation key; only a Join is accepted."""
         context = self._context
         state = context.state
         try:

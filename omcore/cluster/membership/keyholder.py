@@ -1,7 +1,7 @@
-"""Whatever needs the cluster key: done here if this node holds it, else asked of a node that does (SECURITY section 6).
+"""Operations that need the cluster key: performed here if this node holds it, otherwise requested from a keyholder.
 
-A keyholder signs for its own owner, and for other members a few times an hour; what it signed goes to all living
-members at once, and verifies itself there.
+A keyholder signs for its own user, and for other members a few times an hour.  Signed entries go to all running members
+at once, which verify them.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from omcore.types import Keyholder, KeysView, NodeId
 log = logging.getLogger(__name__)
 
 FAREWELL_S = 0.3
-"""How long a node that leaves may take to hear that it was granted, before it is cut off."""
+"""Time for a leaving node to receive the confirmation before it is disconnected."""
 PER_HOUR = 5
 BACKUP_MARK = "backup"
 """File that says which cluster key was exported here."""
 
 
 class ClusterSigner:
-    """The node's dealings with the cluster key."""
+    """Handles requests that need the cluster key."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class ClusterSigner:
         counts: Callable[[], tuple[int, int, int]],
         restart: Callable[[], None],
     ) -> None:
-        """`counts`: jobs of this node here, guests, jobs of this node elsewhere; `restart`: begins a new life."""
+        """`counts`: jobs of this node here, guests, jobs of this node elsewhere; `restart`: restarts the engine."""
         self._context = context
         self._guard = guard
         self._signers = signers
@@ -88,7 +88,7 @@ class ClusterSigner:
         )
 
     def view(self, member: str = "") -> KeysView:
-        """What `omview key show` shows."""
+        """Return what `omview key show` shows."""
         context = self._context
         roster = context.state.roster
         now = time.time()
@@ -122,7 +122,7 @@ class ClusterSigner:
         await self._news.take(await self._signers.ask_keyholder(messages.AskAdmit(node, int(role))))
 
     async def forget(self, key: NodeId, with_invited: bool) -> list[str]:
-        """Remove a node for good; returns the names of all that went."""
+        """Remove a node permanently; return the names of all removed nodes."""
         context = self._context
         before = {member.id: context.cluster.name(member.id) for member in context.state.roster.members(time.time())}
         if context.state.cluster_key() is None:
@@ -137,7 +137,7 @@ class ClusterSigner:
         return [before[key] for key in gone]
 
     def _and_invited(self, key: NodeId, with_invited: bool) -> list[NodeId]:
-        """The node, and all that it brought, and all that those brought; never ourselves."""
+        """Return the node and, with `with_invited`, all that it invited directly or indirectly, except this node."""
         roster = self._context.state.roster
         found = [key]
         for inviter in found if with_invited else ():
@@ -157,7 +157,7 @@ class ClusterSigner:
             )
 
     async def _sign_removals(self, going: list[NodeId], by: NodeId) -> bytes:
-        """Signed removals; where a keyholder is among them the cluster key is replaced first, for it knows the old."""
+        """Sign removals.  If they include a keyholder, first rotate the cluster key, because it knows the old one."""
         context = self._context
         self._signers.my_key()
         self._refuse_last_keyholder(going)
@@ -189,10 +189,10 @@ class ClusterSigner:
         self._restart()
         if granted:
             return "This machine has left; it starts again, alone, with new keys."
-        return "This machine starts again, alone, with new keys. The others know nothing of it: forget it there."
+        return "This machine starts again, alone, with new keys. The others were not notified: forget it there."
 
     async def _farewell(self, anyway: bool) -> bool:
-        """Our signed removal is on its way to the others; False: nobody signed it, and we go all the same."""
+        """Have this node's removal signed and announced; return False if nobody signed it and `anyway` is set."""
         context = self._context
         try:
             if not self._signers.keyholders() and context.state.cluster_key() is not None:
@@ -256,7 +256,7 @@ class ClusterSigner:
         if other == context.me or other in self._signers.keyholders():
             raise UsageError(f"{name} holds the cluster key already.")
         if context.role(other) is not Role.WORK:
-            raise UsageError(f"{name} may look only.")
+            raise UsageError(f"{name} is read-only and cannot hold the cluster key.")
         await context.ask(other, messages.TakeKey(key.public, key.secret), messages.Nothing, ASK_S)
         await self._cluster_key.mark_keyholder(other)
         context.audit.note("key shared", node=name, key=context.audit.key(other))
@@ -279,7 +279,7 @@ class ClusterSigner:
         return self._page(entries)
 
     async def _told(self, sender: NodeId, news: messages.TakeEntries) -> None:
-        """News that do not verify are counted: an honest node has verified them before it passes them on."""
+        """Merge pushed roster entries.  Invalid ones count against the sender, since honest nodes verify first."""
         try:
             await self._news.take(news)
         except (NotTrusted, RemoteProtocolError):
@@ -295,7 +295,7 @@ class ClusterSigner:
             await self._hold(ClusterKey(offer.public, offer.secret), f"from {self._context.cluster.name(sender)}")
 
     def _allow(self, sender: NodeId) -> None:
-        """A keyholder signs for members as far as its owner wants it, and a few times an hour."""
+        """Raise UsageError unless the `invites` setting and the hourly limit allow signing for `sender`."""
         context = self._context
         if context.config.invites != "members":
             context.audit.note(
@@ -328,7 +328,7 @@ class ClusterSigner:
         if entry is None or entry.gone:
             self._allow(sender)
             entry = roster.admit(key, question.node, sender, time.time(), _role(question.role))
-            self._asked[question.node] = self._asked[sender]  # or each node that it brings would be five more
+            self._asked[question.node] = self._asked[sender]  # share the quota, or each invited node would add five
             await self._news.signed(entry.raw)
             context.audit.note("joined", key=context.audit.key(question.node), via=context.cluster.name(sender))
         return self._page(entry.raw)
@@ -349,7 +349,7 @@ class ClusterSigner:
         name = context.cluster.name(key)
         if self._and_invited(key, question.with_invited) != [key]:
             raise NotTrusted(
-                "Only a keyholder removes a node together with those that it brought.",
+                "Only a keyholder removes a node together with those that it invited.",
                 f"Run on {context.info.name}: omview forget --with-invited {context.cluster.number(key)}",
             )
         self._allow(sender)
@@ -360,12 +360,12 @@ class ClusterSigner:
         return self._page(entries)
 
     async def _spread(self, entries: bytes) -> None:
-        """The answer first, then the news."""
+        """Announce signed entries after a delay that lets the reply reach the requester first."""
         await asyncio.sleep(FAREWELL_S)
         await self._news.signed(entries)
 
     async def _gone(self, leaver: NodeId, entries: bytes, how: str) -> None:
-        """The answer first, then the cut."""
+        """Announce and log a node's departure, once the reply has had time to reach it."""
         context = self._context
         name = context.cluster.name(leaver)
         await self._spread(entries)
@@ -375,11 +375,11 @@ class ClusterSigner:
 
 def _checked(node: NodeId) -> NodeId:
     if len(node) != 64 or any(char not in "0123456789abcdef" for char in node):
-        raise RemoteProtocolError("that is no node")
+        raise RemoteProtocolError("invalid node key")
     return node
 
 
 def _role(number: int) -> Role:
     if number not in Role._value2member_map_:
-        raise RemoteProtocolError("that is no role")
+        raise RemoteProtocolError("invalid role")
     return Role(number)

@@ -1,4 +1,4 @@
-"""Who belongs: the roster as it is in force here, and what members say of it and of themselves."""
+"""Applies the roster on this node, and keeps it in sync through members' greetings."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Membership:
         numbered: Callable[[], None],
         heard_of_me: Callable[[NodeId, NodeInfo], None],
     ) -> None:
-        """`numbered`: this node's number may be new; `heard_of_me`: what others say of it."""
+        """`numbered` is called when this node's number may have changed, `heard_of_me` with reports about this node."""
         self._context = context
         self._listening = listening
         self._peers = peers
@@ -55,7 +55,7 @@ class Membership:
         return Handlers(nodes={messages.AskRoster: lambda _, question: self.roster_page(question.page)})
 
     async def changed(self) -> None:
-        """The roster or the invitations changed: listen if need be, admit and dial exactly the members."""
+        """Apply a change of roster or invitations: listen if necessary, and accept and dial exactly the members."""
         context = self._context
         await self._node_key.follow()
         now = time.time()
@@ -73,7 +73,7 @@ class Membership:
         context.changed()
 
     def _report_expired(self, now: float) -> None:
-        """Say why members go whose passes ran out, while their names are still known."""
+        """Report members whose passes have expired, while their names are still known."""
         context = self._context
         for key in context.cluster.infos:
             if key != context.me and expired(context.state.roster, key, now):
@@ -82,13 +82,13 @@ class Membership:
                 context.audit.note("expired", node=name, key=context.audit.key(key))
 
     def addressed(self, node: NodeId) -> None:
-        """A member's address is new to us: it may not know ours either, so greet it there."""
+        """Greet a member at its newly learned address, since it may not know ours."""
         self._peers.set()
         if node != self._context.me:
             self._greeting.greet([node])
 
     def hello(self, sender: NodeId, message: messages.Hello) -> None:
-        """A greeting: learn names and addresses, and fetch the roster where it differs from ours."""
+        """Handle a Hello: learn names and addresses, and fetch the sender's roster if it differs from ours."""
         if message.info.id != sender:
             raise RemoteProtocolError("a Hello in another's name")
         cluster = self._context.cluster
@@ -106,7 +106,7 @@ class Membership:
             self._context.changed()
 
     def _fetch_from(self, node: NodeId) -> None:
-        """One at a time; what a node has new while we are fetching is fetched afterwards, not a minute later."""
+        """Start fetching a node's roster; if a fetch is in progress, queue another to pick up newer changes."""
         if node in self._fetching:
             self._fetch_again.add(node)
         else:
@@ -114,7 +114,7 @@ class Membership:
             self._context.spawn(self._fetch(node))
 
     async def _fetch(self, node: NodeId) -> None:
-        """Ask for the entries that we may lack; each verifies itself."""
+        """Fetch, verify and merge all pages of a node's roster."""
         try:
             page, pages = 0, 1
             while page < pages:
@@ -131,7 +131,7 @@ class Membership:
             self._fetch_from(node)
 
     def roster_page(self, page: int) -> messages.RosterPage:
-        """One page of our roster; raises `UsageError`."""
+        """Return one page of our roster; raises `UsageError`."""
         pages = list(self._context.state.roster.pages())
         if not 0 <= page < len(pages):
             raise UsageError("There is no such page.")

@@ -1,8 +1,8 @@
-"""A node gets another key while everything goes on (SECURITY section 6, rotation).
+"""Rotates a node's key without downtime.
 
-A node's name is its first key; another key changes only how it proves who it is.  So jobs, their papers and the load
-board notice nothing.  The node listens under both keys for a minute, and the others admit and dial both for as long:
-each connection is made anew under the new key and serves as the old one until it is up.
+A node's name is its first key, so a new key changes only how it authenticates; jobs, their records and the load board
+are unaffected.  For one minute the node listens with both keys, and the others accept and dial both.  Each old
+connection stays in use until its replacement with the new key is up.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ TRY_S = 2.0
 
 
 class NodeKeyRenewal:
-    """This node's own key, and what it signs for others as a keyholder."""
+    """Rotates this node's key and, on a keyholder, signs the new keys of other members."""
 
     def __init__(
         self,
@@ -52,14 +52,14 @@ class NodeKeyRenewal:
         self._news = news
         self._greeting = greeting
         self._numbered = numbered
-        self._busy = False  # with a key of our own, until the one before has ended
+        self._busy = False  # our key is being rotated, until the old one is retired
         self._refused = self._trying = False
 
     def sign_for(self, sender: NodeId, new: NodeId) -> bytes:
-        """At a keyholder: a member has a new key. Raises UsageError."""
+        """Sign a member's new key as a keyholder, and return the roster entries.  Raises UsageError."""
         context = self._context
         if context.role(sender) not in (Role.WORK, Role.LOOK):
-            raise UsageError("That node is no member.")
+            raise UsageError("That node is not a member.")
         old = context.audit.key(sender)
         gone, entry = context.state.roster.rekey(self._signers.my_key(), sender, new, time.time())
         context.audit.note(
@@ -80,7 +80,7 @@ class NodeKeyRenewal:
             await self._replace()
             replaced = True
         except OSError as error:
-            raise UsageError(f"The new key cannot be written down: {error.strerror}.") from error
+            raise UsageError(f"The new key cannot be saved: {error.strerror}.") from error
         finally:
             self._busy = replaced
         text = f"This node's key is now {context.audit.key(context.me)}; the old one ends in a minute."
@@ -116,7 +116,7 @@ class NodeKeyRenewal:
         return page.entries
 
     async def _take(self, new: NodeKey, entries: bytes) -> None:
-        """The roster has the new key: so has the disk, then the network."""
+        """Switch to a new key that the roster already contains: first on disk, then on the network."""
         context = self._context
         old = context.state.key
         await asyncio.to_thread(context.state.roster.save, context.paths.state)
@@ -137,7 +137,7 @@ class NodeKeyRenewal:
         await self._news.heed()
 
     async def follow(self) -> None:
-        """The roster names a key of ours that we asked for, though the answer was lost: take it."""
+        """Switch to our pending key if the roster shows that it was signed although the reply was lost."""
         context = self._context
         if self._busy or context.state.roster.key(context.me) == context.state.key.id:
             return
@@ -148,12 +148,12 @@ class NodeKeyRenewal:
         try:
             await self._transport.add_key(new)
             await self._take(new, b"")
-        except (OmError, OSError) as error:  # no room on the disk, or no port: at the next change of the roster again
+        except (OmError, OSError) as error:  # disk full or no free port: retry at the next roster change
             self._busy = False
             log.warning("new key not taken error=%s", error)
 
     def refused(self) -> None:
-        """A member does not know our key: it may have heard of the one that we asked for, while we have not."""
+        """Try our pending key after a member refused the current one; it may have been signed without our knowing."""
         self._refused = True
         new = None if self._busy or self._trying else self._asked_for()
         if new is not None:
@@ -161,7 +161,7 @@ class NodeKeyRenewal:
             self._context.spawn(self._try(new))
 
     async def _try(self, new: NodeKey) -> None:
-        """Be reached under both keys for a minute, and ask under the one and the other whether the new one counts."""
+        """Listen with both keys for a minute, and dial with each in turn to learn whether the new one is valid."""
         try:
             await self._try_both(new)
         except OmError as error:

@@ -1,4 +1,4 @@
-"""Passes that run out: renewed where this node holds the cluster key, noticed where they ended (`pass_days`)."""
+"""Renews expiring passes if this node is a keyholder, and detects expired ones (`pass_days`)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LOOK_S = 20.0
 
 
 class PassRenewal:
-    """The node's part in passes that run out."""
+    """Periodically renews passes and reports expired ones."""
 
     def __init__(self, context: Context, signers: Signers, news: RosterNews) -> None:
         self._context = context
@@ -29,11 +29,11 @@ class PassRenewal:
         self._out: frozenset[NodeId] = frozenset()
 
     def start(self) -> None:
-        """What this node signs from now on runs out after so many days."""
+        """Apply `pass_days` to all passes that this node signs from now on."""
         self._context.state.roster.life_s = self._context.config.pass_days * DAY_S
 
     def tick(self, now: float) -> None:
-        """Look three times a minute."""
+        """Check for expiring and expired passes every 20 seconds."""
         if now < self._next:
             return
         self._next = now + LOOK_S

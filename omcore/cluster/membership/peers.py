@@ -13,7 +13,7 @@ from omcore.engine.runtime.context import Context
 from omcore.types import NodeId
 
 OVERLAP_S = 60.0
-"""So long a member's key before the present one counts."""
+"""How long a member's previous key stays valid."""
 
 
 class Peers:
@@ -32,14 +32,14 @@ class Peers:
         self._cut_end: float | None = None
 
     def follow(self, others: frozenset[NodeId], invitations: frozenset[NodeId]) -> None:
-        """These are the other members from now on, and the keys of open invitations."""
+        """Set the other members and the keys of open invitations."""
         self._guard.keep(others)
         self._transport.set_invitations(invitations)
         self.set()
         self._finder.update(Situation(self._listening.addresses, others, invitations))
 
     def set(self) -> None:
-        """Members with the addresses to try; again whenever one is news."""
+        """Give the transport the members and their addresses; call this whenever an address changes."""
         context = self._context
         now = context.now()
         dialled = self._finder.book.dialled(context.cluster.infos, context.me)
@@ -48,7 +48,7 @@ class Peers:
         self._cut_end = self._guard.next_end(now)
 
     def _keys(self, members: Iterable[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:
-        """For the transport: the keys of those `members` that have not only their first one."""
+        """Return the valid keys of each member that has rotated its key."""
         context = self._context
         now = context.now()
         seen = {name: context.state.roster.key(name) for name in members}
@@ -66,6 +66,6 @@ class Peers:
         return found
 
     def tick(self, now: float) -> None:
-        """Once a second: a key before ends a minute after we heard of the new one, and who was cut off comes back."""
+        """Retire previous keys after their overlap, and readmit members whose ban has ended; called once a second."""
         if (self._cut_end is not None and now >= self._cut_end) or any(now >= end for _, end in self._former.values()):
             self.set()

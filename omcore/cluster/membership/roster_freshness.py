@@ -1,8 +1,8 @@
-"""Is our roster current?  A keyholder says so each minute; until somebody said so after a start, nothing new is obeyed.
+"""Tracks whether the roster is current.  After a start, requests that begin new work are refused until it is.
 
-A node that slept while another one was removed would obey the removed one, were that the first it meets.  So after a
-start it first hears from a keyholder, or from three members (from all others, where they are fewer), that its roster is
-theirs as well.  An engine that was away for two minutes at most goes on as it was.
+A node that was offline while another was removed would otherwise obey the removed node if it met that one first.  So a
+keyholder (which does so every minute) or three members (all others, if fewer) must confirm the roster.  An engine that
+was down for at most two minutes needs no confirmation.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MARK = "confirmed"
 
 
 class RosterFreshness:
-    """What keyholders and members say of the roster that we have."""
+    """Collects confirmations of this node's roster from keyholders and members."""
 
     def __init__(self, context: Context, guard: Guard, news: RosterNews, greeting: Greeting) -> None:
         self._context = context
@@ -46,7 +46,7 @@ class RosterFreshness:
 
     @property
     def head(self) -> bytes:
-        """The newest head there is, for others."""
+        """The newest signed roster head, to forward to other members."""
         return self._head.raw if self._head else b""
 
     @property
@@ -55,7 +55,7 @@ class RosterFreshness:
         return None if self._confirmed is None else self._context.now() - self._confirmed
 
     def start(self) -> None:
-        """Whether we may obey at once: nobody is there to obey, we sign ourselves, or we were away for a moment."""
+        """Trust the roster at once if this node is alone, is a keyholder, or was down only briefly."""
         context = self._context
         alone = len(context.state.roster.members(time.time())) < 2
         self._guard.sure = alone or context.state.cluster_key() is not None or self._recent()
@@ -68,10 +68,7 @@ class RosterFreshness:
         return 0 <= away_s <= RECENT_S
 
     def heard(self, sender: NodeId, digest: bytes, head: bytes) -> None:
-        """A member greeted us: what its roster is, and a keyholder's word about it.
-
-        Raises RemoteProtocolError for a head that is none, or that the cluster key did not sign.
-        """
+        """Record a Hello's roster digest and head.  Raises RemoteProtocolError for a malformed or forged head."""
         self._told[sender] = digest
         if head and (self._head is None or head != self._head.raw):
             self._head_came(sender, parse_head(head))
@@ -103,7 +100,7 @@ class RosterFreshness:
             return
         if head.time > time.time() + AHEAD_S:
             return
-        if sender not in roster.keyholders(time.time()):  # from itself its channel proves it, and that costs nothing
+        if sender not in roster.keyholders(time.time()):  # the connection already authenticates a keyholder
             try:
                 verify_head(head, roster.cluster_public)
             except NotTrusted as error:
@@ -112,13 +109,13 @@ class RosterFreshness:
         self._count_head()
 
     def _count_head(self) -> None:
-        """The head counts once our roster is what it says; after a start only a recent one does."""
+        """Confirm the roster if it matches the newest head; after a start, the head must also be recent."""
         context = self._context
         roster = context.state.roster
         if self._head is None or self._head.epoch != roster.epoch or self._head.digest != roster.digest():
             return
         self._confirmed = context.now()
-        # An old word also fits the roster that we had when we went away: the node that was removed since then kept it.
+        # An old head also matches our old roster, and a node that was removed since could replay it.
         if abs(time.time() - self._head.time) <= RECENT_S:
             self._sure()
         if self._head.closed and roster.open:
@@ -127,7 +124,7 @@ class RosterFreshness:
     # -- once a second
 
     def tick(self, now: float) -> None:
-        """Sign a head each minute, end a turn that everybody has heard of, and note that all is well."""
+        """Sign a head every minute, finish a key rotation that all nodes have seen, and update the marker file."""
         context = self._context
         roster = context.state.roster
         others = len(roster.members(time.time())) > 1
@@ -168,7 +165,7 @@ class RosterFreshness:
         self._head = sign_head(key, head)
 
     def _turn_is_over(self) -> bool:
-        """Every living node has the new roster (a keyholder sees that), or a day has passed."""
+        """Return True if this keyholder sees the new roster on every running node, or a day has passed."""
         context = self._context
         roster = context.state.roster
         if roster.rotation.rival is not None:

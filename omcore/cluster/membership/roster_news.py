@@ -1,7 +1,4 @@
-"""News of the roster: taken in from anywhere, kept, acted on, and told to the living.
-
-Each entry verifies itself, so it does not matter who brings it.
-"""
+"""Merges, saves, applies and announces roster changes.  Entries are signed, so any node may deliver them."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ FROZEN = "two new cluster keys were announced: nobody is admitted or removed unt
 
 
 class RosterNews:
-    """What changes the roster goes through here; `heed` then acts on it as it is (`Membership.heed`)."""
+    """The single path for roster changes; `heed` applies the result (`Membership.changed`)."""
 
     def __init__(self, context: Context, signers: Signers, heed: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._context = context
@@ -38,7 +35,7 @@ class RosterNews:
         self._unsaved: float | None = None  # when writing the roster down failed
 
     async def take(self, page: messages.RosterPage | messages.TakeEntries) -> bool:
-        """Take in turns and entries from anywhere; True where there was news."""
+        """Merge key rotations and roster entries from any node; return True if anything changed."""
         context = self._context
         roster = context.state.roster
         turned = bool(page.turns) and await asyncio.to_thread(roster.merge_turns, page.turns, time.time())
@@ -49,7 +46,7 @@ class RosterNews:
         except NotTrusted:
             if not turned or roster.rotation.rival is None:
                 raise
-            # Another key than the one followed here signed them: that is the quarrel, and it must be told.
+            # The rival cluster key signed these entries; the conflict must still be reported.
             changed = False
         if turned or changed:
             await self.changed()
@@ -57,7 +54,7 @@ class RosterNews:
         return turned or changed
 
     def _heard_turn(self) -> None:
-        """A turn came: say so, and raise the alarm where there are two."""
+        """Log a received key rotation, and raise an alarm if it conflicts with another."""
         context = self._context
         rotation = context.state.roster.rotation
         if rotation.rival is None:
@@ -69,12 +66,12 @@ class RosterNews:
         context.audit.note("frozen", keys=", ".join(turn.fingerprint for turn in rotation.choice))
 
     def warn(self) -> None:
-        """At the start: a quarrel may be older than this engine."""
+        """Warn at startup about an unresolved conflict between cluster keys."""
         if self._context.state.roster.rotation.rival is not None:
             self._context.warnings += (FROZEN,)
 
     async def _renumber(self) -> None:
-        """Two keyholders may have given one number twice: the first of those that live gives another one."""
+        """Fix node numbers that two keyholders assigned twice; only the first running keyholder does this."""
         context = self._context
         roster = context.state.roster
         if all(member.number for member in roster.members(time.time())) or roster.rotation.rival is not None:
@@ -88,18 +85,18 @@ class RosterNews:
             await self.signed(b"".join(entry.raw for entry in entries))
 
     async def changed(self) -> None:
-        """The roster has changed: keep it, and act on it."""
+        """Save and apply the changed roster."""
         await self.save()
         await self.heed()
 
     async def signed(self, entries: bytes) -> None:
-        """We have signed something: keep it, and tell the living at once."""
+        """Save and apply newly signed entries, and send them to the running members at once."""
         await self.changed()
         for key in self._living():
             self._context.spawn(self._tell(key, entries))
 
     async def tell_all(self, entries: bytes) -> None:
-        """Tell the living, and wait until they have heard, or some seconds."""
+        """Send entries to the running members, and wait a few seconds at most for their replies."""
         await asyncio.gather(*(self._tell(key, entries) for key in self._living()))
 
     def _living(self) -> list[NodeId]:
@@ -117,11 +114,11 @@ class RosterNews:
     # -- on the disk
 
     async def save(self) -> None:
-        """Write the roster down; where that cannot be it counts all the same, and is tried again each minute."""
+        """Save the roster in a thread.  On failure it stays in effect, and saving is retried every minute."""
         await asyncio.to_thread(self.save_now)
 
     def save_now(self) -> None:
-        """Write the roster down, and wait for the disk."""
+        """Save the roster, blocking until it is on disk."""
         try:
             self._context.state.roster.save(self._context.paths.state)
             self._unsaved = None
@@ -130,7 +127,7 @@ class RosterNews:
             self._unsaved = time.monotonic()
 
     def tick(self) -> None:
-        """Once a second: what a full disk did not take is written down when it may."""
+        """Retry a failed save of the roster when due; called once a second."""
         if self._unsaved is not None and time.monotonic() - self._unsaved > SAVE_AGAIN_S:
             self._unsaved = None
             self._context.spawn(self.save())

@@ -21,13 +21,13 @@ class Signers:
         self.refusing: dict[NodeId, bool] = {}  # whether the last failure to reach a node was that it refused our key
 
     def keyholders(self) -> list[NodeId]:
-        """Other members that hold the cluster key, the living first."""
+        """Return the other keyholders, running ones first."""
         context = self._context
         holders = [key for key in context.state.roster.keyholders(time.time()) if key != context.me]
         return sorted(holders, key=context.is_lost)
 
     def refuse_without_keyholder(self) -> None:
-        """Raise where nobody could sign now, with a sentence that says who is missing."""
+        """Raise an error that names the missing keyholders if none is available to sign."""
         if self._context.state.cluster_key() is None and all(map(self._context.is_lost, self.keyholders())):
             raise self._nobody_signs()
 
@@ -35,7 +35,7 @@ class Signers:
         names = [self._context.cluster.name(key) for key in self.keyholders()]
         if not names:
             return UsageError(
-                "No node of this cluster holds the cluster key.", "Who has a backup of it: omview key import FILE"
+                "No node of this cluster holds the cluster key.", "If you have a backup: omview key import FILE"
             )
         if refusers := [self._context.cluster.name(key) for key in self.keyholders() if self.refusing.get(key)]:
             text = f"{refusers[0]} is up, but refuses this node's key: this node was probably removed from the cluster."
@@ -45,7 +45,7 @@ class Signers:
         return PeerUnreachable(f"{', '.join(names)} hold the cluster key and are down.", "Try again when one is up.")
 
     async def ask_keyholder(self, question: object, but: NodeId | None = None) -> messages.RosterPage:
-        """What a keyholder, `but` this one, signed for us."""
+        """Ask each keyholder except `but` until one replies, and return the entries that it signed."""
         for key in self.keyholders():
             if key == but:
                 continue
@@ -56,8 +56,8 @@ class Signers:
         raise self._nobody_signs()
 
     def my_key(self) -> ClusterKey:
-        """The cluster key. Raises UsageError where this node does not hold it."""
+        """Return the cluster key.  Raises UsageError if this node does not hold it."""
         key = self._context.state.cluster_key()
         if key is None:
-            raise UsageError("This node does not hold the cluster key.", "Who does: omview key show")
+            raise UsageError("This node does not hold the cluster key.", "To list the keyholders: omview key show")
         return key

@@ -1,4 +1,4 @@
-"""Members by ssh: one end admits a public key that came that way, the other takes the signed roster.
+"""Adds members over ssh: one end admits the new node's public key, and the other installs the signed roster.
 
 ssh has authenticated the machine and its user; here only public keys and signatures come along.
 """
@@ -40,7 +40,7 @@ class SshJoin:
         keyholder: ClusterSigner,
         restart: Callable[[], None],
     ) -> None:
-        """`restart`: begins a new life."""
+        """`restart` restarts the engine."""
         self._context = context
         self._listening = listening
         self._signers = signers
@@ -59,11 +59,11 @@ class SshJoin:
         )
 
     async def admit(self, message: requests.AdmitKey) -> requests.Admitted:
-        """Sign for a machine, or have it signed; what it needs to know."""
+        """Sign a pass for a machine, or have a keyholder sign it; return what the machine needs to join."""
         context = self._context
         key = NodeId(message.key)
         if len(key) != 64 or not set(key) <= _DIGITS:
-            raise UsageError("That is no public key of a node.")
+            raise UsageError("That is not a node's public key.")
         if context.state.roster.name(key) == context.me:
             raise UsageError("That is this machine.", "Name another one.")
         self._signers.refuse_without_keyholder()
@@ -77,7 +77,7 @@ class SshJoin:
             else:
                 await self._news.signed(roster.admit(signer, key, context.me, time.time(), role).raw)
         if roster.key(key) != key:
-            raise UsageError("That machine has a key that it replaced.", "There: omview leave; then the same again.")
+            raise UsageError("That machine uses a key that was replaced.", "Run omview leave there, then try again.")
         context.audit.note("joined", key=context.audit.key(key), via="ssh")
         bundle = await asyncio.to_thread(pack_seat, roster, key)
         return requests.Admitted(bundle, context.me, self._listening.addresses[:MAX_ADDRESSES])
@@ -86,14 +86,14 @@ class SshJoin:
         """Become a member of the cluster in the bundle, and greet who admitted us."""
         context = self._context
         if len(message.bundle) > MAX_SEAT_BYTES or len(message.addresses) > MAX_ADDRESSES:
-            raise UsageError("That seat is too big.")
+            raise UsageError("The membership bundle is too big.")
         await self._listening.open()
         async with self._taking:
             roster = await asyncio.to_thread(take_seat, context.state, message.bundle, time.time(), message.again)
         context.audit.note("joined", node=context.info.name, key=context.audit.key(context.me), via="ssh")
         entry = roster.entry(context.state.me)
         done = f"it is now node {entry.number if entry else 0} of this cluster."
-        if context.state.me != context.me:  # its papers have to be rewritten
+        if context.state.me != context.me:  # the node's name changed, so its records must be rewritten
             await asyncio.to_thread(own_key.note_name, context.paths.state, context.me)
             inviter = roster.entry(message.inviter)
             number = inviter.number if inviter else 0

@@ -1,1 +1,4 @@
-"""All that crosses a socket: messages of nodes, requests of front ends, frames of a pod, their encoding."""
+"""Wire formats: messages between nodes, requests from front ends, pod frames, and their encoding.
+
+Released numbers and fields never change; a new field comes last and has a default.
+"""

@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 _MAYBE_NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]|\xca[\x7f\xff][\x80-\xff]")
-"""How NaN and infinity begin in MessagePack.  Raw bytes and text may look like it, so a hit means: look closely."""
+"""Matches the start of NaN or infinity in MessagePack.  Bytes and text can match too, so a hit needs a full check."""
 _NOT_OF_THAT_SHAPE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
@@ -46,12 +46,12 @@ _FOREIGN = re.compile(rb"\xf4\x8f[\xbe\xbf]")
 
 
 def understands(proto: int) -> bool:
-    """Whether we work with that version of the protocol: ours, or one a step away."""
+    """Return True if a protocol version is compatible: ours, or one step away."""
     return proto >= _FIRST_RELEASED and abs(proto - PROTO) <= 1
 
 
 def _any_text(value: object, change: Callable[[str], str]) -> object:
-    """Plain values with every string changed."""
+    """Return a copy of a plain value with `change` applied to every string in it."""
     if isinstance(value, str):
         return change(value)
     if isinstance(value, (list, tuple)):
@@ -79,7 +79,7 @@ def _finite(value: object) -> None:
 
 
 def _checked(value: T, data: bytes | memoryview) -> T:
-    """The value decoded from `data`, walked through only where the bytes give reason to."""
+    """Return a decoded value, checking it for NaN and infinity only if `data` may contain them."""
     if _MAYBE_NOT_FINITE.search(data):
         _finite(value)
     return value
@@ -90,17 +90,17 @@ class Codec:
 
     def __init__(self, kinds: Mapping[int, type], limit: int) -> None:
         self.kinds = dict(kinds)
-        self._decoders: dict[int, msgspec.msgpack.Decoder[Any]] = {}  # made when needed: all are a tenth of a start
+        self._decoders: dict[int, msgspec.msgpack.Decoder[Any]] = {}  # lazy: creating all takes a tenth of startup
         self._numbers = {kind: number for number, kind in kinds.items()}
         self._encoder = msgspec.msgpack.Encoder()
         self._limit = limit
 
     def number(self, kind: type) -> int:
-        """The kind byte of a message type."""
+        """Return the kind byte of a message type."""
         return self._numbers[kind]
 
     def encode(self, message: object) -> bytes:
-        """Bytes of a message; raises `LocalProtocolError` for a foreign type or one over the limit."""
+        """Encode a message; raises `LocalProtocolError` if its type is unknown or it exceeds the size limit."""
         try:
             number = self._numbers[type(message)]
         except KeyError:
@@ -115,7 +115,7 @@ class Codec:
         return data
 
     def decode(self, data: bytes | memoryview) -> Any:
-        """The message in `data`; raises `RemoteProtocolError` for anything else."""
+        """Decode a message; raises `RemoteProtocolError` if `data` is invalid."""
         if not 1 <= len(data) <= self._limit:
             raise RemoteProtocolError(f"a message of {len(data)} bytes")
         kind = self.kinds.get(data[0])
@@ -134,7 +134,7 @@ class Codec:
 
 
 def pack(value: object) -> bytes:
-    """Any plain value (records, journal payloads) as MessagePack; names of files may be of any encoding."""
+    """Encode a plain value (record, journal payload) as MessagePack; file names may have any encoding."""
     try:
         data = msgspec.msgpack.encode(value)
     except UnicodeEncodeError:
@@ -145,7 +145,7 @@ def pack(value: object) -> bytes:
 
 
 def unpack(data: bytes | memoryview, kind: type[T]) -> T:
-    """A value packed by `pack`; raises `RemoteProtocolError` when it is not of that shape."""
+    """Decode the output of `pack`; raises `RemoteProtocolError` if it is not a `kind`."""
     try:
         if not _FOREIGN.search(data):
             return _checked(msgspec.msgpack.decode(data, type=kind), data)
@@ -156,12 +156,12 @@ def unpack(data: bytes | memoryview, kind: type[T]) -> T:
 
 
 def to_json(value: object) -> bytes:
-    """JSON of frozen values, for records people may read."""
+    """Encode a value as indented JSON, for human-readable records."""
     return msgspec.json.format(msgspec.json.encode(value), indent=1)
 
 
 def from_json(data: bytes, kind: type[T]) -> T:
-    """A value written by `to_json`; raises `RemoteProtocolError` when it is not of that shape."""
+    """Decode the output of `to_json`; raises `RemoteProtocolError` if it is not a `kind`."""
     try:
         return msgspec.json.decode(data, type=kind)
     except _NOT_OF_THAT_SHAPE as error:

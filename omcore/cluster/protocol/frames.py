@@ -1,4 +1,4 @@
-"""What an engine and the shim of a pod say to each other: frames on a unix stream socket.
+"""The protocol between an engine and a pod's shim: frames on a Unix stream socket.
 
 A frame is `length u32 | kind u8 | payload`, little endian; `length` counts the payload.  Data frames carry raw
 bytes after a fixed head, at most `MAX_DATA`; the rare control frames carry a packed value (see `pack`).
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_DATA = 65536
-"""Bytes of stream data in one frame."""
+"""Maximum bytes of stream data in one frame."""
 MAX_PAYLOAD = 8 << 20
-"""Bytes of any frame: the kernel's own limit for arguments and environment is 6 MiB."""
+"""Maximum payload of any frame; the kernel's own limit for arguments and environment is 6 MiB."""
 WINDOW = 256 * 1024
 """Bytes of one stream that may be unacknowledged."""
 STREAMS = ("out", "err", "tty")
@@ -29,7 +29,7 @@ HEAD = struct.Struct("<IB")
 OUT = struct.Struct("<BQ")  # stream, offset
 IN = struct.Struct("<Q")  # offset
 SIGNAL = struct.Struct("<QB")  # sequence number, signal
-WANTED = struct.Struct("<QI")  # offset, at most so many bytes
+WANTED = struct.Struct("<QI")  # offset, maximum length
 SIZE = struct.Struct("<HH")  # rows, columns
 
 # engine -> shim
@@ -48,7 +48,7 @@ K_OUT = 18  # OUT, bytes
 K_OUT_EOF = 19  # OUT
 K_TAKEN = 20  # IN
 K_SIGNAL_TAKEN = 21  # SIGNAL
-K_STOPPED = 22  # one byte: the signal; 0: goes on
+K_STOPPED = 22  # one byte: the signal; 0: resumed
 K_ENDED = 23  # packed {"status", "totals", "lost"}
 K_WHOLE = 24  # no payload: all pages of a lazy restore are here
 K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
@@ -64,17 +64,17 @@ TTY_FD = 24
 PAGES_FD, STATUS_FD = 25, 26
 """Descriptors of the page stream of a lazy move and of the pipe on which criu says that it is ready, in criu."""
 GATE_FD = 27
-"""In a restoring criu: a pipe that stands for its configuration file, and ends when it may begin."""
+"""Descriptor of a pipe that a restoring criu reads as its configuration file; EOF lets it start."""
 CHANNEL_FDS = 30
 """The first descriptor, in criu, of the new pipes that stand for the caller's descriptors above 2."""
 
 
 class FrameError(ValueError):
-    """The other side sent what is not a frame."""
+    """The peer sent a malformed frame."""
 
 
 def frame(kind: int, *parts: bytes) -> bytes:
-    """One whole frame."""
+    """Build a frame from its kind and payload parts."""
     return HEAD.pack(sum(map(len, parts)), kind) + b"".join(parts)
 
 
@@ -103,9 +103,9 @@ class Splitter:
 
 
 def pack(value: Any) -> bytes:
-    """None, bool, int (64 bits), bytes, str, list, tuple and dict with str keys as bytes; tuples come back as lists.
+    """Encode None, bool, int (64 bits), bytes, str, list, tuple or dict with str keys; tuples decode as lists.
 
-    JSON would do but for its 17 ms of imports and for raw bytes.
+    JSON is not used because it takes 17 ms to import and cannot hold raw bytes.
     """
     out = bytearray()
     _pack(value, out)
@@ -137,7 +137,7 @@ def _pack(value: Any, out: bytearray) -> None:
 
 
 def unpack(data: bytes) -> Any:
-    """The value that `pack` made these bytes of; raises FrameError when it made no such bytes."""
+    """Decode the output of `pack`; raises FrameError for malformed data."""
     try:
         value, end = _unpack(data, 0, 0)
     except (ValueError, IndexError, TypeError) as error:

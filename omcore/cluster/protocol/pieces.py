@@ -1,4 +1,4 @@
-"""What `omview run` and a job's shim say to each other about the job's descriptors above 2.
+"""The protocol between `omview run` and a job's shim for the job's descriptors above 2.
 
 Each such descriptor is a pipe in the pod, which stands for a file or pipe that only `omview run` has.  The engines pass
 pieces along without reading them and may lose or repeat any, so all state is at the two ends.  The shim sends one piece
@@ -22,7 +22,7 @@ MORE = 0
 END = 1
 """From the shim: nothing follows.  In an answer: close the pipe."""
 LOST = 2
-"""From the shim: the job was restarted from an earlier point, and the descriptor cannot be taken back there."""
+"""From the shim: the job was restarted from an earlier point, and the descriptor cannot be rewound to it."""
 
 ALL = 0
 """In place of a descriptor.  With MORE: `omview run` has connected.  With END: it is gone for good."""
@@ -36,7 +36,7 @@ def pack(fd: int, offset: int, flag: int = MORE, data: bytes = b"") -> bytes:
 
 
 def unpack(piece: bytes) -> tuple[int, int, int, bytes] | None:
-    """Return descriptor, offset, flag and data; None if these bytes are no piece."""
+    """Return descriptor, offset, flag and data; None if these bytes are not a piece."""
     if not _HEAD.size <= len(piece) <= _HEAD.size + MOST_DATA:
         return None
     fd, offset, flag = _HEAD.unpack_from(piece)

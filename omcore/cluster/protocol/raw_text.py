@@ -1,7 +1,7 @@
-"""Names of files and words of commands that are no UTF-8, carried in messages whose text is.
+"""Escapes file names and arguments that are not valid UTF-8, so that messages can carry them.
 
-Python has bytes of another encoding as characters that UTF-8 does not know (surrogates).  On the way each of them is
-one of the last private characters of Unicode; a name that really has such a character is carried byte by byte, too.
+Python represents undecodable bytes as surrogates, which UTF-8 cannot encode.  Each is sent as one of Unicode's last
+private-use characters; a name that really contains such a character is also escaped byte by byte.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _CARRIED = re.compile("[\U0010ff80-\U0010ffff]+")
 
 
 def carried(text: str) -> str:
-    """Text that UTF-8 can hold."""
+    """Escape surrogates so that the text can be encoded as UTF-8."""
     return _TO_CARRY.sub(lambda found: _as_characters(found[0]), text)
 
 
@@ -23,7 +23,7 @@ def _as_characters(char: str) -> str:
 
 
 def restored(text: str) -> str:
-    """What `carried` was given."""
+    """Undo the escaping of `carried`."""
     return _CARRIED.sub(
         lambda found: bytes(ord(char) & 0xFF for char in found[0]).decode("utf-8", "surrogateescape"), text
     )

@@ -1,1 +1,9 @@
-"""Packets between nodes, encrypted and proven by key, and the stream that carries process images."""
+"""Encrypted, authenticated packets between nodes.
+
+Each engine listens on one socket and dials every node that it sends to; replies use the other node's connection.
+`MAX_DIALS` and `MAX_INBOUND` bound the number of connections, whatever the cluster size.  Unknown keys are refused at
+once, and unfinished handshakes after 3 s.
+
+After a failed dial the next address is tried at once.  When all have failed, the transport backs off from about 1 s to
+60 s, dropping and counting messages meanwhile.  A message from that node ends the wait.
+"""

@@ -24,13 +24,13 @@ _PRIVATE = tuple(
 
 
 def is_private(address: str) -> bool:
-    """Whether strangers on the Internet cannot reach this address: RFC 1918, ULA, IPv4 link-local, 100.64/10."""
+    """Return True for addresses unreachable from the Internet: RFC 1918, ULA, IPv4 link-local, 100.64/10."""
     ip = ipaddress.ip_address(address)
     return any(ip.version == network.version and ip in network for network in _PRIVATE)
 
 
 def default_listen(port: int = DEFAULT_PORT) -> tuple[str, ...]:
-    """ "host:port" for each private address of an interface that is up and belongs to the machine itself."""
+    """Return "host:port" for each private address of an interface that is up and belongs to the machine itself."""
     return tuple(
         join_address(address, port)
         for name, address in interface_addresses()
@@ -39,7 +39,7 @@ def default_listen(port: int = DEFAULT_PORT) -> tuple[str, ...]:
 
 
 def public_addresses() -> tuple[str, ...]:
-    """Addresses that `default_listen` leaves out because they must be named by the user."""
+    """Return addresses that `default_listen` leaves out because they must be named by the user."""
     return tuple(
         address
         for name, address in interface_addresses()
@@ -48,7 +48,7 @@ def public_addresses() -> tuple[str, ...]:
 
 
 def interface_addresses() -> tuple[tuple[str, str], ...]:
-    """(interface, address) of this network namespace."""
+    """Return the (interface, address) pairs of this network namespace."""
     return tuple((entry.interface, entry.address) for entry in interface_entries())
 
 
@@ -62,7 +62,7 @@ class InterfaceEntry(NamedTuple):
 
 
 def interface_entries() -> tuple[InterfaceEntry, ...]:
-    """All addresses of this network namespace, asked of the kernel by netlink (no ctypes, no psutil)."""
+    """Return all addresses of this network namespace, asked of the kernel by netlink (no ctypes, no psutil)."""
     found: list[InterfaceEntry] = []
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as kernel:
         kernel.settimeout(2.0)
@@ -100,7 +100,7 @@ def _address(message: bytes) -> InterfaceEntry | None:
 
 
 def source_of(address: str) -> str:
-    """The address of ours from which a connection to "host:port" would go out just now; "" where there is no way."""
+    """Return the local address that a connection to "host:port" would use now; "" if there is no route."""
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:

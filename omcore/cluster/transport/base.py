@@ -1,4 +1,4 @@
-"""What every transport offers: authenticated packets, lost now and then, never altered or doubled."""
+"""The transport interface: authenticated packets that may be lost, but never altered or duplicated."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Bounds(msgspec.Struct, frozen=True):
-    """How many connections there are, and may be; `inbound` are those by which a member's message came."""
+    """Connection counts and limits; `inbound` counts connections that have delivered a member's message."""
 
     dials: int
     dials_most: int
@@ -62,7 +62,7 @@ class Bounds(msgspec.Struct, frozen=True):
 
 
 class Transport(Protocol):
-    """Order of calls: `start`, `set_peers`, then anything; `close` once at the end."""
+    """A packet transport between nodes.  Call `start`, then `set_peers`, then any method, and finally `close`."""
 
     stats: TransportStats
     on_failed: Callable[[Failure], None] | None  # called on the loop; the engine may send elsewhere
@@ -77,15 +77,15 @@ class Transport(Protocol):
 
     @property
     def bound(self) -> tuple[str, ...]:
-        """Everything we listen at, the newest key's addresses first."""
+        """All bound addresses, those of the newest key first."""
         ...
 
     async def unlisten(self, addresses: Sequence[str] | None = None) -> None:
-        """Give these of the bound addresses back (None: all), and end the connections that came in through them."""
+        """Unbind these addresses (None: all), and close the connections accepted on them."""
         ...
 
     def abandon(self, hosts: Collection[str]) -> None:
-        """These addresses are no longer ours: end the connections that we made from them; they are made anew."""
+        """Close outgoing connections from local addresses that no longer exist, so that they are dialled again."""
         ...
 
     async def add_key(self, key: NodeKey) -> tuple[str, ...]:
@@ -94,24 +94,24 @@ class Transport(Protocol):
         ...
 
     def use_key(self, key: NodeKey) -> None:
-        """Dial under this key from now on. What is connected serves until it is made anew, each as it is used."""
+        """Dial with this key from now on.  Existing connections keep working, and each is replaced when next used."""
         ...
 
     async def drop_key(self, node: NodeId) -> tuple[str, ...]:
-        """Close what listens under that key of ours, and what was dialled under it; its addresses go to the other."""
+        """Close the listener and connections that use this key of ours; the other listener takes its addresses."""
         ...
 
     def set_peers(
         self, peers: Mapping[NodeId, Sequence[str]], keys: Mapping[NodeId, tuple[NodeId, ...]] = NO_KEYS
     ) -> None:
-        """The members other than us, with the addresses to dial. Who is no longer in it is cut off at once.
+        """Set the other members and their addresses.  Nodes no longer listed are disconnected at once.
 
-        `keys`: of those that have not only their first key, the present one, then one that counts for a while yet.
+        `keys`: for members that rotated their key, the current key, then a previous one that is still valid.
         """
         ...
 
     def set_invitations(self, keys: Iterable[NodeId]) -> None:
-        """The invitation keys to admit now."""
+        """Set the invitation keys to accept."""
         ...
 
     def send(self, to: NodeId, data: bytes) -> bool:
@@ -119,7 +119,7 @@ class Transport(Protocol):
         ...
 
     async def receive(self) -> Packet:
-        """The next packet; one caller at a time, safe to cancel. Raises TransportError once closed."""
+        """Return the next packet; one caller at a time, safe to cancel. Raises TransportError once closed."""
         ...
 
     def reply(self, packet: Packet, data: bytes, *, cut: bool = False) -> bool:
@@ -136,19 +136,19 @@ class Transport(Protocol):
         ...
 
     def links(self) -> Mapping[NodeId, Link]:
-        """Each member with what went between us since the start, and how our connection to it is."""
+        """Return each member's traffic counters since the start, and the state of our connection to it."""
         ...
 
     def bounds(self) -> Bounds:
-        """How many connections there are."""
+        """Return the connection counts and their limits."""
         ...
 
     def dropped(self, node: NodeId, reason: Drop) -> None:
-        """Note that a packet of this node was of no use."""
+        """Count a dropped packet from this node."""
         ...
 
     def strangers(self) -> tuple[tuple[Drop, int], ...]:
-        """How much was dropped of those who are no members."""
+        """Return the number of dropped packets from non-members, by reason."""
         ...
 
     async def close(self) -> None:

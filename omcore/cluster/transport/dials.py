@@ -24,8 +24,8 @@ from omcore.types import Drop, NodeId
 
 MAX_DIALS = 64  # a full mesh up to here; beyond it the least recently used connection goes
 REDIAL_S = (0.5, 60.0)
-_DIAL_S = 10.0  # libzmq's own limits are shorter; this is for the failures it never tells of
-_FADE_S = 2.0  # what was given to a connection that another one replaces has this long to leave
+_DIAL_S = 10.0  # libzmq's own timeouts are shorter; this catches failures that it never reports
+_FADE_S = 2.0  # time for a replaced connection to flush its queue
 TWO_WAY = b"2"
 """Begins the routing id of a connection whose caller also reads from it.  The rest is random: nobody can claim it."""
 _MAX_NEXT = 16  # connections renewed at the same time
@@ -50,7 +50,7 @@ class Peer(msgspec.Struct):
 
     addresses: tuple[str, ...]
     keys: tuple[NodeId, ...]
-    ways: tuple[tuple[str, NodeId], ...] = ()  # made of the two
+    ways: tuple[tuple[str, NodeId], ...] = ()  # every combination of address and key
     next_way: int = 0
     failures: int = 0
     not_before: float = 0.0  # monotonic
@@ -87,7 +87,7 @@ def close_dial(dial: Dial) -> None:
 class Dials:
     """The connections that this node opens.
 
-    `send` takes what has to be sent again by another way.  `wake` hears that `receive` has something.
+    `send` resends messages over another route.  `wake` is called when `receive` has a message.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class Dials:
         self._closed = False
 
     def close(self) -> None:
-        """Hang up on everybody, for good."""
+        """Close all outgoing connections and stop dialling."""
         self._closed = True
         for node in (*self.open, *self._next):
             self.hang_up(node)
@@ -148,7 +148,7 @@ class Dials:
         return members
 
     def reach(self, node: NodeId) -> Dial | None:
-        """The connection to a member, dialled if need be; None while there is none."""
+        """Return the connection to a member, dialled if need be; None while there is none."""
         peer, dial = self.peers.get(node), self.open.get(node)
         if dial is not None and not dial.up and self._clock() - dial.since > _DIAL_S:
             self.hang_up(node)
@@ -163,14 +163,14 @@ class Dials:
     def look(self, node: NodeId, dial: Dial) -> None:
         """Note whether a member that cannot dial us has sent something by our connection.
 
-        libzmq's descriptor tells only of changes, and a send takes those in: so look after each send, too.
+        libzmq's descriptor is edge-triggered and a send consumes the event, so call this after each send, too.
         """
         if int(dial.socket.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
             self.unread[dial.fd] = (node, dial)
             self._wake()
 
     def receive(self) -> tuple[NodeId, Dial, list[bytes]] | None:
-        """Return the next such message; the connections take turns."""
+        """Return the next message received on an outgoing connection, in round-robin order."""
         while self.unread:
             node, dial = self.unread.pop(next(iter(self.unread)))
             with contextlib.suppress(zmq.ZMQError):  # it is empty, or closed
@@ -204,7 +204,7 @@ class Dials:
         return None
 
     def _renew(self, node: NodeId, peer: Peer) -> None:
-        """A key has changed, ours or theirs: make the connection anew, and use the one there is until that is up."""
+        """Dial a replacement connection after either side's key changed; the old one is used until it is up."""
         now = self._clock()
         under_way = self._next.get(node)
         if under_way is not None and now - under_way.since > _DIAL_S:
@@ -276,7 +276,7 @@ class Dials:
                     self._failed(Failure(node, event.refused, event.text), dial)
 
     def _next_told(self, node: NodeId, dial: Dial, up: bool) -> None:
-        """The connection that shall replace another one is up, or cannot be made now: the old one serves on."""
+        """Switch to a replacement connection if it is `up`; otherwise discard it and keep the old one."""
         peer = self.peers.get(node)
         if not up:
             self._close_next(node)

@@ -39,7 +39,7 @@ class Inbound:
             connection = self._still(old, old_host)
             if connection:
                 with connection, contextlib.suppress(OSError):
-                    # Of the connection; to close libzmq's own descriptor would crash it.
+                    # Shut down our duplicate; closing libzmq's own descriptor would crash it.
                     connection.shutdown(socket.SHUT_RDWR)
 
     def count(self) -> int:

@@ -16,7 +16,7 @@ _READS = 64  # notices thrown away at a time; the loop comes back for more
 
 
 class InterfaceWatch:
-    """`async with InterfaceWatch() as watch: await watch.changed()`.  Raises OSError where the kernel tells nothing."""
+    """Watches network interfaces by netlink; use with `async with`.  Raises OSError if netlink is unavailable."""
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()

@@ -31,7 +31,7 @@ async def ask_once(address: str, server: NodeId, key: NodeKey, data: bytes, time
 
 
 async def answers_as(address: str, key: NodeKey) -> bool:
-    """Test if an engine with this very key runs at an address: only such a one gets as far as to refuse a caller."""
+    """Test whether an engine with this key runs at an address; only such an engine gets far enough to refuse us."""
     try:
         await ask_once(address, key.id, key, b"", WHY_S)
     except OmError as error:
@@ -111,7 +111,7 @@ async def join(
         try:
             answer = await ask_once(address, token.inviter, token.key, question, timeout)
         except PeerUnreachable as error:
-            failure = failure or error  # the first is the likeliest; of the others there may be no way to some
+            failure = failure or error  # report the first address: the others may simply have no route
             continue
         state.adopt(accept_joined(token, answer, state.key.id, now))
         return address

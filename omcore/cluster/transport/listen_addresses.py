@@ -21,9 +21,9 @@ from omcore.errors import OmError, TransportError
 
 log = logging.getLogger(__name__)
 
-SETTLE_S = 0.5  # changes come in flocks
+SETTLE_S = 0.5  # changes come in bursts
 AGAIN_S = 2.0  # after an address could not be bound: IPv6 ones are tried out by the kernel first
-POLL_S = 10.0  # where the kernel tells nothing
+POLL_S = 10.0  # if netlink notifications are unavailable
 ONLY_PUBLIC = "only public addresses"
 
 

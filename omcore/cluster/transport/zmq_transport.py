@@ -87,7 +87,7 @@ class ZmqTransport:
 
     @property
     def bound(self) -> tuple[str, ...]:
-        """Everything we listen at, under the newest key first."""
+        """All bound addresses, those of the newest key first."""
         return tuple(address for door in reversed(self._doors) for address in door.bound)
 
     async def listen(self, addresses: Sequence[str]) -> tuple[str, ...]:
@@ -103,13 +103,13 @@ class ZmqTransport:
         self._readable()
 
     async def unlisten(self, addresses: Sequence[str] | None = None) -> None:
-        """Give addresses back; see `Transport.unlisten`."""
+        """Unbind addresses; see `Transport.unlisten`."""
         for door in self._doors:
             door.unbind(addresses)
         self._bound_changed()
 
     def abandon(self, hosts: Collection[str]) -> None:
-        """Hang up what went out from these; see `Transport.abandon`."""
+        """Close outgoing connections from these local addresses; see `Transport.abandon`."""
         for node, dial in tuple(self._dials.open.items()):
             if dial.source in hosts:
                 self._dials.hang_up(node)
@@ -136,7 +136,7 @@ class ZmqTransport:
         self._dials.key = key
 
     async def drop_key(self, node: NodeId) -> tuple[str, ...]:
-        """Be nobody under that key any more; see `Transport.drop_key`."""
+        """Stop using one of this node's keys; see `Transport.drop_key`."""
         for door in [door for door in self._doors if door.key.id == node and len(self._doors) > 1]:
             self._doors.remove(door)
             self._loop.remove_reader(door.fd)
@@ -152,7 +152,7 @@ class ZmqTransport:
         return self.bound
 
     async def _hand_over(self, addresses: tuple[str, ...]) -> None:
-        """The newest door takes what an older one gave back, which libzmq's thread does a moment later."""
+        """Bind a closed listener's addresses to the newest one, retrying until libzmq's thread has released them."""
         for _ in range(_FREED_TRIES):
             addresses = self._doors[-1].take_over(addresses)
             if not addresses or self._closed:
@@ -196,7 +196,7 @@ class ZmqTransport:
         self._zap.keys = frozenset(bytes.fromhex(key) for key in (*self._names, *self._invitations))
 
     def refusals(self) -> tuple[Refusal, ...]:
-        """The last keys that were refused, oldest first, for the audit log; each is told once."""
+        """Return and clear the recently refused keys, oldest first, for the audit log."""
         told = []
         while self._zap.refusals:
             refusal = self._zap.refusals.popleft()
@@ -204,7 +204,7 @@ class ZmqTransport:
         return tuple(told)
 
     def links(self) -> dict[NodeId, Link]:
-        """Each member with what went between us; see `Transport.links`."""
+        """Return each member's traffic counters; see `Transport.links`."""
         now = self._clock()
         return {node: self._link(node, peer, now) for node, peer in self._dials.peers.items()}
 
@@ -221,15 +221,15 @@ class ZmqTransport:
         return self._tally.of(node).link(state, address, waits if waits > 0 else None, now)
 
     def bounds(self) -> Bounds:
-        """Connections made and taken, each with its limit; see `Transport.bounds`."""
+        """Return the connection counts and limits; see `Transport.bounds`."""
         return Bounds(len(self._dials.open), MAX_DIALS, self._inbound.count(), self._inbound.most)
 
     def dropped(self, node: NodeId, reason: Drop) -> None:
-        """Count a message that was no use; see `Transport.dropped`."""
+        """Count a dropped message; see `Transport.dropped`."""
         self._tally.of(node).drop(reason)
 
     def strangers(self) -> tuple[tuple[Drop, int], ...]:
-        """What was dropped of nobody known."""
+        """Return the number of dropped packets from non-members, by reason."""
         return tuple(sorted(self._tally.others.dropped.items()))
 
     # --- sending
@@ -330,7 +330,7 @@ class ZmqTransport:
                 return packet
 
     def _readable(self) -> bool:
-        # libzmq's descriptor tells only of changes: reading EVENTS takes the change in, so it must not be missed.
+        # libzmq's descriptor is edge-triggered: reading EVENTS consumes the event, so we must act on it here.
         # It is read also while nobody waits, or the loop would spin until somebody does.
         ready = [door for door in self._doors if door.readable()] or self._dials.unread
         if ready and self._waiter and not self._waiter.done():

@@ -1,6 +1,6 @@
-"""What nodes say to each other: one closed table.  The transport tells who the sender is; no field here does.
+"""The complete table of messages between nodes.  The transport identifies the sender; no message field does.
 
-Loss is normal, so every message is repeated until answered (`Call`, the handoff's messages) or made good by the next
+Loss is normal, so every message is repeated until answered (`Call`, the messages of a move) or superseded by the next
 one (`Hello`, lists, acknowledgements).  A question travels inside a `Call` and is judged by its own row.
 """
 # ruff: noqa: F403
@@ -41,14 +41,14 @@ from omcore.types import JobOutput
 
 
 class Who(Enum):
-    """Which members may say something.  The roster knows what a member may do."""
+    """The roster role that a member needs to send a message."""
 
-    ALL = "all"  # also those that may only look at figures
+    ALL = "all"  # including read-only members
     WORK = "work"
 
 
 class Rate(Enum):
-    """How often one member may say something: (at once, per second)."""
+    """Rate limit per member: (burst, messages per second)."""
 
     TALK = (200.0, 50.0)
     ORDER = (20.0, 10.0)
@@ -67,7 +67,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Gossip:
-    """Stands for the raw bytes of gossip.  What a member that only looks says there, `gossip.look_only` filters."""
+    """Placeholder type for raw gossip bytes.  `gossip.look_only` filters those from read-only members."""
 
 
 GOSSIP_KIND = 0
@@ -91,7 +91,7 @@ TABLE = (
     Row(48, members.AskInfos, ALL, TALK),
     Row(49, members.Infos, ALL, TALK),
     # machines, and what people set there
-    Row(44, nodes.SetNode, WORK, ORDER, begins=True),  # `scheduling.node_settings` asks more of the sender
+    Row(44, nodes.SetNode, WORK, ORDER, begins=True),  # the handler checks the sender further
     Row(45, nodes.Said, WORK, TALK),
     Row(46, nodes.AskDrain, WORK, ORDER, begins=True),
     Row(47, nodes.Drained, WORK, TALK),
@@ -100,7 +100,7 @@ TABLE = (
     Row(250, nodes.CallBack, WORK, TALK),
     Row(54, nodes.CheckCpus, WORK, ORDER),
     Row(55, nodes.CpusChecked, WORK, TALK),
-    # what people look at
+    # monitoring
     Row(50, views.AskBoard, ALL, TALK),
     Row(51, views.BoardRows, ALL, TALK),
     Row(112, views.AskSessions, WORK, LIST),
@@ -111,13 +111,13 @@ TABLE = (
     Row(117, views.Hardware, ALL, TALK),
     Row(118, views.AskThen, WORK, TALK),  # it tells names of programs, as process lists do
     Row(119, views.Then, ALL, TALK),
-    Row(120, views.AskNews, ALL, TALK),  # who may only look gets figures, no events and no programs
+    Row(120, views.AskNews, ALL, TALK),  # read-only members get metrics, but no events or programs
     Row(121, views.News, ALL, TALK),
     Row(244, views.AskMoveCount, WORK, TALK),
     Row(245, views.MoveCount, WORK, TALK),
     # processes
     Row(7, processes.WatchProcesses, WORK, LIST),
-    Row(8, processes.Processes, ALL, TALK),  # taken only by who watches
+    Row(8, processes.Processes, ALL, TALK),  # accepted only while watching
     Row(15, processes.SignalHere, WORK, ORDER, begins=True),
     Row(211, processes.LookInside, WORK, ORDER, begins=True),  # environments hold more than figures
     Row(212, processes.Inside, WORK, TALK),
@@ -131,8 +131,8 @@ TABLE = (
     Row(14, jobs.Forwarded, WORK, TALK),
     Row(16, jobs.Launch, WORK, ORDER, begins=True),
     Row(17, jobs.Launched, WORK, TALK),
-    Row(210, jobs.Wished, WORK, JOB),  # taken from the job's home only
-    Row(143, jobs.Stranded, WORK, JOB),  # taken from the job's runner only
+    Row(210, jobs.Wished, WORK, JOB),  # accepted from the job's home only
+    Row(143, jobs.Stranded, WORK, JOB),  # accepted from the job's runner only
     Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
     Row(237, jobs.Network, WORK, TALK),
     Row(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is
@@ -141,7 +141,7 @@ TABLE = (
     Row(151, queue.Reserved, WORK, JOB),
     Row(152, queue.Unreserve, WORK, JOB),
     Row(153, queue.RoomFree, WORK, JOB),
-    Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # taken from the job's runner only
+    Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # accepted from the job's runner only
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),
@@ -160,12 +160,12 @@ TABLE = (
     Row(58, moves.AskRoom, WORK, ORDER, begins=True),
     Row(59, moves.Room, WORK, TALK),
     Row(60, moves.CancelRoom, WORK, ORDER),
-    Row(61, moves.AskMove, WORK, ORDER, begins=True),  # taken from the node that runs the job only
+    Row(61, moves.AskMove, WORK, ORDER, begins=True),  # accepted from the node that runs the job only
     Row(62, moves.AskDecisions, ALL, LIST),
     Row(63, moves.Decisions, ALL, TALK),
-    Row(213, moves.ParkImages, WORK, TALK),  # taken from the source of the job's open move only
+    Row(213, moves.ParkImages, WORK, TALK),  # accepted from the source of the job's open move only
     Row(214, moves.ParkDoor, WORK, TALK),
-    Row(215, moves.BringFiles, WORK, TALK),  # taken from the node that runs the job only
+    Row(215, moves.BringFiles, WORK, TALK),  # accepted from the node that runs the job only
     Row(216, moves.AskCriuLog, WORK, LIST),  # answered to the job's home only
     Row(217, moves.CriuLog, WORK, TALK),
     *(Row(64 + at, kind, WORK, JOB, begins=kind is handoff.Prepare) for at, kind in handoff.KINDS.items()),
@@ -179,7 +179,7 @@ TABLE = (
     Row(224, parts.DeputyBytes, WORK, JOB),
     Row(144, parts.JoinCalls, WORK, JOB),
     Row(145, parts.CallsJoined, WORK, JOB),
-    Row(146, parts.Recall, WORK, JOB),  # taken from the worker's runner only
+    Row(146, parts.Recall, WORK, JOB),  # accepted from the worker's runner only
     Row(147, parts.Recalled, WORK, JOB),
     # checkpoints: what changes anything takes the job's token
     Row(225, checkpoints.AskStandings, WORK, TALK),
@@ -206,7 +206,7 @@ TABLE = (
     Row(141, terminal.PieceOut, WORK, JOB),
     Row(142, terminal.PieceIn, WORK, JOB),
 )
-"""All that members may say; the number is how a message begins on the wire.  What has no row here nobody may say."""
+"""All messages that members may send; the number is the first byte on the wire.  Anything else is rejected."""
 
 ROWS = {row.kind: row for row in TABLE}
 PEER = Codec({2: calls.Call, **{row.number: row.kind for row in TABLE if row.number != GOSSIP_KIND}}, MAX_PEER_BYTES)

@@ -1,4 +1,4 @@
-"""Between nodes: taking and keeping checkpoints, and going on from one.  The rules: `omcore/checkpoints/recovery/__init__.py`."""
+"""Messages for taking, storing and restoring checkpoints; `omcore.checkpoints.recovery` has the rules."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Base(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """All that belongs to a checkpoint beside its archive.  Answer to `TakeCheckpoint`."""
+    """A checkpoint's metadata, stored with its archive.  Answer to `TakeCheckpoint`."""
 
     names_files: ClassVar[bool] = True
     job: _Job
@@ -78,7 +78,7 @@ class Kept(msgspec.Struct, frozen=True):
     age_s: _Seconds
     size_bytes: _Count
     freeze_s: _Seconds
-    why_not: str  # the job could not go on there
+    why_not: str  # why the job could not be restored there
 
 
 class Standing(msgspec.Struct, frozen=True):
@@ -89,12 +89,12 @@ class Standing(msgspec.Struct, frozen=True):
     home: NodeId
     name: str = ""
     kept: tuple[Kept, ...] = ()
-    status: int | None = None  # it has ended so; 255 where it was given up
+    status: int | None = None  # exit status if it has ended; 255 if it was given up
     holds: bool = False  # a copy of it is there, or is being made
 
 
 class Look(msgspec.Struct, frozen=True):
-    """The restart for which a keeper shall look at its files."""
+    """The restart options with which a keeper should check a job's files."""
 
     running: bool = False  # the job is not lost yet
     as_is: bool = False  # these two: see `omcore.cluster.protocol.requests.Restore`
@@ -103,10 +103,10 @@ class Look(msgspec.Struct, frozen=True):
 
 
 class AskStandings(msgspec.Struct, frozen=True):
-    """What do you know of this job?  None: of all jobs of which you keep checkpoints."""
+    """Asks a node for its checkpoint state of `job`, or with None of all jobs whose checkpoints it stores."""
 
     job: _Job | None = None
-    user: str = ""  # of his jobs only
+    user: str = ""  # only this user's jobs
     look: Look | None = None  # None: `Kept.why_not` is as it was when the checkpoint came
     lost: tuple[_Job, ...] = ()  # for these, `look.running` does not hold
 
@@ -118,7 +118,7 @@ class Standings(msgspec.Struct, frozen=True):
 
 
 class TakeCheckpoint(msgspec.Struct, frozen=True):
-    """From home to the runner: save the job, let it go on, and keep the checkpoint."""
+    """From home to the runner: dump the job, resume it, and store the checkpoint."""
 
     by: Authority
     number: _Count
@@ -138,7 +138,7 @@ class KeepCheckpoint(msgspec.Struct, frozen=True):
 
 
 class SendCheckpoint(msgspec.Struct, frozen=True):
-    """To a keeper: answer with the `Manifest`, after sending the archive through this door if there is one."""
+    """Asks a keeper for a checkpoint's `Manifest`, and first to send the archive to `address` if one is given."""
 
     by: Authority
     serial: Serial
@@ -171,12 +171,12 @@ class PrepareRestart(msgspec.Struct, frozen=True):
 
 
 class RestartNow(msgspec.Struct, frozen=True):
-    """From home, whose journal names you now: put the files back and let the job go on.  `Said` tells of its files."""
+    """From home, once its journal names the receiver: restore the files and resume the job.  `Said` lists files."""
 
     by: Authority
     session: str
     before: tuple[NodeId, ...]  # its former homes
-    unproven: bool  # only a person's word says that the old copy is gone
+    unproven: bool  # only the user has confirmed that the old copy is gone
 
 
 class CheckpointOrder(msgspec.Struct, frozen=True):

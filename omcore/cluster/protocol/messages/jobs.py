@@ -10,11 +10,11 @@ from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, Run
 
 
 class AskJobs(msgspec.Struct, frozen=True):
-    """Which jobs have their home at you, how did they move, and which run at you?"""
+    """Asks a node for the jobs whose home it is, their moves, and the jobs that run on it."""
 
 
 class Figures(msgspec.Struct, frozen=True):
-    """What the node that runs a job measures of it."""
+    """A job's resource usage and state, as measured by its runner."""
 
     job: JobId
     pid: int
@@ -35,17 +35,17 @@ class Jobs(msgspec.Struct, frozen=True):
     homes: tuple[JobView, ...]
     held: tuple[Figures, ...]
     moves: tuple[MoveView, ...] = ()
-    orphans: tuple[JobView, ...] = ()  # guests whose home their node does not hear of
+    orphans: tuple[JobView, ...] = ()  # guests whose home is not responding
 
 
 class Launch(msgspec.Struct, frozen=True):
-    """Start this job at you; its home is the sender."""
+    """Asks a node to start a job whose home is the sender."""
 
     names_files: ClassVar[bool] = True
     job: JobId
     token: bytes
     spec: RunSpec
-    actor: Actor | None = None  # whose it is, by its home's word
+    actor: Actor | None = None  # the job's owner, according to its home
     about: bytes = b""  # packed `omcore.jobs.info.About`
     places: dict[str, str] = {}  # for scratch files, at home: see `omcore.moves.files.scratch`
 
@@ -58,10 +58,10 @@ class Launched(msgspec.Struct, frozen=True):
 
 
 class Forward(msgspec.Struct, frozen=True):
-    """To a job's home: this request of a front end at another node (a message of omcore.cluster.protocol.requests, encoded)."""
+    """Forwards an encoded front-end request from another node to the job's home."""
 
     request: bytes
-    actor: Actor | None = None  # who wishes it, by the sender's word
+    actor: Actor | None = None  # the requesting user, according to the sender
 
 
 class Forwarded(msgspec.Struct, frozen=True):
@@ -71,13 +71,13 @@ class Forwarded(msgspec.Struct, frozen=True):
 
 
 class Wished(msgspec.Struct, frozen=True):
-    """From home to owner: what its balancer must know of the job: where it may go (None: anywhere), what it used."""
+    """From home to the runner's balancer: a job's placement rules (`allowed` None: any node) and CPU time."""
 
     job: JobId
     allowed: tuple[int, ...] | None
     forbidden: tuple[int, ...]
     priority: int
-    moves_left: int  # by itself, in this hour; -1: any number
+    moves_left: int  # automatic moves left in this hour; -1: unlimited
     hint: str
     cpu_s: float  # CPU time that it used before it came to its node
     spreads: bool = False  # its processes may leave one by one
@@ -106,9 +106,9 @@ class Network(msgspec.Struct, frozen=True):
 
 
 class CallForDoor(msgspec.Struct, frozen=True):
-    """To a job's home, which cannot be dialled: dial this "host:port", and say the token.  Answered by `Nothing`."""
+    """To a job's home, which cannot be dialled: dial this "host:port", and send the token.  Answered by `Nothing`."""
 
     job: JobId
     address: str
     token: bytes
-    files: bytes = b""  # the door to home's files that gets the connection; b"": the job's network does
+    files: bytes = b""  # id of the home file endpoint that gets the connection; b"": the job's network

@@ -8,17 +8,17 @@ from omcore.types import NodeId, NodeInfo
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Who I am and whom I know; `want`: please answer with yours."""
+    """Announces the sender's info and some members that it knows; `want` requests a Hello in reply."""
 
     info: NodeInfo
     known: tuple[NodeInfo, ...] = ()
     want: bool = False
     roster: bytes = b""  # digest of the sender's roster
-    head: bytes = b""  # the newest word of a keyholder about the roster that the sender has
+    head: bytes = b""  # the newest signed roster head that the sender has
 
 
 class AskRoster(msgspec.Struct, frozen=True):
-    """Send me one page of your roster."""
+    """Requests one page of a node's roster."""
 
     page: int
 
@@ -39,7 +39,7 @@ class AskAdmit(msgspec.Struct, frozen=True):
 
 
 class AskForget(msgspec.Struct, frozen=True):
-    """To a keyholder: sign the removal of this node, or of all that it brought as well; answered by a `RosterPage`."""
+    """Asks a keyholder to sign a node's removal, optionally with those it invited; answered by a `RosterPage`."""
 
     node: NodeId
     with_invited: bool = False
@@ -50,20 +50,20 @@ class AskLeave(msgspec.Struct, frozen=True):
 
 
 class AskRekey(msgspec.Struct, frozen=True):
-    """To a keyholder: from now on this is my key; answered by a `RosterPage`."""
+    """Asks a keyholder to sign the sender's new node key; answered by a `RosterPage`."""
 
     node: NodeId
 
 
 class TakeEntries(msgspec.Struct, frozen=True):
-    """News of the roster, at once; they verify themselves."""
+    """Pushes newly signed roster entries and key rotations to a member."""
 
     entries: bytes
     turns: bytes = b""
 
 
 class TakeKey(msgspec.Struct, frozen=True):
-    """From a keyholder: be one too."""
+    """Shares the cluster key, making the receiver a keyholder."""
 
     public: bytes
     secret: bytes
@@ -74,12 +74,12 @@ class TakeKey(msgspec.Struct, frozen=True):
 
 
 class AskInfos(msgspec.Struct, frozen=True):
-    """What have you heard of these node numbers? (name, addresses)"""
+    """Requests the names and addresses of the nodes with these numbers."""
 
     numbers: tuple[int, ...]
 
 
 class Infos(msgspec.Struct, frozen=True):
-    """Answer to `AskInfos`: of those it has heard of, in their own words."""
+    """Answer to `AskInfos`: the self-reported info of each requested node that the sender knows."""
 
     infos: tuple[NodeInfo, ...]

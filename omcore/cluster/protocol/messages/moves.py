@@ -1,4 +1,4 @@
-"""Between nodes: may a job move, where to, its files, and its stopped copies."""
+"""Messages about moves: preflight checks, reservations, file transfers and stopped copies."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from omcore.types import (
 class Examine(msgspec.Struct, frozen=True):
     """To the node that runs a job: can it move, and what does it need elsewhere?
 
-    `tcp`: as in `requests.Migrate`; `lazy`: it would go so.
+    `tcp`: as in `requests.Migrate`; `lazy`: check for a lazy move.
     """
 
     job: JobId
@@ -38,7 +38,7 @@ class Examine(msgspec.Struct, frozen=True):
 
 
 class MemoryUse(msgspec.Struct, frozen=True):
-    """What of a job can be copied ahead.  It reads or writes `hot_bytes` all the time, and `bytes_per_s` besides."""
+    """A job's memory that can be copied ahead.  The job touches `hot_bytes` constantly, and `bytes_per_s` besides."""
 
     private_bytes: Amount = 0
     hot_bytes: Amount = 0
@@ -64,8 +64,10 @@ class Examined(msgspec.Struct, frozen=True):
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
-    """To a possible destination: could this job live with you?  `address`: the one it has of its own, or ""; `lazy`: it
-    would come so; `source`: the node that would send it."""
+    """Asks a possible destination whether a job could run there.
+
+    `address`: the job's own IP address, or "".  `lazy`: check for a lazy move.  `source`: the sending node.
+    """
 
     needs: bytes
     address: str = ""
@@ -90,7 +92,7 @@ class NeedsChecked(msgspec.Struct, frozen=True):
 
 
 class SumFiles(msgspec.Struct, frozen=True):
-    """To the node that runs a job: what are these files of it?"""
+    """Asks a job's runner for the size, mode and digest of these files."""
 
     names_files: ClassVar[bool] = True
     job: JobId
@@ -105,9 +107,9 @@ class FilesSummed(msgspec.Struct, frozen=True):
 
 
 class TakeFiles(msgspec.Struct, frozen=True):
-    """To a destination: these come along with this job; which of them do you lack?
+    """Asks a destination which of a job's shipped files it lacks.
 
-    With `source` a door is opened for that node to send them through, unless nothing is lacking.
+    If any are missing and `source` is set, the destination opens an endpoint for that node to send them to.
     """
 
     names_files: ClassVar[bool] = True
@@ -125,14 +127,14 @@ class FilesDoor(msgspec.Struct, frozen=True):
     busy: bool = False
     address: str = ""
     key: bytes = b""
-    checks: tuple[Check, ...] = ()  # what the job cannot do there while they lie where they must
+    checks: tuple[Check, ...] = ()  # restrictions on the job that result from where the files must be placed
 
     def __repr__(self) -> str:
         return f"FilesDoor({len(self.lacking)} lacking)"
 
 
 class OfferHome(msgspec.Struct, frozen=True):
-    """To a destination: this job comes with home's files as its root, through that door; answered by `Nothing`."""
+    """Tells a destination the endpoint that serves home's files as a job's root; answered by `Nothing`."""
 
     job: JobId
     token: bytes  # by which the move names it
@@ -140,13 +142,13 @@ class OfferHome(msgspec.Struct, frozen=True):
 
 
 class SendFiles(msgspec.Struct, frozen=True):
-    """To the node that runs a job: send these through that door; asked again it tells how far it is."""
+    """Asks a job's runner to send files to `address`; repeating the request reports progress."""
 
     job: JobId
     files: tuple[ShippedFile, ...]
     address: str
     key: bytes
-    dest: NodeId | None = None  # whose door it is
+    dest: NodeId | None = None  # the node that listens at `address`
 
     def __repr__(self) -> str:
         return f"SendFiles({self.job}, {len(self.files)} files)"
@@ -175,14 +177,14 @@ class ParkDoor(msgspec.Struct, frozen=True):
     done: bool = False
     address: str = ""
     key: bytes = b""
-    told: tuple[str, ...] = ()  # with `done`, of scratch files: of which there are two now
+    told: tuple[str, ...] = ()  # with `done`: reports on scratch files that now exist twice
 
     def __repr__(self) -> str:
         return f"ParkDoor({self.done})"
 
 
 class BringFiles(msgspec.Struct, frozen=True):
-    """To a job's home, from where it has ended: its scratch files.  Asked until done; answered by a `ParkDoor`.
+    """Asks an ended job's home to receive its scratch files.  Repeated until done; answered by a `ParkDoor`.
 
     For a part, home passes the question on to the runner of the job that it left: `into` that job, from `source`.
     """
@@ -194,7 +196,7 @@ class BringFiles(msgspec.Struct, frozen=True):
 
 
 class AskRoom(msgspec.Struct, frozen=True):
-    """May this job, which runs at me, come to you?  A yes keeps room for it; `usher`: for want of memory here."""
+    """Asks a node to reserve room for a job that runs on the sender; `usher`: the sender is short of memory."""
 
     job: JobId
     load: float  # runnable tasks of the job
@@ -214,16 +216,16 @@ class Room(msgspec.Struct, frozen=True):
 
 
 class CancelRoom(msgspec.Struct, frozen=True):
-    """The job does not come."""
+    """Releases the room that `AskRoom` reserved for a job."""
 
     job: JobId
 
 
 class AskMove(msgspec.Struct, frozen=True):
-    """From the node where a job runs to its home: move it to this node, which has kept room.
+    """From a job's runner to its home: move the job to `dest`, which has reserved room.
 
-    `why`: what the sender is about, where it is not balancing: "drain", "expel", "isolate".  A machine that goes down
-    says in what way, and for how long the job may stand still; 0: as its home says.
+    `why`: "drain", "expel" or "isolate" if the reason is not balancing.  A machine that is shutting down also sets
+    `choice` and `max_freeze_s` (0: home decides).
     """
 
     job: JobId
@@ -235,7 +237,7 @@ class AskMove(msgspec.Struct, frozen=True):
 
 
 class AskDecisions(msgspec.Struct, frozen=True):
-    """What did your balancer decide lately?"""
+    """Requests the recent decisions of a node's balancer."""
 
 
 class Decisions(msgspec.Struct, frozen=True):
@@ -245,7 +247,7 @@ class Decisions(msgspec.Struct, frozen=True):
 
 
 class AskStopped(msgspec.Struct, frozen=True):
-    """Which copies of jobs do you hold stopped?"""
+    """Requests the stopped copies of jobs on a node."""
 
 
 class StoppedHere(msgspec.Struct, frozen=True):
@@ -268,7 +270,7 @@ class CriuLog(msgspec.Struct, frozen=True):
 
 
 class Progressed(msgspec.Struct, frozen=True):
-    """From source and dest to home, for the front ends only; nothing is decided by it.
+    """Progress of a move, sent to home by source and destination; used for display only.
 
     `step` is a `Step`; `frozen_s` is the part of the freeze that was spent at the sender.
     """

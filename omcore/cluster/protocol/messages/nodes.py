@@ -1,4 +1,4 @@
-"""Between nodes: what a machine is, what people set there, and emptying it."""
+"""Messages about a node's hardware and software, its settings, and draining it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Share(msgspec.Struct, frozen=True):
 
 
 class AskMachine(msgspec.Struct, frozen=True):
-    """What are you: CPU, kernel, CRIU?  `dial`: and do you get through to this "host:port" of mine?"""
+    """Requests a node's CPU, kernel and CRIU details; with `dial` it also tries to reach that "host:port"."""
 
     dial: str = ""
     shares: tuple[Share, ...] = ()  # which of these do you have too?
@@ -33,39 +33,39 @@ class MachineTold(msgspec.Struct, frozen=True):
 
 
 class CallBack(msgspec.Struct, frozen=True):
-    """I cannot dial you for this stream: dial me, at this "host:port".  Answered by `Nothing`."""
+    """Asks a node that cannot be dialled to connect to `address` for a transfer.  Answered by `Nothing`."""
 
     transfer: bytes
     address: str
 
 
 class CheckCpus(msgspec.Struct, frozen=True):
-    """What has your CRIU against these CPUs (`Machine.cpuinfo`)?"""
+    """Asks a node's CRIU whether it is compatible with these CPUs (`Machine.cpuinfo`)."""
 
     cpus: tuple[bytes, ...]
 
 
 class CpusChecked(msgspec.Struct, frozen=True):
-    """Answer to `CheckCpus`, one for each; "" for nothing."""
+    """Answer to `CheckCpus`: one problem for each CPU, or "" if it is compatible."""
 
     problems: tuple[str, ...]
 
 
 class SetNode(msgspec.Struct, frozen=True):
-    """What somebody here wishes of you: words of `omcore.language.node_settings`; answered by `Said`."""
+    """Changes a node's settings, in the syntax of `omcore.language.node_settings`; answered by `Said`."""
 
     words: tuple[str, ...]
 
 
 class Said(msgspec.Struct, frozen=True):
-    """An answer in words."""
+    """A text reply from another node."""
 
     text: str
     files: tuple[str, ...] = ()  # after `RestartNow`: closed files that have changed since the checkpoint
 
 
 class AskDrain(msgspec.Struct, frozen=True):
-    """Empty yourself, or what else `omcore.scheduling.driver.drain` begins; "plan" and "look" only tell.
+    """Starts a drain or another action of `omcore.scheduling.driver.drain`; "plan" and "look" only report.
 
     Answered by `Drained`.
     """
@@ -75,6 +75,6 @@ class AskDrain(msgspec.Struct, frozen=True):
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """Answer to `AskDrain`: how it stands."""
+    """Answer to `AskDrain`: the drain's progress."""
 
     view: DrainView

@@ -10,7 +10,7 @@ from omcore.cluster.protocol.messages.moves import Examined
 from omcore.types import JobId, NodeId
 
 MOST_PARTS = 500
-"""Parts of one job at a time.  A question about all of them must fit a message."""
+"""Maximum parts of one job at a time; a request that lists them all must fit one message."""
 
 
 class ExaminePart(msgspec.Struct, frozen=True):
@@ -18,7 +18,7 @@ class ExaminePart(msgspec.Struct, frozen=True):
 
     job: JobId
     pid: int
-    workers: bool = False  # the home knows them
+    workers: bool = False  # the home's engine supports workers
     live_tmp: bool = False  # it could see its job's /tmp live on every node
 
 
@@ -38,7 +38,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     part: JobId
     token: bytes
     allow_unknown: bool = False  # it may hold what preflight does not know
-    workers: bool = False  # the home knows them
+    workers: bool = False  # the home's engine supports workers
     live_tmp: bool = False  # it could see its job's /tmp live on every node
 
 
@@ -50,7 +50,7 @@ class PartBegun(msgspec.Struct, frozen=True):
 
 
 class AskDeputies(msgspec.Struct, frozen=True):
-    """Do the deputies of these parts stand in this job?  A part that has not left by now stays for good."""
+    """Asks whether these parts have deputies in the job.  A part that has not left by now stays permanently."""
 
     job: JobId
     parts: Annotated[tuple[tuple[JobId, int], ...], msgspec.Meta(max_length=MOST_PARTS)]

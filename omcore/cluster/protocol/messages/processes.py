@@ -24,7 +24,7 @@ class Processes(msgspec.Struct, frozen=True):
 
 
 class SignalHere(msgspec.Struct, frozen=True):
-    """Signal a process of yours: as your own user, or on a node of all users as that actor."""
+    """Asks a node to signal a process, as the engine's user or, on a system engine, as `actor`."""
 
     key: ProcKey
     signum: int
@@ -32,20 +32,20 @@ class SignalHere(msgspec.Struct, frozen=True):
 
 
 class LookInside(msgspec.Struct, frozen=True):
-    """Tell what a process of yours has, its environment too: to whom you would let signal it."""
+    """Requests a process's details, including its environment; needs permission to signal it."""
 
     key: ProcKey
     actor: Actor | None = None
 
 
 class Inside(msgspec.Struct, frozen=True):
-    """The answer."""
+    """Answer to `LookInside`."""
 
     sections: tuple[ProcSection, ...]
 
 
 class ReniceHere(msgspec.Struct, frozen=True):
-    """Set the niceness of a process of yours, as whom you would signal it."""
+    """Asks a node to renice a process, with the same permissions as for a signal."""
 
     key: ProcKey
     nice: int

@@ -12,7 +12,7 @@ MOST_LASTS_S = 3600.0
 
 
 class Reserve(msgspec.Struct, frozen=True):
-    """From a job's home: keep this much for it, for the moment until it starts or arrives."""
+    """From a job's home: reserve resources for the job until it starts or arrives."""
 
     job: JobId
     request: Resources
@@ -48,7 +48,7 @@ class RoomFree(msgspec.Struct, frozen=True):
 
 
 class MakeWay(msgspec.Struct, frozen=True):
-    """From the node that runs a job to its home: take it away.  Answered by `Nothing` when it has left."""
+    """From a job's runner to its home: move the job off this node.  Answered by `Nothing` when it has left."""
 
     job: JobId
     may_suspend: bool

@@ -8,7 +8,7 @@ from omcore.types import JobId
 
 
 class StreamOut(msgspec.Struct, frozen=True):
-    """Output of a job, from its owner to its home."""
+    """Output of a job, from its runner to its home."""
 
     job: JobId
     generation: int
@@ -19,7 +19,7 @@ class StreamOut(msgspec.Struct, frozen=True):
 
 
 class StreamAck(msgspec.Struct, frozen=True):
-    """Home has this stream before `offset`."""
+    """Acknowledges that home has received a job's output stream up to `offset`."""
 
     job: JobId
     stream: str
@@ -27,7 +27,7 @@ class StreamAck(msgspec.Struct, frozen=True):
 
 
 class StreamIn(msgspec.Struct, frozen=True):
-    """Typed bytes, from home to owner; `eof`: nothing comes after them."""
+    """Typed bytes, from home to runner; `eof`: nothing comes after them."""
 
     job: JobId
     offset: int
@@ -36,7 +36,7 @@ class StreamIn(msgspec.Struct, frozen=True):
 
 
 class StreamSignal(msgspec.Struct, frozen=True):
-    """A numbered signal, from home to owner."""
+    """A numbered signal, from home to runner."""
 
     job: JobId
     seq: int
@@ -45,7 +45,7 @@ class StreamSignal(msgspec.Struct, frozen=True):
 
 
 class StreamResize(msgspec.Struct, frozen=True):
-    """The window at home."""
+    """The terminal's window size, from home to runner."""
 
     job: JobId
     rows: int
@@ -67,15 +67,17 @@ class PieceOut(msgspec.Struct, frozen=True):
 
 
 class PieceIn(msgspec.Struct, frozen=True):
-    """The answer to such a piece."""
+    """The reply to a `PieceOut`, from home to runner."""
 
     job: JobId
     data: bytes
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """From owner to home: I run it under this epoch, and this is what I have taken; sent on every change and once a
-    second until `Welcome`."""
+    """From runner to home: the job's epoch, and the input and signals consumed so far.
+
+    Sent on every change, and once a second until `Welcome` arrives.
+    """
 
     job: JobId
     generation: int
@@ -83,8 +85,8 @@ class Owner(msgspec.Struct, frozen=True):
     taken: int
     sig_taken: int
     stopped: int = 0  # signal that stopped it; 0: runs
-    hello: bool = False  # I am new or was restarted: tell me where you stand
-    acked: tuple[int, int, int] = (0, 0, 0)  # with hello: output before this I have forgotten, for you had it
+    hello: bool = False  # the runner is new or has restarted, and needs home's offsets
+    acked: tuple[int, int, int] = (0, 0, 0)  # with hello: output before these offsets was acknowledged and discarded
     began: tuple[int, int, int] = (0, 0, 0)  # with hello: where the streams stood when this copy began to run
     wanted: tuple[int, int] | None = None  # offset and size of the input that a part waits for; None: an older engine
     note: str = ""  # of a job that has ended: where its files in /tmp are, to be shown beside it
@@ -93,7 +95,7 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """From home to owner after `Owner(hello)`: what I have received."""
+    """From home to runner after `Owner(hello)`: the output offsets that home has received."""
 
     job: JobId
     received: tuple[int, int, int]  # out, err, tty
@@ -106,6 +108,6 @@ class AskOwner(msgspec.Struct, frozen=True):
 
 
 class NotOwner(msgspec.Struct, frozen=True):
-    """Answer to `AskOwner`: I do not run it (home asks properly, with a PROBE, before it believes anything)."""
+    """Answer to `AskOwner`: the sender does not run the job.  Home confirms this with a PROBE before acting."""
 
     job: JobId

@@ -1,4 +1,4 @@
-"""Between nodes: what people look at, such as boards, hardware and sessions."""
+"""Monitoring messages between nodes: load boards, hardware, sessions and logs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from omcore.types import (
 
 
 class AskBoard(msgspec.Struct, frozen=True):
-    """What do you know of all nodes, and how old is it?"""
+    """Requests a node's load board, with the age of each entry."""
 
 
 class BoardRows(msgspec.Struct, frozen=True):
@@ -34,7 +34,7 @@ class BoardRows(msgspec.Struct, frozen=True):
 
 
 class AskHardware(msgspec.Struct, frozen=True):
-    """How are your cores, swap, disks, temperature?"""
+    """Requests a node's per-core usage, swap, disk I/O and temperature."""
 
 
 class Hardware(msgspec.Struct, frozen=True):
@@ -44,7 +44,7 @@ class Hardware(msgspec.Struct, frozen=True):
 
 
 class AskThen(msgspec.Struct, frozen=True):
-    """What was busiest at your place, `span_s` long until `age_s` ago?"""
+    """Requests a node's busiest programs during the `span_s` seconds that ended `age_s` ago."""
 
     age_s: float
     span_s: float
@@ -57,7 +57,7 @@ class Then(msgspec.Struct, frozen=True):
 
 
 class AskSessions(msgspec.Struct, frozen=True):
-    """Who is logged in to you?"""
+    """Requests a node's login sessions."""
 
 
 class Sessions(msgspec.Struct, frozen=True):
@@ -68,7 +68,7 @@ class Sessions(msgspec.Struct, frozen=True):
 
 
 class TellTerminal(msgspec.Struct, frozen=True):
-    """Write a line to the terminal of a session of yours: as your own user, or on a node of all users as that actor."""
+    """Asks a node to write a line to a session's terminal, as the engine's user or, on a system engine, as `actor`."""
 
     key: ProcKey
     text: str
@@ -82,7 +82,7 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class AskMoveCount(msgspec.Struct, frozen=True):
-    """How often did your jobs with this program move?"""
+    """Asks a node how often its jobs that run this program have moved."""
 
     program: str
 
@@ -96,7 +96,7 @@ class MoveCount(msgspec.Struct, frozen=True):
 
 
 class AskNews(msgspec.Struct, frozen=True):
-    """How are your gauges, and what is in your log after this line?  `programs`: somebody wants the busiest ones."""
+    """Requests a node's gauges and its log lines after number `after`; with `programs` also its busiest programs."""
 
     after: int
     programs: bool = False

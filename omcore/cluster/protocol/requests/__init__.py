@@ -1,4 +1,4 @@
-"""What a front end (the app, a command, a program of yours) and the engine say to each other over the control socket.
+"""The control socket protocol between the engine and a front end (the app, a command, or your own program).
 
 Each frame is `u32 length | u32 request | kind byte | MessagePack`.  A front end numbers its requests; the engine
 answers with any number of items under that number, then `Done` or `Failed`.  Frames for an attached terminal go both
@@ -59,7 +59,7 @@ from omcore.types import (
 
 
 class Who(Enum):
-    """Whose request an engine of all users carries out.  An engine of one user obeys that user alone, in everything."""
+    """Who may send a request to the system engine.  A user's engine accepts every request, but only from that user."""
 
     ANYBODY = "anybody"  # it shows what everybody may see, or begins something of the caller's own
     OWNER = "owner"  # it is about a job: its owner and root, decided at the job's home
@@ -79,7 +79,7 @@ class Row(msgspec.Struct, frozen=True):
 ANYBODY, OWNER, KERNEL, ROOT = Who.ANYBODY, Who.OWNER, Who.KERNEL, Who.ROOT
 
 TABLE = (
-    # what people look at
+    # monitoring
     Row(2, views.Follow, ANYBODY, looks=True),
     Row(4, views.AskHistory, ANYBODY, looks=True),
     Row(93, views.AskPast, ANYBODY, looks=True),
@@ -161,7 +161,7 @@ TABLE = (
     Row(59, members.RotateKey, ROOT),
     Row(60, members.AcceptKey, ROOT),
 )
-"""All that may be asked of the engine; the number is the kind byte of the frame."""
+"""All requests that the engine accepts; the number is the kind byte of the frame."""
 
 ITEMS: dict[int, type] = {
     1: calls.Hello,
@@ -217,17 +217,17 @@ ITEMS: dict[int, type] = {
     35: terminal.Rewound,
     142: terminal.Piece,
 }
-"""What is said under a request that was asked."""
+"""Replies and follow-up frames, by kind byte."""
 
 ROWS = {row.kind: row for row in TABLE}
 CONTROL = Codec({**ITEMS, **{row.number: row.kind for row in TABLE}}, MAX_CONTROL_BYTES)
 LOOKING = frozenset(row.kind for row in TABLE if row.looks)
-"""All that `omview --look` may ask."""
+"""The read-only requests, which `omview --look` may send."""
 FOLLOWING = frozenset((calls.Cancel, terminal.Consumed))
-"""What it may say under a request that was let through."""
+"""The follow-up frames that `omview --look` may send for an accepted request."""
 
 
 def who_may(kind: type) -> Who:
-    """Who may ask this of an engine of all users; what is no request is root's."""
+    """Return who may send this request to the system engine; unknown types require root."""
     row = ROWS.get(kind)
     return row.who if row is not None else Who.ROOT

@@ -1,4 +1,4 @@
-"""Greeting, end and failure of a request, and answers in words."""
+"""Frames common to all requests: greeting, text reply, completion, failure and cancellation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Text(msgspec.Struct, frozen=True):
-    """An answer in words."""
+    """A text reply from the engine."""
 
     text: str
 

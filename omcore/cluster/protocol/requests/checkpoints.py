@@ -1,4 +1,4 @@
-"""Requests about checkpoints: take one, list them, go on from one."""
+"""Requests that take, list and restore checkpoints."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Checkpoints(msgspec.Struct, frozen=True):
 
 
 class Restore(msgspec.Struct, frozen=True):
-    """Let a lost job go on from a checkpoint; answers a `RestorePlan`."""
+    """Restore a lost job from a checkpoint; answers a `RestorePlan`."""
 
     job: JobId
     number: int = 0  # 0: the newest

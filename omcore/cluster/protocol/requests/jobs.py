@@ -17,7 +17,7 @@ class Run(msgspec.Struct, frozen=True):
 
 
 class SetJob(msgspec.Struct, frozen=True):
-    """Change what its owner wants of a job: words of `omcore.language.job_settings`; answers one `Text`."""
+    """Change a job's settings, in the syntax of `omcore.language.job_settings`; answers one `Text`."""
 
     job: JobId
     words: tuple[str, ...]

@@ -8,7 +8,7 @@ from omcore.types import NodeId
 
 
 class Invite(msgspec.Struct, frozen=True):
-    """Make an invitation; answers one `Text` with the token.  With `look` it admits to the figures only."""
+    """Create an invitation; answers one `Text` with the token.  With `look` the new node is read-only."""
 
     look: bool = False
 
@@ -39,10 +39,7 @@ class Admitted(msgspec.Struct, frozen=True):
 
 
 class TakeSeat(msgspec.Struct, frozen=True):
-    """Become a member by what another machine's `Admitted` gave; answers one `Text`.
-
-    `again`: whatever this node holds to be its cluster is dropped.
-    """
+    """Join a cluster with another machine's `Admitted`; `again` discards the current one.  Answers one `Text`."""
 
     bundle: bytes
     inviter: NodeId
@@ -51,14 +48,14 @@ class TakeSeat(msgspec.Struct, frozen=True):
 
 
 class Forget(msgspec.Struct, frozen=True):
-    """Remove a node from the cluster for good; `with_invited`: and all that it brought.  Answers one `Text`."""
+    """Remove a node permanently; `with_invited` also removes the nodes that it invited.  Answers one `Text`."""
 
     node: str
     with_invited: bool = False
 
 
 class Leave(msgspec.Struct, frozen=True):
-    """Leave the cluster; `anyway`: whatever speaks against it.  Answers one `Text`, then the engine starts anew."""
+    """Leave the cluster; `anyway` overrides objections.  Answers one `Text`, then the engine restarts."""
 
     anyway: bool = False
 

@@ -35,13 +35,13 @@ class Migrate(msgspec.Struct, frozen=True):
     lazy: bool | None = None
     park: bool = False  # home's disk keeps its images while no copy of it lives
     allow_unknown: bool = False  # it may hold what preflight does not know
-    undrain: bool = False  # that asks for it, and not the user
+    undrain: bool = False  # requested by an undrain, not by the user
 
 
 class Adopt(msgspec.Struct, frozen=True):
     """Make a process of this machine a job that moves to `to`, with a deputy in its place; answers one `MoveResult`.
 
-    `container`: members of a container may be meant.
+    `container`: allow processes inside a container.
     """
 
     pid: int
@@ -52,7 +52,7 @@ class Adopt(msgspec.Struct, frozen=True):
 
 
 class MovePart(msgspec.Struct, frozen=True):
-    """Move a process of a job, with all below it; answers one `MoveResult`.
+    """Move a process of a job, with its descendants; answers one `MoveResult`.
 
     `pid`: its number in the job, as that itself sees it, or on the node that runs the job.
     """
@@ -72,14 +72,16 @@ class AskPart(msgspec.Struct, frozen=True):
 
 
 class CancelMove(msgspec.Struct, frozen=True):
-    """Take the open move of a job back; answers one `Text`."""
+    """Cancel a job's move in progress; answers one `Text`."""
 
     job: JobId
 
 
 class Resolve(msgspec.Struct, frozen=True):
-    """A person's choice about a job in doubt: "rerun", "salvage", "drop", or "off" (`node` is off or was rebooted since
-    the cut); or "takeover" of one whose home is gone (`node` "anyway": also where it is heard of); answers one `Text`.
+    """Resolve a job in doubt; answers one `Text`.
+
+    `choice`: "rerun", "salvage", "drop", "off" (`node` is off, or has rebooted since the freeze), or "takeover" for a
+    job whose home is gone (`node` "anyway": even if the home responds).
     """
 
     job: JobId
@@ -88,8 +90,10 @@ class Resolve(msgspec.Struct, frozen=True):
 
 
 class Carry(msgspec.Struct, frozen=True):
-    """A person's word to the stopped copy that *this* node holds: "void", "voided" (`said`: the word that the
-    destination named) or "drop"; answers one `Text`."""
+    """Apply "void", "voided" or "drop" to the stopped copy on *this* node; answers one `Text`.
+
+    `said`: with "voided", the confirmation code from the destination.
+    """
 
     job: JobId
     word: str
@@ -115,7 +119,7 @@ class AskDecisions(msgspec.Struct, frozen=True):
 
     everybody: bool = True
     job: str = ""  # only about the job with this name or id
-    age_s: float = 0.0  # only what is at least so old
+    age_s: float = 0.0  # only decisions at least this old
 
 
 class Decisions(msgspec.Struct, frozen=True):

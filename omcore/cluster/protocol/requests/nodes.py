@@ -17,7 +17,7 @@ class SetNode(msgspec.Struct, frozen=True):
 
 class Drain(msgspec.Struct, frozen=True):
     """Empty a node ("drain"), send its guests away ("expel"), bring its own jobs home ("bring"), both ("isolate"), or
-    take it back ("undrain", "rejoin"); "plan" and "look" only tell.  Sends `DrainView`s until it is over.
+    undo that ("undrain", "rejoin"); "plan" and "look" only report.  Sends `DrainView`s until it is over.
     """
 
     node: str
@@ -32,14 +32,14 @@ class AskMatrix(msgspec.Struct, frozen=True):
 
 
 class AskBest(msgspec.Struct, frozen=True):
-    """Send the best places for something that needs so much memory, as one `Places`."""
+    """Send the best nodes for a job that needs `mem_bytes` of memory, as one `Places`."""
 
     mem_bytes: int = 0
     count: int = 1
 
 
 class Places(msgspec.Struct, frozen=True):
-    """Places, best first."""
+    """Answer to `AskBest`: candidate nodes, best first."""
 
     places: tuple[Place, ...]
 
@@ -51,7 +51,7 @@ class AskLocal(msgspec.Struct, frozen=True):
 
 
 class Local(msgspec.Struct, frozen=True):
-    """Nodes and jobs, with what holds on this node alone; PIDs are this machine's."""
+    """Answer to `AskLocal`: nodes and jobs, plus this node's move costs and local PIDs."""
 
     view: ClusterView
     prices: tuple[Price, ...] = ()  # of a move to each other node
@@ -89,7 +89,7 @@ class AskNet(msgspec.Struct, frozen=True):
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """End the engine; jobs go on under their shims."""
+    """Stop the engine; jobs keep running under their shims."""
 
 
 class AskMovesOf(msgspec.Struct, frozen=True):
@@ -99,7 +99,7 @@ class AskMovesOf(msgspec.Struct, frozen=True):
 
 
 class MovesCounted(msgspec.Struct, frozen=True):
-    """The moves that all nodes counted, except `silent` many; `reason` is that of one that failed."""
+    """Move counts of all nodes; `silent` nodes did not answer, and `reason` explains one failed move."""
 
     moved: int
     failed: int

@@ -21,7 +21,7 @@ class AskInside(msgspec.Struct, frozen=True):
 
 
 class Inside(msgspec.Struct, frozen=True):
-    """What a process has."""
+    """Answer to `AskInside`: the details of a process."""
 
     sections: tuple[ProcSection, ...]
 
@@ -49,6 +49,6 @@ class AskOutput(msgspec.Struct, frozen=True):
 
 
 class AskAdoptable(msgspec.Struct, frozen=True):
-    """Send one `MovePlan` without targets: what speaks against adopting a process of this machine."""
+    """Send one `MovePlan` without targets: the obstacles to adopting a process of this machine."""
 
     key: ProcKey

@@ -32,7 +32,7 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class AskTasks(msgspec.Struct, frozen=True):
-    """Answers `Tasks`: the next ones after this number, or none."""
+    """Send the next page of a list's tasks after number `after`, as one `Tasks`; it is empty at the end."""
 
     job: JobId
     after: Count = 0

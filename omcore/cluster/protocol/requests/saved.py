@@ -22,7 +22,7 @@ class Save(msgspec.Struct, frozen=True):
 
 
 class InspectSaved(msgspec.Struct, frozen=True):
-    """What is in this file?  Answers a `SavedView` without reading all of it."""
+    """Describe a saved job's file without reading all of it; answers a `SavedView`."""
 
     names_files: ClassVar[bool] = True
     path: str

@@ -1,4 +1,4 @@
-"""A job's terminal or pipes, as the program that shows them speaks with the engine."""
+"""Frames that carry a job's terminal or pipes between the engine and the attached program."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 class Attached(msgspec.Struct, frozen=True):
-    """A terminal is connected: where the streams stand."""
+    """Confirms that a terminal is attached to a job, and gives the stream offsets."""
 
     job: JobId
     typed: int  # offset the next typed byte gets; -1: not known yet, an InputState will tell
@@ -60,7 +60,7 @@ class Output(msgspec.Struct, frozen=True):
 
 
 class Rewound(msgspec.Struct, frozen=True):
-    """The job goes on from an earlier moment: this stream goes on at `offset`, once more."""
+    """The job was restored to an earlier point, so this stream repeats from `offset`."""
 
     stream: str
     offset: int
@@ -82,11 +82,10 @@ class Input(msgspec.Struct, frozen=True):
 
 
 class InputState(msgspec.Struct, frozen=True):
-    """`typed`: next offset expected, -1: not known yet; `taken`: the job has all before this for good, the deputy may
-    forget it.
+    """Acknowledges a job's input.
 
-    `again`: bytes beyond `typed` were not accepted (the engine is new and knew nothing of those before), send them
-    again from there.
+    `typed`: the next expected offset; -1 if unknown.  `taken`: the job has everything before this offset, so the deputy
+    may discard it.  `again`: the engine restarted and rejected bytes beyond `typed`; resend from there.
     """
 
     typed: int
@@ -103,7 +102,7 @@ class CloseOutput(msgspec.Struct, frozen=True):
 
 
 class Resize(msgspec.Struct, frozen=True):
-    """The caller's window."""
+    """The window size of the caller's terminal."""
 
     rows: int
     cols: int

@@ -1,4 +1,4 @@
-"""Requests for what people look at: the cluster, its past, sessions, hardware, alerts."""
+"""Monitoring requests: cluster state, history, sessions, hardware and alerts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Histories(msgspec.Struct, frozen=True):
 
 
 class AskPast(msgspec.Struct, frozen=True):
-    """Hours or days in columns, up to `age_s` ago; `figures`: all of each node.  Answers one `PastView`."""
+    """Send the history up to `age_s` ago as one `PastView`; `figures` includes all metrics of each node."""
 
     span_s: float
     columns: int
@@ -33,7 +33,7 @@ class AskPast(msgspec.Struct, frozen=True):
 
 
 class AskThen(msgspec.Struct, frozen=True):
-    """What was busiest on these nodes, `span_s` long until `age_s` ago.  Answers one `ThenSeen`."""
+    """Send these nodes' busiest programs during the `span_s` seconds that ended `age_s` ago, as one `ThenSeen`."""
 
     nodes: tuple[int, ...]
     age_s: float
@@ -41,7 +41,7 @@ class AskThen(msgspec.Struct, frozen=True):
 
 
 class ThenSeen(msgspec.Struct, frozen=True):
-    """What each of them kept; the numbers of those that did not answer."""
+    """Answer to `AskThen`: each node's busiest programs, and the numbers of the nodes that did not answer."""
 
     nodes: tuple[NodeThen, ...]
     silent: tuple[int, ...] = ()
@@ -75,7 +75,7 @@ class AskHardware(msgspec.Struct, frozen=True):
 
 
 class AskAlerts(msgspec.Struct, frozen=True):
-    """Send the alert rules with what they hold for, as one `Alerts`; or what `rule` would mean, and do nothing."""
+    """Send the alert rules and their matches as one `Alerts`; with `rule`, evaluate only that and take no action."""
 
     rule: str = ""
 
