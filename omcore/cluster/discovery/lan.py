@@ -67,13 +67,13 @@ class Lan:
         self._tried: frozenset[str] = frozenset()
         self._sought: dict[NodeId, asyncio.Future[tuple[str, ...]]] = {}
         self._changed = asyncio.Event()
-        self._voice: _Voice | None = None
+        self._mdns: _Mdns | None = None
 
     @property
     def state(self) -> str:
         """The addresses on which discovery runs, or why it does not, as text for users."""
-        if self._voice is not None:
-            return "on " + ", ".join(self._voice.hosts)
+        if self._mdns is not None:
+            return "on " + ", ".join(self._mdns.hosts)
         if self.trouble:
             return f"failed: {self.trouble}"
         return "starting" if self._situation.social else "silent: there is nobody to be found"
@@ -121,17 +121,17 @@ class Lan:
         """Do what is due; return the seconds until there may be more."""
         now = self._situation
         wanted = now.social or bool(self._sought and now.listening)
-        if self._voice is not None and (not wanted or self._voice.listening != now.listening):
+        if self._mdns is not None and (not wanted or self._mdns.listening != now.listening):
             await self._stop()
         if not wanted:
             self.trouble = ""
             return AGAIN_S * 60
         try:
-            if self._voice is None:
-                self._voice = await _Voice.open(now.listening, self._heard)
-                log.info("discovery on=%s", ",".join(self._voice.hosts))
-            self._voice.recogniser.set_keys(now.members)
-            await self._voice.say(self._text(self._voice.label))
+            if self._mdns is None:
+                self._mdns = await _Mdns.open(now.listening, self._heard)
+                log.info("discovery on=%s", ",".join(self._mdns.hosts))
+            self._mdns.recogniser.set_keys(now.members)
+            await self._mdns.say(self._text(self._mdns.label))
             self.trouble = ""
         except OSError as error:
             if not self.trouble:
@@ -153,10 +153,10 @@ class Lan:
         return text
 
     def _heard(self, label: str, text: dict[bytes, bytes | None], addresses: tuple[str, ...]) -> None:
-        voice = self._voice
-        if voice is None or text.get(b"v") != VERSION or not addresses:
+        mdns = self._mdns
+        if mdns is None or text.get(b"v") != VERSION or not addresses:
             return
-        node = voice.recogniser.find(_ascii(text.get(b"t")), label, self._clock())
+        node = mdns.recogniser.find(_ascii(text.get(b"t")), label, self._clock())
         if node is not None:
             self._found(node, addresses)
         marks = _ascii(text.get(b"i"))[: MARK_LENGTH * MAX_INVITATIONS]
@@ -172,12 +172,12 @@ class Lan:
             self._sought[key].set_result(addresses)
 
     async def _stop(self) -> None:
-        voice, self._voice = self._voice, None
-        if voice is not None:
-            await voice.close()
+        mdns, self._mdns = self._mdns, None
+        if mdns is not None:
+            await mdns.close()
 
 
-class _Voice:
+class _Mdns:
     """A zeroconf browser and optional announcement, with new random instance and host labels each time."""
 
     def __init__(self, listening: tuple[str, ...], zeroconf: AsyncZeroconf, heard: Callable[..., None]) -> None:
@@ -194,7 +194,7 @@ class _Voice:
         self._asking: set[asyncio.Task[None]] = set()
 
     @classmethod
-    async def open(cls, listening: tuple[str, ...], heard: Callable[..., None]) -> _Voice:
+    async def open(cls, listening: tuple[str, ...], heard: Callable[..., None]) -> _Mdns:
         """Begin to listen; raises OSError if there is no multicast."""
         await asyncio.to_thread(_load)
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf
@@ -204,11 +204,11 @@ class _Voice:
             zeroconf = AsyncZeroconf(interfaces=list(hosts))
         except RuntimeError as error:  # no such address any more
             raise OSError(str(error)) from error
-        voice = cls(listening, zeroconf, heard)
+        mdns = cls(listening, zeroconf, heard)
         await zeroconf.zeroconf.async_wait_for_start()
-        _only_there(zeroconf, hosts)
-        voice._browser = AsyncServiceBrowser(zeroconf.zeroconf, TYPE, handlers=[voice._seen])
-        return voice
+        _restrict_interfaces(zeroconf, hosts)
+        mdns._browser = AsyncServiceBrowser(zeroconf.zeroconf, TYPE, handlers=[mdns._seen])
+        return mdns
 
     async def say(self, text: dict[str, str] | None) -> None:
         """Announce this text; None ends the announcement."""
@@ -313,7 +313,7 @@ def _load() -> None:
     logging.getLogger("zeroconf").setLevel(logging.ERROR)  # it warns of strangers' odd packets
 
 
-def _only_there(zeroconf: AsyncZeroconf, hosts: tuple[str, ...]) -> None:
+def _restrict_interfaces(zeroconf: AsyncZeroconf, hosts: tuple[str, ...]) -> None:
     """Restrict zeroconf to our own interfaces; its listening socket is open to all."""
     import socket
 

@@ -116,7 +116,7 @@ class Board:
         self._figures.append(b"")
         self._urgent = {new: self._urgent[at] for new, at in enumerate(slots) if at in self._urgent}
         self._rests = {new: self._rests[at] for new, at in enumerate(slots) if at in self._rests}
-        self._look_at_all()
+        self._rebuild_newest()
         if self._owns_roster:
             for number in [number for number in self._roster.alive if number not in cast]:
                 self._roster.remove(number)
@@ -134,7 +134,7 @@ class Board:
         self._born.append(NOBODY)
         self._serials.append(0)
         self._figures = [codec.pack_figures(sample)] * (len(cast) + 1)
-        self._look_at_all()
+        self._rebuild_newest()
 
     def refresh(self, sample: LoadSample, now: float) -> None:
         """Store the load that this node just measured of itself."""
@@ -282,7 +282,7 @@ class Board:
             del self._top[size:]
         return self._top
 
-    def _look_at_all(self) -> None:
+    def _rebuild_newest(self) -> None:
         """Recompute the newest entries after the members or the window changed."""
         born, own = self._born, self._own
         known = [slot for slot in range(len(self._cast)) if born[slot] != NEVER and slot != own]

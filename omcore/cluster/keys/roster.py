@@ -430,9 +430,9 @@ class Roster:
 
     def _set(self, entries: dict[NodeId, Entry]) -> None:
         """Replace all entries, and rebuild the indexes of node names and of each node's current entry."""
-        heirs = [entry for entry in entries.values() if entry.flags & HEIR]
-        first = {short_id(bytes.fromhex(key)): key for key in entries} if heirs else {}
-        names = {entry.node: first[entry.inviter] for entry in heirs if entry.inviter in first}
+        successors = [entry for entry in entries.values() if entry.flags & HEIR]
+        first = {short_id(bytes.fromhex(key)): key for key in entries} if successors else {}
+        names = {entry.node: first[entry.inviter] for entry in successors if entry.inviter in first}
         current = {key: entry for key, entry in entries.items() if not entry.flags & HEIR}
         for key, name in names.items():
             if _rank(entries[key]) > _rank(current.get(name)):

@@ -129,14 +129,14 @@ class ClusterSigner:
             self._refuse_last_keyholder([key])
             await self._news.take(await self._signers.ask_keyholder(messages.AskForget(key, with_invited), but=key))
         else:
-            await self._news.signed(await self._sign_removals(self._and_invited(key, with_invited), context.me))
+            await self._news.signed(await self._sign_removals(self._removal_targets(key, with_invited), context.me))
         gone = [key for key in before if not context.state.roster.is_member(key, time.time())]
         for key in gone:
             context.cluster.event("left", before[key], "was removed from the cluster")
             context.audit.note("forgotten", node=before[key], key=context.audit.key(key))
         return [before[key] for key in gone]
 
-    def _and_invited(self, key: NodeId, with_invited: bool) -> list[NodeId]:
+    def _removal_targets(self, key: NodeId, with_invited: bool) -> list[NodeId]:
         """Return the node and, with `with_invited`, all that it invited directly or indirectly, except this node."""
         roster = self._context.state.roster
         found = [key]
@@ -180,7 +180,7 @@ class ClusterSigner:
             )
         await asyncio.to_thread(own_key.prepare, context.paths.state)
         try:
-            granted = await self._farewell(anyway)
+            granted = await self._announce_leave(anyway)
         except OmError:
             own_key.drop(context.paths.state)
             raise
@@ -191,7 +191,7 @@ class ClusterSigner:
             return "This machine has left; it starts again, alone, with new keys."
         return "This machine starts again, alone, with new keys. The others were not notified: forget it there."
 
-    async def _farewell(self, anyway: bool) -> bool:
+    async def _announce_leave(self, anyway: bool) -> bool:
         """Have this node's removal signed and announced; return False if nobody signed it and `anyway` is set."""
         context = self._context
         try:
@@ -347,7 +347,7 @@ class ClusterSigner:
                 f"{context.info.name} does not remove itself.", f"Run on {context.info.name}: omview leave"
             )
         name = context.cluster.name(key)
-        if self._and_invited(key, question.with_invited) != [key]:
+        if self._removal_targets(key, question.with_invited) != [key]:
             raise NotTrusted(
                 "Only a keyholder removes a node together with those that it invited.",
                 f"Run on {context.info.name}: omview forget --with-invited {context.cluster.number(key)}",

@@ -92,14 +92,14 @@ class RosterNews:
     async def signed(self, entries: bytes) -> None:
         """Save and apply newly signed entries, and send them to the running members at once."""
         await self.changed()
-        for key in self._living():
+        for key in self._running_members():
             self._context.spawn(self._tell(key, entries))
 
     async def tell_all(self, entries: bytes) -> None:
         """Send entries to the running members, and wait a few seconds at most for their replies."""
-        await asyncio.gather(*(self._tell(key, entries) for key in self._living()))
+        await asyncio.gather(*(self._tell(key, entries) for key in self._running_members()))
 
-    def _living(self) -> list[NodeId]:
+    def _running_members(self) -> list[NodeId]:
         return [node for node in self._context.others() if not self._context.is_lost(node)][:SPREAD]
 
     async def _tell(self, key: NodeId, entries: bytes) -> None:

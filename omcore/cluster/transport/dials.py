@@ -106,7 +106,7 @@ class Dials:
         self.open: OrderedDict[NodeId, Dial] = OrderedDict()  # the least recently used first
         self.on_failed: Callable[[Failure], None] | None = None
         self._next: dict[NodeId, Dial] = {}  # will replace a connection under older keys
-        self._fading: list[Dial] = []
+        self._replaced: list[Dial] = []
         self._context = context
         self._stats = stats
         self._tally = tally
@@ -122,8 +122,8 @@ class Dials:
         self._closed = True
         for node in (*self.open, *self._next):
             self.hang_up(node)
-        for dial in tuple(self._fading):
-            self._faded(dial)
+        for dial in tuple(self._replaced):
+            self._close_replaced(dial)
 
     def set_peers(
         self, peers: Mapping[NodeId, Sequence[str]], keys: Mapping[NodeId, tuple[NodeId, ...]]
@@ -248,9 +248,9 @@ class Dials:
         if node in self._next:
             self._close_next(node)
 
-    def _faded(self, dial: Dial) -> None:
-        if dial in self._fading:
-            self._fading.remove(dial)
+    def _close_replaced(self, dial: Dial) -> None:
+        if dial in self._replaced:
+            self._replaced.remove(dial)
             close_dial(dial)
 
     def _watched(self, node: NodeId, dial: Dial) -> None:
@@ -259,7 +259,7 @@ class Dials:
             if event is None:
                 return
             if self._next.get(node) is dial:
-                self._next_told(node, dial, event.up)
+                self._finish_renewal(node, dial, event.up)
             if event.up:
                 dial.up = True
                 dial.early.clear()
@@ -275,7 +275,7 @@ class Dials:
                 else:
                     self._failed(Failure(node, event.refused, event.text), dial)
 
-    def _next_told(self, node: NodeId, dial: Dial, up: bool) -> None:
+    def _finish_renewal(self, node: NodeId, dial: Dial, up: bool) -> None:
         """Switch to a replacement connection if it is `up`; otherwise discard it and keep the old one."""
         peer = self.peers.get(node)
         if not up:
@@ -288,8 +288,8 @@ class Dials:
         old = self.open[node]
         self.open[node] = dial
         asyncio.get_running_loop().remove_reader(old.fd)
-        self._fading.append(old)
-        asyncio.get_running_loop().call_later(_FADE_S, self._faded, old)
+        self._replaced.append(old)
+        asyncio.get_running_loop().call_later(_FADE_S, self._close_replaced, old)
 
     def _failed(self, failure: Failure, dial: Dial) -> None:
         """Try the peer's next address at once; when all have failed, pause and tell the engine."""

@@ -36,7 +36,7 @@ class Inbound:
         self._hosts[fd] = host
         while len(self._hosts) > self.most:
             old, old_host = self._hosts.popitem(last=False)
-            connection = self._still(old, old_host)
+            connection = self._dup_if_open(old, old_host)
             if connection:
                 with connection, contextlib.suppress(OSError):
                     # Shut down our duplicate; closing libzmq's own descriptor would crash it.
@@ -45,14 +45,14 @@ class Inbound:
     def count(self) -> int:
         """Return how many connections are open now."""
         for fd, host in tuple(self._hosts.items()):
-            connection = self._still(fd, host)
+            connection = self._dup_if_open(fd, host)
             if connection:
                 connection.close()
             else:
                 del self._hosts[fd]
         return len(self._hosts)
 
-    def _still(self, fd: int, host: str) -> socket.socket | None:
+    def _dup_if_open(self, fd: int, host: str) -> socket.socket | None:
         """Return a copy of the descriptor if it is still a connection from `host` to one of our ports."""
         try:
             copy = socket.socket(fileno=os.dup(fd))

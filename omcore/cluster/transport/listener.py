@@ -19,7 +19,7 @@ from omcore.errors import TransportError
 _PORTS_TRIED = 14
 
 
-class Door:
+class Listener:
     """A listener.  `bound` are its "host:port"s; `number` distinguishes it from the other."""
 
     def __init__(self, context: Context, key: NodeKey, number: int) -> None:

@@ -24,7 +24,7 @@ from omcore.cluster.transport.base import MAX_PACKET_BYTES, NO_KEYS, Bounds, Fai
 from omcore.cluster.transport.counters import Tally
 from omcore.cluster.transport.dials import MAX_DIALS, TWO_WAY, Dial, Dials, Peer
 from omcore.cluster.transport.inbound import Inbound
-from omcore.cluster.transport.listener import Door
+from omcore.cluster.transport.listener import Listener
 from omcore.cluster.transport.sockets import (
     connection_of,
     new_context,
@@ -63,7 +63,7 @@ class ZmqTransport:
         )
         self._inbound = Inbound(plain_host)
         self._zap = Zap(self._context, self.stats)
-        self._doors = [Door(self._context, key, 0)]
+        self._listeners = [Listener(self._context, key, 0)]
 
     @property
     def on_failed(self) -> Callable[[Failure], None] | None:
@@ -79,21 +79,21 @@ class ZmqTransport:
     async def start(self, listen: Sequence[str] = ()) -> tuple[str, ...]:
         """Begin on this loop; see `Transport.start`."""
         self._loop = asyncio.get_running_loop()
-        self._watch_door(self._doors[0])
+        self._watch_listener(self._listeners[0])
         return await self.listen(listen)
 
-    def _watch_door(self, door: Door) -> None:
-        self._loop.add_reader(door.fd, self._readable)
+    def _watch_listener(self, listener: Listener) -> None:
+        self._loop.add_reader(listener.fd, self._readable)
 
     @property
     def bound(self) -> tuple[str, ...]:
         """All bound addresses, those of the newest key first."""
-        return tuple(address for door in reversed(self._doors) for address in door.bound)
+        return tuple(address for listener in reversed(self._listeners) for address in listener.bound)
 
     async def listen(self, addresses: Sequence[str]) -> tuple[str, ...]:
         """Bind; returns everything bound now. Raises TransportError naming the address that failed."""
         try:
-            self._doors[-1].bind(addresses)
+            self._listeners[-1].bind(addresses)
         finally:
             self._bound_changed()
         return self.bound
@@ -104,8 +104,8 @@ class ZmqTransport:
 
     async def unlisten(self, addresses: Sequence[str] | None = None) -> None:
         """Unbind addresses; see `Transport.unlisten`."""
-        for door in self._doors:
-            door.unbind(addresses)
+        for listener in self._listeners:
+            listener.unbind(addresses)
         self._bound_changed()
 
     def abandon(self, hosts: Collection[str]) -> None:
@@ -118,16 +118,16 @@ class ZmqTransport:
 
     async def add_key(self, key: NodeKey) -> tuple[str, ...]:
         """Listen under another key, too; see `Transport.add_key`."""
-        if key == self._doors[-1].key:
+        if key == self._listeners[-1].key:
             return self.bound
-        door = Door(self._context, key, self._doors[-1].number + 1)
+        listener = Listener(self._context, key, self._listeners[-1].number + 1)
         try:
-            door.bind(self._doors[-1].bound)
+            listener.bind(self._listeners[-1].bound)
         except TransportError:
-            door.close()
+            listener.close()
             raise
-        self._doors.append(door)
-        self._watch_door(door)
+        self._listeners.append(listener)
+        self._watch_listener(listener)
         self._bound_changed()
         return self.bound
 
@@ -137,13 +137,13 @@ class ZmqTransport:
 
     async def drop_key(self, node: NodeId) -> tuple[str, ...]:
         """Stop using one of this node's keys; see `Transport.drop_key`."""
-        for door in [door for door in self._doors if door.key.id == node and len(self._doors) > 1]:
-            self._doors.remove(door)
-            self._loop.remove_reader(door.fd)
-            freed = door.bound
-            door.unbind()
-            door.close()
-            if door.number < self._doors[-1].number:
+        for listener in [one for one in self._listeners if one.key.id == node and len(self._listeners) > 1]:
+            self._listeners.remove(listener)
+            self._loop.remove_reader(listener.fd)
+            freed = listener.bound
+            listener.unbind()
+            listener.close()
+            if listener.number < self._listeners[-1].number:
                 await self._hand_over(freed)
         for peer, dial in tuple(self._dials.open.items()):
             if node == dial.keys[0]:
@@ -154,7 +154,7 @@ class ZmqTransport:
     async def _hand_over(self, addresses: tuple[str, ...]) -> None:
         """Bind a closed listener's addresses to the newest one, retrying until libzmq's thread has released them."""
         for _ in range(_FREED_TRIES):
-            addresses = self._doors[-1].take_over(addresses)
+            addresses = self._listeners[-1].take_over(addresses)
             if not addresses or self._closed:
                 return
             await asyncio.sleep(_FREED_S)
@@ -164,14 +164,14 @@ class ZmqTransport:
         if self._closed:
             return
         self._closed = True
-        for door in self._doors:
-            self._loop.remove_reader(door.fd)
+        for listener in self._listeners:
+            self._loop.remove_reader(listener.fd)
         self._dials.close()
         for guest in self._guests.values():
             guest.close()
         self._guests.clear()
-        for door in self._doors:
-            door.close()
+        for listener in self._listeners:
+            listener.close()
         if self._waiter and not self._waiter.done():
             self._waiter.set_result(None)
         await asyncio.to_thread(self._context.term)  # waits for the authenticator's thread: milliseconds
@@ -273,8 +273,8 @@ class ZmqTransport:
             return False
         number, route = peer.back
         try:
-            if door := self._door(number):
-                door.socket.send_multipart([route, data], zmq.NOBLOCK)
+            if listener := self._listener(number):
+                listener.socket.send_multipart([route, data], zmq.NOBLOCK)
                 return True
         except zmq.ZMQError as error:
             if error.errno != zmq.EHOSTUNREACH:
@@ -284,8 +284,8 @@ class ZmqTransport:
         peer.back = None
         return False
 
-    def _door(self, number: int) -> Door | None:
-        return next((door for door in self._doors if door.number == number), None)
+    def _listener(self, number: int) -> Listener | None:
+        return next((listener for listener in self._listeners if listener.number == number), None)
 
     # --- receiving
 
@@ -307,13 +307,13 @@ class ZmqTransport:
             if self._closed:
                 raise TransportError("the transport is closed")
             self._taken += 1
-            door = next((door for door in self._doors if door.readable()), None)
-            if (door is None or self._taken % 2) and (came := self._dials.receive()):
+            listener = next((listener for listener in self._listeners if listener.readable()), None)
+            if (listener is None or self._taken % 2) and (came := self._dials.receive()):
                 if packet := self._accept_back(*came):
                     return packet
                 continue
-            frames = door.receive() if door else None
-            if door is None or frames is None:
+            frames = listener.receive() if listener else None
+            if listener is None or frames is None:
                 self._taken = 0
                 self._busy_since = None
                 waiter = self._waiter = self._loop.create_future()
@@ -325,19 +325,19 @@ class ZmqTransport:
                 continue
             if self._busy_since is None:
                 self._busy_since = self._clock()
-            packet = self._accept(door, frames)
+            packet = self._accept(listener, frames)
             if packet is not None:
                 return packet
 
     def _readable(self) -> bool:
         # libzmq's descriptor is edge-triggered: reading EVENTS consumes the event, so we must act on it here.
         # It is read also while nobody waits, or the loop would spin until somebody does.
-        ready = [door for door in self._doors if door.readable()] or self._dials.unread
+        ready = [listener for listener in self._listeners if listener.readable()] or self._dials.unread
         if ready and self._waiter and not self._waiter.done():
             self._waiter.set_result(None)
         return bool(ready)
 
-    def _accept(self, door: Door, frames: list[zmq.Frame]) -> Packet | None:
+    def _accept(self, listener: Listener, frames: list[zmq.Frame]) -> Packet | None:
         body = frames[-1]
         try:
             key = NodeId(str(body.get("User-Id")))
@@ -357,13 +357,13 @@ class ZmqTransport:
                 shut(connection)
             return None
         if peer is not None:
-            back = (door.number, frames[0].bytes) if frames[0].bytes.startswith(TWO_WAY) else None
+            back = (listener.number, frames[0].bytes) if frames[0].bytes.startswith(TWO_WAY) else None
             if not (peer.one_way and back == peer.back):
                 peer.not_before = 0.0  # it lives, so it may be dialled again at once
             peer.back = back
             self._inbound.heard(int(body.get(zmq.SRCFD)), address)
             return self._counted(Packet(sender, body.bytes, address))
-        route = door.number.to_bytes(4, "big") + frames[0].bytes
+        route = listener.number.to_bytes(4, "big") + frames[0].bytes
         self._remember(route, connection_of(body, address))
         return self._counted(Packet(sender, body.bytes, address, invitation=True, route=route))
 
@@ -398,11 +398,11 @@ class ZmqTransport:
 
     def reply(self, packet: Packet, data: bytes, *, cut: bool = False) -> bool:
         """See `Transport.reply`."""
-        door = self._door(int.from_bytes(packet.route[:4], "big"))
-        if not packet.invitation or self._closed or door is None:
+        listener = self._listener(int.from_bytes(packet.route[:4], "big"))
+        if not packet.invitation or self._closed or listener is None:
             return False
         try:
-            door.socket.send_multipart([packet.route[4:], data], zmq.NOBLOCK)
+            listener.socket.send_multipart([packet.route[4:], data], zmq.NOBLOCK)
         except zmq.ZMQError:
             return False
         finally:
