@@ -1,1 +1,1 @@
-"""Making a job of a process that runs already, and the deputy that takes its place."""
+"""Turns a running process into a job, and leaves a deputy in its place."""

@@ -1,12 +1,12 @@
-"""Adopting: a process that nobody started as a job becomes one, and its PID a deputy that stands for it.
+"""Adoption: a running process becomes a job, and a deputy takes over its PID.
 
-    look      guard rails, what CRIU can save, what the destination lacks; touches nothing
-    freeze    its tree is held still by a control group, and saved
-    restore   beside it, in a pod at home, stopped
-    replace   one execve() in the old process: before it everything is taken back, after it the pod goes on
+    look      check the safety rules, what CRIU can save and what the destination lacks; changes nothing
+    freeze    freeze the process tree in a cgroup (version 2), which holds even if CRIU dies, and save it
+    restore   restore a stopped copy in a pod on the same node
+    replace   one execve() in the old process is the commit: a failure before it rolls everything back
 
-From then on it is an ordinary job of this home, and its way to another node an ordinary move.  What is written before
-the freeze says how to go back; whether the deputy is in place, which the kernel knows, says whether to.
+The result is an ordinary job, which moves like any other.  A record written before the freeze says how to roll back.
+After a crash, the engine rolls back unless the kernel shows that the process has become the deputy.
 """
 
 from __future__ import annotations
@@ -62,15 +62,15 @@ from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, Move
 log = logging.getLogger(__name__)
 
 SEIZE_S, ASK_S, SETTLE_S = 60.0, 10.0, 0.5
-UNASKED_MOVES = 3  # an hour, of a program that balancing took
+UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
-"""How long a moment is sought in which a program holds no file lock, and how long it runs between the looks."""
+"""How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
 
 
 class Look(msgspec.Struct, frozen=True):
-    """All that is known before anything is touched."""
+    """The result of inspecting a process before its adoption."""
 
-    account: Account | None  # whose it is, where that is not the engine's own user
+    account: Account | None  # its owner, unless that is the engine's own user
     standing: Standing
     looked: Looked
     checks: tuple[Check, ...]
@@ -78,12 +78,12 @@ class Look(msgspec.Struct, frozen=True):
 
     @property
     def fatal(self) -> Check | None:
-        """What forbids it."""
+        """The first check that forbids the adoption, if any."""
         return next((check for check in self.checks if check.fatal), None)
 
 
 class Adoptions:
-    """The processes that were adopted here, and how."""
+    """Plans and performs the adoption of processes on this node."""
 
     def __init__(self, jobs: Jobs, deputies: DeputyRegistry, examining: Preflight, moving: Migrator) -> None:
         self._jobs = jobs
@@ -98,7 +98,7 @@ class Adoptions:
     # -- looking
 
     async def look(self, pid: int, container: bool = False, asker: int = 0) -> Look:
-        """Guard rails first, then what every job is asked; touches nothing."""
+        """Run the adoption rules and the usual preflight checks on a process, without changing it."""
         if not 0 < pid < 1 << 31:
             raise UsageError(f"There is no process {pid}.")
         account = await asyncio.to_thread(account_of_process, pid) if self._jobs.permissions.system else None
@@ -130,7 +130,7 @@ class Adoptions:
         )
 
     async def program(self, account: Account | None) -> Program | None:
-        """How a deputy of this user is started; None: he cannot run one."""
+        """Return how to start a deputy for this user, or None if they cannot run one."""
         if account is None:
             return OURS
         if self._programs.get(account.uid) is None:
@@ -140,7 +140,7 @@ class Adoptions:
         return self._programs[account.uid]
 
     async def plan(self, pid: int, container: bool = False, asker: int = 0) -> MovePlan:
-        """What adopting this process would do, here and elsewhere; touches nothing."""
+        """Return the plan for adopting and moving a process, without changing it."""
         look = await self.look(pid, container, asker)
         looked = look.looked
         load = self._jobs.host.runnable(pid) / self._context.sample.cores
@@ -151,7 +151,7 @@ class Adoptions:
         return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
 
     async def _asked(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
-        """Ask the destination before anything is touched."""
+        """Raise Refused if the destination cannot run the process."""
         name = self._context.cluster.name(dest)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me)
         answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
@@ -172,11 +172,11 @@ class Adoptions:
         unasked: JobId | None = None,
         allow_unknown: bool = False,
     ) -> MoveResult:
-        """Adopt a process and move it; raises OmError, and then it runs on as if nothing had been.
+        """Adopt a process and move it.  Raises OmError, in which case the process keeps running unchanged.
 
-        `start`: when the process that is meant began, in clock ticks since boot; 0: whichever has the PID now.
-        `unasked`: balancing takes it, and has reserved room under this id.
-        Only the ordinary move that follows may fail by itself: then it is a job already, at home.
+        `start`: the start time of the process in clock ticks since boot, or 0 for whichever has the PID now.
+        `unasked`: the job ID under which the balancer has reserved room, if it initiated the adoption.
+        If only the subsequent move fails, the process remains a job at home.
         """
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
         if pid in self._busy:
@@ -191,7 +191,7 @@ class Adoptions:
             check_policy(self._jobs, files or "check")
             if dest != self._context.me:
                 await self._asked(look, dest, files or "check", bool(unasked))
-            # Who asked may hang up at any moment; half a deputy would be in nobody's hands.
+            # The caller may disconnect at any moment, which must not leave an adoption half done.
             work = asyncio.create_task(self._adopt_or_say(look, files or "check", unasked))
             self._works.add(work)
             work.add_done_callback(self._works.discard)
@@ -205,7 +205,7 @@ class Adoptions:
                 home.id, to, "balancer" if unasked else "you", files=files, allow_unknown=allow_unknown
             )
         except OmError as error:
-            text = f"{home.meta.name} is a job now and runs on here, but did not move: {error.text}"
+            text = f"{home.meta.name} is a job now and keeps running here, but did not move: {error.text}"
             raise type(error)(text, error.hint) from error
         both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
         return replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s)
@@ -215,10 +215,10 @@ class Adoptions:
             return await self._adopt(look, files, unasked)
         except OSError as error:
             text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
-            raise PodError(text, "It runs on as before.") from error
+            raise PodError(text, "It keeps running unchanged.") from error
 
     async def settle(self) -> None:
-        """The engine ends: what is half done is brought to its end, or taken back."""
+        """Wait at shutdown until the adoptions in progress have finished or rolled back."""
         if self._works:
             await asyncio.wait(self._works, timeout=DUMP_S)
 
@@ -230,14 +230,14 @@ class Adoptions:
         record = first_record(job, self._context.me, token)
         images = jobs.records.images(job, FIRST)
         program = await self.program(account)
-        assert program is not None  # or there were a check against it
+        assert program is not None  # otherwise a check would have failed
         place = await asyncio.to_thread(freezer.place_below, standing.pid, job, uid)
         adopted = Adopted(standing.pid, standing.start, str(place), freezer.doors(list(standing.pids)))
         adopted = replace(adopted, boot=self._jobs.incarnation.decode())
         meta = replace(self._meta(job, standing, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1))
         async with contextlib.AsyncExitStack() as undo:
             undo.callback(jobs.homes_store.forget, job)
-            self._deputies.write(job, adopted)  # first: what lies here without it would be nobody's
+            self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
             jobs.homes_store.save(meta)
             worker = await self._worker(undo)
             home = HomeJob(jobs, meta, first_journal(job, self._context.me, token), new=True)
@@ -263,7 +263,7 @@ class Adoptions:
                     await self._replace(worker, standing, place, adopted, job, program)
                 except asyncio.CancelledError:
                     if _settled(worker, standing, job):
-                        undo.pop_all()  # the next engine lets it go on
+                        undo.pop_all()  # the next engine resumes the copy
                     raise
                 undo.pop_all()  # this is the commit
                 self._deputies.in_place(job, replace(adopted, in_place=True, back=()))
@@ -284,7 +284,7 @@ class Adoptions:
         return home, MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
 
     def _meta(self, job: JobId, standing: Standing, files: Files) -> Meta:
-        """What is written down of the job that such a process becomes."""
+        """Return the stored metadata for the job that this process becomes."""
         uid, age_s = standing.uids[0], max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - standing.start / TICKS_PER_S)
         return Meta(
             id=job,
@@ -299,7 +299,7 @@ class Adoptions:
         )
 
     async def _worker(self, undo: contextlib.AsyncExitStack) -> asyncio.subprocess.Process:
-        """What will put the deputy in place: its start must not lie inside the freeze."""
+        """Start the worker that installs the deputy, early enough to keep its startup out of the freeze."""
         words = (sys.executable, "-I", "-S", str(STANDALONE), "adoption.replace_program")
         worker = await asyncio.create_subprocess_exec(
             *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -308,27 +308,27 @@ class Adoptions:
         async def end() -> None:
             if worker.returncode is None:
                 assert worker.stdin is not None
-                worker.stdin.close()  # nothing came: it just ends; with all of it, it ends what it began
+                worker.stdin.close()  # it exits if it has no task, and otherwise finishes the task
                 await worker.wait()
 
         undo.push_async_callback(end)
         return worker
 
     async def _freeze(self, place: Path, look: Look) -> Standing:
-        """Hold the tree still; returns how it stands now, which must be as it was found."""
+        """Freeze the process tree and inspect it again; raises Refused if it has changed."""
         standing, account = look.standing, look.account
         back, until = freezer.doors(list(standing.pids)), self._context.now() + UNLOCKED_S
         while True:
             try:
                 await asyncio.to_thread(freezer.gather, place, standing.pid, account.uid if account else 0)
             except OSError as error:
-                raise CheckpointFailed(f"It cannot be held still: {error.strerror}.") from error
+                raise CheckpointFailed(f"It cannot be frozen: {error.strerror}.") from error
             stood = await self._stand(standing.pid, account)
             lock = next((check for check in stood.checks if check.code == LOCKED), None)
             if lock is None:
                 break
             if self._context.now() > until:
-                text = f"{_name(standing)} cannot be adopted: it holds a lock all the time, which two cannot have."
+                text = f"{_name(standing)} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
                 raise Refused(text, lock.hint)
             await asyncio.to_thread(freezer.scatter, place, back)
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
@@ -358,7 +358,7 @@ class Adoptions:
         job: JobId,
         program: Program,
     ) -> None:
-        """Put the deputy in its place.  Raises CheckpointFailed while the program is there as it was."""
+        """Replace the program with its deputy.  Raises CheckpointFailed if the program is still there."""
         digits = "".join(map(str, standing.tty_fds)), "".join(map(str, standing.pipe_fds))
         front = "front" if image.front_group(standing) else "behind"
         words = (*program.words, str(self._deputies.socket), job, *digits, front)
@@ -379,17 +379,17 @@ class Adoptions:
                 said, _ = await worker.communicate(pack(task))
         except (TimeoutError, ConnectionError):
             pass
-        # The kernel's word counts, whatever became of who did it.
+        # Trust what the kernel shows, whatever happened to the worker.
         if await asyncio.to_thread(_settled, worker, standing, job):
             return
-        problem = "nobody said why"
+        problem = "no reason was given"
         with contextlib.suppress(ValueError, KeyError, TypeError):
             problem = unpack(said)["problem"]
         raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
 
 
 def _settled(worker: asyncio.subprocess.Process, standing: Standing, job: JobId) -> bool:
-    """Whether the deputy stands, once nobody can put it there any more.  Blocking."""
+    """Kill the worker, then return whether the deputy is in place.  Blocking."""
     if worker.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(worker.pid, signal.SIGKILL)  # the kernel lets go of what it held
@@ -398,7 +398,7 @@ def _settled(worker: asyncio.subprocess.Process, standing: Standing, job: JobId)
 
 
 def _stands(standing: Standing) -> tuple[object, ...]:
-    """What must not have changed between the look and the cut."""
+    """Return the facts that must not change between the inspection and the freeze."""
     return standing.start, standing.ends, standing.session, standing.tty, standing.uids, standing.users
 
 

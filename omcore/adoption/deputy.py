@@ -1,8 +1,8 @@
-"""The deputy in place: what a process has become whose program was adopted and runs elsewhere.
+"""The deputy: the program that replaces an adopted process while its job runs elsewhere.
 
-It has the PID, the parent, the terminal and the descriptors of that program, and stands for it: what comes in at 0
-goes to the job, what the job prints goes out at 1 and 2, signals, window size, ^Z and the exit status are passed on.
-One thread, one poll(), no engine code: it waits for weeks in somebody's shell and must cost nothing there.
+It keeps the PID, parent, terminal and descriptors of the original.  It forwards standard input, output and error,
+signals, the window size, ^Z and the exit status.  The engine identifies it by the PID that the kernel reports.
+It uses one thread, one poll() and no engine code, because it may wait in a shell for weeks and must stay cheap.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _AF_UNIX, _SOCK_STREAM, _SOCK_NONBLOCK = 1, 1, 0o4000
 _INT, _KILL, _CHLD, _CONT, _STOP, _TSTP, _WINCH = 2, 9, 17, 18, 19, 20, 28
-_FAULTS = (4, 5, 6, 7, 8, 11, 13, 21, 22, 31)  # ILL TRAP ABRT BUS FPE SEGV PIPE TTIN TTOU SYS: ours, if anybody's
+_FAULTS = (4, 5, 6, 7, 8, 11, 13, 21, 22, 31)  # ILL TRAP ABRT BUS FPE SEGV PIPE TTIN TTOU SYS: never forwarded
 FORWARDED = tuple(n for n in range(1, 65) if n not in (_KILL, _STOP, _CHLD, _CONT, _WINCH, 32, 33, *_FAULTS))
 WINDOW = 256 * 1024
 _LOOK_S, _PATIENCE_S = 0.2, 3.0
@@ -34,7 +34,7 @@ _OUT = {"out": 1, "err": 2}
 
 
 class Deputy:
-    """One deputy; `run` returns how the job ended."""
+    """Relays streams and signals between the adopted process's surroundings and its job."""
 
     def __init__(self, engine: str, job: str, tty: tuple[int, ...], pipes: tuple[int, ...]) -> None:
         self.engine, self.job, self.tty, self.pipes = engine, job, tty, pipes
@@ -49,12 +49,12 @@ class Deputy:
         self.unsent = bytearray()
         self.attached = False
         self.ever = False
-        self.kept = bytearray()  # read, and not yet taken by the job for good
+        self.kept = bytearray()  # input that the job has not acknowledged yet
         self.kept_at = 0
         self.sent_to = 0
-        self.numbered = False  # whether it is known which offset is the first one typed here
+        self.numbered = False  # whether the offset of our first input byte is known
         self.at_end = self.source < 0
-        self.signals: list[int] = []  # that came while nobody was there to take them
+        self.signals: list[int] = []  # received while no engine was connected
         self.size = b""
         self.told_to_stop = False  # by the kernel for all of a pipeline, or by somebody's kill
         self.ended: dict[str, Any] | None = None
@@ -72,7 +72,7 @@ class Deputy:
     # -- the loop
 
     def run(self) -> int:
-        """Stand for the job until it has ended; its exit code, or minus its signal."""
+        """Relay until the job ends; return its exit code, or the negated signal number."""
         while self.ended is None or any(sink.queue for sink in self.sinks.values()):
             now = time.monotonic()
             if self.socket < 0 and self.ended is None and now >= self.dial_at:
@@ -89,7 +89,7 @@ class Deputy:
         return 255 if status is None else int(status)
 
     def _watch(self) -> float | None:
-        """Tell the kernel what we wait for; returns after how many seconds something is to be done all the same."""
+        """Register the descriptors to poll; return the timeout in seconds, or None."""
         self.poll = select.poll()
         self.poll.register(self.wake, select.POLLIN)
         waits = []
@@ -108,7 +108,7 @@ class Deputy:
             if not self.screen.keys or self.screen.enter():
                 self.poll.register(self.source, select.POLLIN)
             else:
-                waits.append(_LOOK_S)  # a shell's `fg` tells one that runs nothing at all
+                waits.append(_LOOK_S)  # `fg` sends no signal to a running process
         return min(waits, default=None)
 
     def _wants_input(self) -> bool:
@@ -313,13 +313,13 @@ class Deputy:
             self._send(wire.K_WINDOW, size)
 
     def _stop(self, number: int) -> None:
-        """The job was stopped: so are we, as the shell expects; when we go on, so does the job."""
+        """Stop the deputy because its job has stopped, as the shell expects.  Resume the job on waking."""
         if self.screen.fd < 0 and not self.told_to_stop:
             return
         self.told_to_stop = False
         if (sink := self.sinks.get("tty")) is not None and sink.queue:
             self._write("tty", sink)  # the ^Z itself, which was printed before
-        group = self.screen.raw  # the kernel has told the others already where it saw the key itself
+        group = self.screen.raw  # otherwise the kernel saw the key and has signalled the group
         self.screen.leave()
         signal = _TSTP if number == _STOP else number
         _signal.signal(signal, _signal.SIG_DFL)
@@ -331,9 +331,9 @@ class Deputy:
 
 
 def _own(fd: int, tty: tuple[int, ...], mode: int) -> int:
-    """Open a pipe or terminal anew, so that it never blocks us; return `fd` itself where that fails.
+    """Reopen a pipe or terminal in non-blocking mode; return `fd` itself if that fails.
 
-    A file only as it was inherited: its other writers go on behind what we write there.
+    A regular file is not reopened, because it must keep sharing its offset with other writers.
     """
     try:
         if stat.S_ISREG(os.fstat(fd).st_mode):
@@ -345,7 +345,7 @@ def _own(fd: int, tty: tuple[int, ...], mode: int) -> int:
 
 
 def _come_forward(fd: int) -> None:
-    """Take the foreground over; allowed from behind, as all signals are blocked still."""
+    """Become the terminal's foreground group.  This works from the background while all signals are blocked."""
     try:
         os.tcsetpgrp(fd, os.getpgrp())
     except OSError:
@@ -353,7 +353,7 @@ def _come_forward(fd: int) -> None:
 
 
 def _noted(number: int, frame: object) -> None:
-    """The wake-up pipe has the number."""
+    """Do nothing: the signal number arrives through the wake-up pipe."""
 
 
 def _say(text: str) -> None:
@@ -365,7 +365,7 @@ def _say(text: str) -> None:
 
 
 def _tidy() -> None:
-    """Let go of what the program held: its successor has its own."""
+    """Release the descriptors and working directory inherited from the adopted program."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2:
             try:
@@ -377,7 +377,7 @@ def _tidy() -> None:
             if stat.S_ISDIR(os.fstat(fd).st_mode):
                 continue
         except OSError:
-            os.open("/dev/null", os.O_WRONLY if fd == 0 else os.O_RDONLY)  # the lowest free one: this
+            os.open("/dev/null", os.O_WRONLY if fd == 0 else os.O_RDONLY)  # gets the lowest free number, `fd`
     os.chdir("/")
     try:
         with open("/proc/self/comm", "w", encoding="ascii") as file:
@@ -401,8 +401,8 @@ def _end_like(status: int) -> None:
 
 
 def main(words: list[str]) -> None:
-    """`words`: the engine's socket, the job, the descriptors that are its terminal and its pipes, as in "012"; "front"
-    where one of the processes that it stands for had the foreground.
+    """Run the deputy.  The arguments are the engine's socket, the job, the descriptors of its terminal and of its
+    pipes (as in "012"), and "front" if one of the adopted processes was in the foreground.
     """
     _tidy()
     try:
@@ -415,7 +415,7 @@ def main(words: list[str]) -> None:
         _come_forward(int(tty[0]))
     try:
         status = Deputy(engine, job, tuple(map(int, tty)), tuple(map(int, pipes))).run()
-    except Exception as error:  # a fault of ours must not end somebody's program, as our death would
+    except Exception as error:  # a bug here must not kill the deputy, which would kill the job
         _say(f"omview: the deputy restarts: {type(error).__name__}: {error}\n")
         _begin_anew()
     _end_like(status)

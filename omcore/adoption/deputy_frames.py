@@ -1,6 +1,6 @@
-"""What an engine and a deputy in place say to each other: frames of `protocol/frames.py` on a unix stream socket.
+"""The protocol between an engine and a deputy: frames of `cluster/protocol/frames.py` on a unix stream socket.
 
-The deputy greets with `HELLO`; the engine answers `ATTACHED` once the job is its own, and from then on all go both
+The deputy greets with `HELLO`; the engine answers `ATTACHED` once it knows the job, and then frames flow both
 ways.  Offsets are absolute from the job's start, as everywhere.  Imported by the deputy as well: only `struct` may be
 imported here.
 """
@@ -26,8 +26,8 @@ K_JOB_STOPPED = 52  # one byte, the signal
 K_NOTICE = 53  # UTF-8
 K_JOB_ENDED = 54  # packed {"status": number or None, "text"}
 K_SIGNAL_TAKEN = 55  # to the deputy of a part, no payload
-K_WANTED = 56  # frames.WANTED, to the deputy of a part: read so much of a shared input, once
+K_WANTED = 56  # frames.WANTED, to the deputy of a part: read this much of a shared input, once
 K_CLOSED = 57  # CLOSED, to the deputy of a part
 
 CLOSED = struct.Struct("<3q")  # where the part has closed its input, output and errors; -1: it has not
-INPUT = struct.Struct("<QqB")  # taken for good, expected next (-1: not known yet), 1: send from there again
+INPUT = struct.Struct("<QqB")  # acknowledged offset, next offset (-1: unknown), 1 to resend from there

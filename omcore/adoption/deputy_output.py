@@ -13,7 +13,7 @@ from omcore.host.linux.raw_terminal import RawTerminal
 
 CHUNK = 65536
 _LINE_S, _FULL_S = 0.05, 1.0
-"""How long half a line waits for the rest of it, and output for room on a full disk."""
+"""How long to wait for the rest of a partial line, and for space on a full disk."""
 
 
 class Screen(RawTerminal):
@@ -25,7 +25,7 @@ class Screen(RawTerminal):
         self.fd = next((fd for fd in (1, 2, 0) if fd in tty), -1)
 
     def leave(self) -> None:
-        """Restore the terminal.  If the program itself had it raw, set it as a shell wants it: who else would?"""
+        """Restore the terminal.  If the program had left it raw, switch to the canonical mode that a shell needs."""
         saved = self._saved
         if saved is not None and not saved[3] & termios.ICANON:
             saved[0] |= termios.ICRNL | termios.BRKINT | termios.IXON
@@ -34,7 +34,7 @@ class Screen(RawTerminal):
         super().leave()
 
     def size(self) -> bytes:
-        """Rows and columns, packed; b"" where there is no terminal."""
+        """Return the packed rows and columns of the terminal, or b"" if there is none."""
         if self.fd < 0:
             return b""
         try:
@@ -44,7 +44,7 @@ class Screen(RawTerminal):
 
 
 class Sink:
-    """One stream on its way to its descriptor.
+    """Buffers one output stream of the job and writes it to a descriptor.
 
     Others write into the same file between two of our writes, so a file gets whole lines where there are any.
     """
@@ -59,11 +59,11 @@ class Sink:
 
     @property
     def written(self) -> int:
-        """Everything before this offset is out."""
+        """The offset up to which the stream has been written."""
         return self.received - len(self.queue)
 
     def put(self, offset: int, data: bytes) -> None:
-        """Take what continues the stream; what was lost on the way is skipped, what was here before is cut off."""
+        """Queue output from `offset` on, skipping gaps and dropping bytes that were already received."""
         if offset > self.received:
             self.received = offset
         data = data[self.received - offset :]
@@ -74,7 +74,7 @@ class Sink:
                 self.not_before = 0.0
 
     def write(self) -> bool:
-        """Write a piece; False when nobody reads any more."""
+        """Write one chunk of the queue; return False if the reader has gone."""
         whole = self.queue.rfind(b"\n", 0, CHUNK) + 1 if self.lines else 0
         try:
             count = os.write(self.fd, self.queue[: whole or CHUNK])

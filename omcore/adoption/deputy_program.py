@@ -1,6 +1,6 @@
-"""What a deputy is made of: an interpreter and a script that the owner of its place may run.
+"""Finds an interpreter and a deputy script that the owner of an adopted process may run.
 
-Root's engine, and its Python, may lie where nobody else may look.  So for users there is a copy of the deputy's few
+Root's engine and its Python may be unreadable for other users.  They therefore get a copy of the deputy's few
 files beside the engine's socket, and the system's Python will do: they use the standard library only.  Blocking.
 """
 
@@ -38,16 +38,16 @@ class Program(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> tuple[str, ...]:
-        """The beginning of its command line."""
+        """The beginning of the deputy's command line."""
         return (self.interpreter, "-I", "-S", self.script)
 
 
 OURS = Program(sys.executable, str(DEPUTY))
-"""That of a deputy of the engine's own user."""
+"""The deputy program for the engine's own user."""
 
 
 def program_for(owner: Owner, copy: Path) -> Program | None:
-    """A program that this user can run, its files in the directory `copy`; None: he can run no Python that is fit.
+    """Return a deputy program for this user, installed in `copy`; None if they can run no suitable Python.
 
     Raises PodError where there is no room for the files.
     """
@@ -57,7 +57,7 @@ def program_for(owner: Owner, copy: Path) -> Program | None:
         raise PodError(f"A deputy's files cannot be written: {error.strerror}.", f"Look at {copy.parent}.") from error
     for interpreter in dict.fromkeys((os.path.realpath(sys.executable), _SYSTEMS)):
         program = Program(interpreter, str(copy / _FILES[0]))
-        try:  # as root first: what it compiles is kept for all
+        try:  # as root first, to cache the bytecode for all users
             subprocess.run(program.words, capture_output=True, umask=0o022, timeout=10, cwd="/", check=False)
         except (OSError, subprocess.TimeoutExpired):
             continue

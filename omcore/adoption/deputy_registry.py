@@ -1,7 +1,6 @@
-"""The deputies that stand here: which process for which job, whether it still stands, and what a starting engine finds.
+"""Tracks which process is the deputy of which job, and recovers interrupted adoptions at startup.
 
-What an adoption writes before it freezes anything says how to go back; whether the deputy is in place, which the
-kernel knows, says whether to.
+An adoption is rolled back from its stored record, unless the kernel shows that the deputy is in place.
 """
 
 from __future__ import annotations
@@ -40,18 +39,18 @@ TRACED_S = 10.0
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """Written at home for a job that was adopted: where its deputy stands, and how to go back while it does not yet."""
+    """The stored record of an adoption: the deputy's process, and how to roll back until it is in place."""
 
     pid: int
-    start: int  # clock ticks since boot: another process with this PID is another process
+    start: int  # clock ticks since boot, to detect a reused PID
     place: str = ""  # the cgroup in which it is frozen
     back: tuple[tuple[int, str], ...] = ()
     in_place: bool = False
-    boot: str = ""  # the run of the machine in which it stands; "": not known
+    boot: str = ""  # the boot in which the deputy was started; "" if unknown
 
 
 class DeputyRegistry:
-    """The deputies of this node's homes."""
+    """The deputies of the jobs whose home is this node."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -60,30 +59,30 @@ class DeputyRegistry:
         self._stopped: set[JobId] = set()  # whose deputy was stopped by a signal that nobody can catch
         self._watched: dict[JobId, int] = {}
 
-    # -- who stands where
+    # -- lookup
 
     @property
     def socket(self) -> Path:
-        """Where deputies find their engine."""
+        """The path of the socket on which deputies connect to the engine."""
         return self._context.paths.runtime / SOCKET
 
     def job_of(self, pid: int) -> JobId | None:
-        """The job whose deputy this process is."""
+        """Return the job whose deputy this process is."""
         for job, adopted in self._standing.items():
             if adopted.pid == pid and (now := stat(pid)) is not None and now.start == adopted.start:
                 return job
         return None
 
     def pids(self) -> dict[int, JobId]:
-        """All deputies, each with its job."""
+        """Return the job of each deputy, by PID."""
         return {adopted.pid: job for job, adopted in self._standing.items()}
 
     def in_place(self, job: JobId, adopted: Adopted) -> None:
-        """Register a process as the job's deputy: write it down, serve it, and watch for its death."""
+        """Register a process as the job's deputy: store the record, serve it, and watch for its death."""
         self._standing[job] = adopted
         try:
             self.write(job, adopted)
-        except OSError as error:  # a starting engine will see by the process itself that it stands
+        except OSError as error:  # the next engine recognises the deputy from the process itself
             log.warning("deputy not written down job=%s error=%s", job[:8], error)
         try:
             descriptor = os.pidfd_open(adopted.pid)
@@ -99,7 +98,7 @@ class DeputyRegistry:
         asyncio.get_running_loop().add_reader(descriptor, self._died, job)
 
     def _died(self, job: JobId) -> None:
-        """The deputy is gone: that is how the job ended, or else somebody killed it, and meant the job."""
+        """Handle the exit of a deputy.  If its job has not ended, the deputy was killed, so kill the job too."""
         self._unwatch(job)
         self._standing.pop(job, None)
         deferred((self._jobs.homes_store.root / job / ADOPTED).unlink)(missing_ok=True)
@@ -108,10 +107,10 @@ class DeputyRegistry:
             self._context.spawn(self._follow(home))
 
     async def _follow(self, home: HomeJob) -> None:
-        """Kill the job whose deputy was killed, unless that went with its machine."""
+        """Kill the job of a killed deputy, unless the machine is shutting down."""
         if await asyncio.to_thread(systemd.ends_programs):
             return
-        self._context.cluster.event("killed", home.meta.name, "its deputy was killed, and so is it")
+        self._context.cluster.event("killed", home.meta.name, "its deputy was killed, so the job is killed too")
         home.signal(signal.SIGKILL)
 
     def _unwatch(self, job: JobId) -> None:
@@ -121,30 +120,30 @@ class DeputyRegistry:
             os.close(descriptor)
 
     def tick(self) -> None:
-        """Once a second: a deputy that was stopped by SIGSTOP could not say so; its job stops, too."""
+        """Stop each job whose deputy got SIGSTOP, which a deputy cannot report.  Called once a second."""
         for job, adopted in tuple(self._standing.items()):
             home, now = self._jobs.homes.get(job), stat(adopted.pid)
             if home is None or home.end is not None or now is None:
                 continue
             if now.state != "T":
-                self._stopped.discard(job)  # the deputy itself says that it goes on
+                self._stopped.discard(job)  # the deputy reports its own SIGCONT
             elif job not in self._stopped and not home.streams.stopped:
                 self._stopped.add(job)
                 home.signal(signal.SIGSTOP)
 
     def stopped_itself(self, job: JobId) -> bool:
-        """Whether the job was stopped because its deputy was, and not the other way round."""
+        """Return whether the job was stopped because its deputy was, and not the other way round."""
         return job in self._stopped
 
     def close(self) -> None:
-        """The engine ends; deputies wait for the next one."""
+        """Stop watching the deputies, which then wait for the next engine."""
         for job in tuple(self._watched):
             self._unwatch(job)
 
     # -- a starting engine
 
     async def recover(self) -> None:
-        """Finish or take back what an engine before left half done; before anybody looks at records and journals."""
+        """Finish or roll back interrupted adoptions.  Must run before records and journals are read."""
         for path in sorted(self._jobs.homes_store.root.glob(f"*/{ADOPTED}")):
             job = JobId(path.parent.name)
             try:
@@ -160,7 +159,7 @@ class DeputyRegistry:
                 await self._take_back(job, adopted)
 
     def recovered(self) -> None:
-        """The jobs are known again: watch their deputies."""
+        """Start watching the deputies, once their jobs have been loaded."""
         for job, adopted in tuple(self._standing.items()):
             home = self._jobs.homes.get(job)
             if home is None:
@@ -174,13 +173,13 @@ class DeputyRegistry:
                 (self._jobs.homes_store.directory(job) / ADOPTED).unlink(missing_ok=True)
 
     def _of_this_boot(self, adopted: Adopted) -> bool:
-        """Whether the machine has been up since it was put into its place."""
+        """Return whether the deputy was started during the current boot."""
         if adopted.boot:
             return adopted.boot == self._jobs.incarnation.decode()
         return (now := stat(adopted.pid)) is not None and now.start == adopted.start  # an earlier version wrote it
 
     async def _take_back(self, job: JobId, adopted: Adopted) -> None:
-        """The program is still itself: what was to replace it goes, and it goes on."""
+        """Roll back an adoption: discard the copy and resume the original program."""
         with contextlib.suppress(PodError):
             pod = await Pod.find(self._jobs.records.directory(job, FIRST), lambda event: None)
             if pod is not None:
@@ -194,12 +193,12 @@ class DeputyRegistry:
 
     @bounded
     def write(self, job: JobId, adopted: Adopted) -> None:
-        """Write it down; raises OSError."""
+        """Store the record of an adoption; raises OSError."""
         replace_file(self._jobs.homes_store.directory(job) / ADOPTED, to_json(adopted), sync=False)
 
 
 def deputy_stands(pid: int, start: int, job: JobId) -> bool:
-    """Whether that process has become the deputy of this job; waits while somebody still holds it.  Blocking."""
+    """Return whether a process has become this job's deputy.  Blocks while the process is still traced."""
     until = time.monotonic() + TRACED_S
     while True:
         now = stat(pid)

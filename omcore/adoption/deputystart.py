@@ -1,4 +1,4 @@
-"""Start of a deputy in place: run as a script by `python -I -S`, with nothing of omcore or site-packages imported.
+"""The deputy's start script, run by `python -I -S` without importing omcore or site-packages.
 
 It only gives the modules beside it a package to live in; scripts are compiled on every start, modules are cached.
 """
@@ -8,7 +8,7 @@ import sys
 
 
 def main() -> None:
-    """Import the deputy from the files around this one and run it; without words only see whether that can be done."""
+    """Import the deputy and run it.  Without arguments, only test the import."""
     package = type(sys)("omcore")
     package.__path__ = [os.path.dirname(os.path.dirname(os.path.abspath(__file__)))]
     sys.modules["omcore"] = package

@@ -1,6 +1,6 @@
 """Converts CRIU's image of an adopted process into one that a pod can restore.
 
-What no pod has had differs in the ways of `shim/outsider.py`, and may have rights that no job of a user's can have.
+Such an image needs the changes of `pods/shim/outsider.py`, and may have privileges that no user's job can have.
 Blocking.
 """
 
@@ -28,7 +28,7 @@ _STOPPED = "--leave-stopped"
 
 
 def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> list[str]:
-    """The command line that saves a tree of this host, frozen in `cgroup`, and leaves it frozen."""
+    """Return the command line that saves a tree of this host, frozen in `cgroup`, and leaves it frozen."""
     common = [word for word in COMMON if word != _STOPPED]
     argv = [*criu.command, "dump", *common, "--leave-running", "--shell-job", "-t", str(standing.pid)]
     argv += ["-D", str(images), "-o", "dump.log", "--freeze-cgroup", str(cgroup)]
@@ -40,9 +40,9 @@ def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> lis
 def finish(
     images: Path, standing: Standing, shut_in: bool = False, seen: interrupted_calls.Seen = (), history: str = ""
 ) -> int:
-    """Make CRIU's image of the frozen tree one of a pod; returns its bytes.  Raises OSError or ValueError.
+    """Convert the image of a frozen tree for use in a pod; return its size.  Raises OSError or ValueError.
 
-    `shut_in`: of a pod with a user namespace, in which no job can gain rights.  `history`: of its processors.
+    `shut_in`: the pod has a user namespace, where no job can gain privileges.  `history`: the processor history.
     """
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -72,7 +72,7 @@ def finish(
 
 
 def signals(images: Path, pid: int) -> list[int]:
-    """The pending signals of a process that are in its image; raises OSError."""
+    """Return the pending signals of a process that are in its image; raises OSError."""
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         return stops.saved_signals(directory, pid)
@@ -83,23 +83,23 @@ def signals(images: Path, pid: int) -> list[int]:
 
 
 def relay_state(standing: Standing) -> dict[str, object]:
-    """What a relay would have saved of these standard streams."""
+    """Return the relay state for the standard streams of an adopted process."""
     return outsider.streams_at_rest(list(standing.tty_fds), names(standing), _terminal(standing))
 
 
 def names(standing: Standing) -> list[int | str]:
-    """CRIU's name for each standard stream that a pipe of the pod replaces; 0 for the other streams."""
+    """Return CRIU's name for each standard stream that a pipe of the pod replaces; 0 for the other streams."""
     pipes = standing.pipe_fds
     return [_name_of(end) if fd in pipes else 0 for fd, end in enumerate(standing.ends)]
 
 
 def _name_of(end: End) -> int | str:
-    """What CRIU calls the open file in whose place the pod's pipe comes: a pipe's number, or a file's path."""
+    """Return CRIU's name for a stream that the pod's pipe replaces: a pipe's inode or a file's path."""
     return end.key if end.kind == "output" else end.inode
 
 
 def _terminal(standing: Standing) -> list[object] | None:
-    """The saved state of the tree's terminal, None without one; a background tree gets the foreground of its pod."""
+    """Return the state of the tree's terminal, or None.  A background tree gets the foreground in its pod."""
     if not standing.tty_fds:
         return None
     number, front = standing.tty_fds[0], front_group(standing)
@@ -108,12 +108,12 @@ def _terminal(standing: Standing) -> list[object] | None:
 
 
 def front_group(standing: Standing) -> int:
-    """The process group of the tree that has its terminal's foreground; 0: none has."""
+    """Return the process group of the tree that has its terminal's foreground; 0: none has."""
     groups = {task.pgid for task in procfs.stats(standing.pids)}
     return standing.tty_group if standing.tty_fds and standing.tty_group in groups else 0
 
 
 def _without_rights(credentials: criu_images.Fields) -> criu_images.Fields:
-    """An empty bounding set and no_new_privs: the thread cannot gain privileges, as in all pods of ordinary users."""
+    """Return credentials with an empty bounding set and no_new_privs, as in all pods of ordinary users."""
     kept = [(field, 0 if field == _BOUNDING else value) for field, value in credentials if field != _NO_NEW_PRIVS]
     return [*kept, (_NO_NEW_PRIVS, 1)]

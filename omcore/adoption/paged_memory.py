@@ -1,4 +1,4 @@
-"""Whether a process may leave its job although they share memory: see `shim/forwarding/memory`.  Blocking."""
+"""Checks if a process may leave a job with which it shares memory: see `pods/shim/forwarding/memory`.  Blocking."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WHOLE = "Move all of the job."
 
 
 def note(standing: Standing) -> None:
-    """Add the regions that the process would share from afar, if its user has allowed that."""
+    """Record the memory regions that the process would share remotely, if its user has allowed that."""
     with contextlib.suppress(OSError):  # then the rules for other processes keep it where it is
         paged = regions.paged(standing.pids) if regions.is_mounted(procfs.read(standing.pid, "mountinfo")) else {}
         if paged or procfs.environment(standing.pid).get(SHARE_MEMORY) == "1":
@@ -29,7 +29,7 @@ def note(standing: Standing) -> None:
 
 
 def obstacles(standing: Standing) -> Iterator[Check]:
-    """What keeps its regions from being paged."""
+    """Yield the reasons why the process's shared regions cannot be paged."""
     fresh = {which for which in standing.regions if not regions.is_paged(which[0])}
     with contextlib.suppress(OSError):  # the shim looks again
         job = workers.job_of(standing.pid) if fresh else []

@@ -1,7 +1,7 @@
-"""May this process leave its job alone, with all below it?  Pure: facts in, checks out.
+"""Decides whether a process and its descendants may leave their job.  Pure logic.
 
-What CRIU cannot save is judged by `omcore.moves.preflight.preflight`, as for every job; here is what it has in common with
-those that stay, and what a deputy in its place could not stand for.
+Preflight checks what CRIU can save, as for every job.  These rules cover what the process shares with the rest of
+its job, and what a deputy could not forward.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ _TOGETHER = "Close it in the one or the other, or move all of the job."
 
 
 def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Check]:
-    """What keeps this process, or one below it, with its job."""
+    """Yield the reasons why this process or a descendant must stay with its job."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if arch not in MACHINES:
         yield _no("arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job.")
     if standing.state in "Tt":
         yield _no(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if standing.bits32:
-        yield _no("bits32", f"{who} is a program of 32 bits, and its deputy would not be", "Move all of the job.")
+        yield _no("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", "Move all of the job.")
     if standing.split_session:
         text = f"{who} has begun a session of its own, and has a child that is still in the job's"
         yield _no("split_session", text, "Try again when that child has ended.")
@@ -76,7 +76,7 @@ def needs_forwarding(standing: Standing, shares_semaphores: bool) -> bool:
 
 
 def _outside_pipes(standing: Standing) -> list[int]:
-    """Return the pipes to the job that are no standard streams."""
+    """Return the pipes to the job that are not standard streams."""
     carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
     return [inode for inode in standing.outside if inode not in carried and inode != standing.jobserver]
 
@@ -88,7 +88,7 @@ def shares_input(standing: Standing) -> bool:
 
 
 def _terminal(standing: Standing, who: str) -> Iterator[Check]:
-    """A deputy passes on lines.  It neither changes the terminal's mode nor hands its foreground to others."""
+    """Yield terminal obstacles: a deputy forwards lines, but cannot change the mode or the foreground group."""
     if standing.makes_terminal:
         yield _no("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
     elif standing.takes_keys:
@@ -98,7 +98,7 @@ def _terminal(standing: Standing, who: str) -> Iterator[Check]:
 
 
 def _may_hold_tokens(findings: Findings) -> bool:
-    """Test if a tree may have taken tokens from make's jobserver: only work done side by side needs one."""
+    """Test if a tree may have taken tokens from make's jobserver: only parallel work needs one."""
     tasks = findings.tasks
     side_by_side = len({task.parent for task in tasks}) < len(tasks) or any(task.threads > 1 for task in tasks)
     return side_by_side or any(task.name in ("make", "gmake", "ninja", "lto-wrapper") for task in tasks)
@@ -107,8 +107,8 @@ def _may_hold_tokens(findings: Findings) -> bool:
 def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
     for fd, end in enumerate(standing.ends):
         if end.kind == "other":
-            text = f"Descriptor {fd} of {who} is {clean(end.path, 80)}, for which no deputy can stand"
-            yield _no("stdio", text, "A terminal of its own, a pipe, a file or /dev/null can be.")
+            text = f"Descriptor {fd} of {who} is {clean(end.path, 80)}, which a deputy cannot forward"
+            yield _no("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
     for turns in standing.turns:
         what = "read" if turns.reads else "write into"
         text = f"{who} and {clean(turns.owner, 60)} {what} {clean(turns.path, 120)} in turns, from one position"

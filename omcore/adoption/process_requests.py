@@ -1,4 +1,4 @@
-"""Requests about a process of this machine: may it move, and move it.  One that is no job is adopted for that."""
+"""Handles requests to check or move a local process, adopting it if it is not a job yet."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from omcore.types import Check, JobId, MovePlan
 
 
 class ProcessRequests:
-    """Finds out whether a process is a job's, or its deputy, and if not, whose it is."""
+    """Routes a request about a PID to the job that the process belongs to, or to adoption."""
 
     def __init__(self, jobs: Jobs, deputies: DeputyRegistry, adopting: Adoptions, to_home: ToHome) -> None:
         self._jobs = jobs
@@ -36,7 +36,7 @@ class ProcessRequests:
         )
 
     async def _check(self, caller: Caller, request: requests.AskAdoptable) -> MovePlan:
-        """The checks of this node alone.  A list asks that of many rows, so a no is an answer and not an error."""
+        """Run only the local checks.  Process lists ask for many rows, so a refusal is returned, not raised."""
         key = request.key
         try:
             await self._permissions.may(caller.actor, Deed.ADOPT, key.pid, key.start)
@@ -50,7 +50,7 @@ class ProcessRequests:
         return MovePlan(JobId(""), key.node, 0, (), checks, pid=key.pid)
 
     async def _adopt(self, caller: Caller, request: requests.Adopt) -> object:
-        """Adopt a process; one of a job's goes alone, and the job moves where its root or its deputy is meant."""
+        """Move a process: the whole job for a root or deputy, a part for other job processes, else by adoption."""
         pid, asker, allow = request.pid, caller.channel.pid, request.allow_unknown
         job = await self._job_of(pid)
         if job is not None and self._is_part(pid):
@@ -67,7 +67,7 @@ class ProcessRequests:
         )
 
     async def _plan(self, caller: Caller, request: requests.AskProcess) -> object:
-        """The plan of the job that a process belongs to; of a process that is no job, what adopting it would do."""
+        """Return the move plan for a process: that of its job, of a part, or of an adoption."""
         pid, asker = request.pid, caller.channel.pid
         job = await self._job_of(pid)
         if job is not None and self._is_part(pid):
@@ -79,7 +79,7 @@ class ProcessRequests:
         start = now.start if (now := stat(pid)) is not None else 0
         await self._permissions.may(caller.actor, Deed.EXAMINE, pid, start)
         plan = await self._adopting.plan(pid, request.container, asker)
-        # Another one may have got that PID meanwhile: of it nothing is told.
+        # The PID may have been reused meanwhile; reveal nothing about the new process.
         await self._permissions.may(caller.actor, Deed.EXAMINE, pid, start)
         return plan
 
@@ -88,7 +88,7 @@ class ProcessRequests:
         return not (self._deputies.job_of(pid) or part_behind(pid) or pid in self._jobs.roots())
 
     async def _job_of(self, pid: int) -> JobId | None:
-        """The job here whose tree has this process, or whose deputy it is."""
+        """Return the local job that contains this process or has it as its deputy."""
         if (job := self._deputies.job_of(pid)) is not None:
             return job
         for root, job in self._jobs.roots().items():

@@ -1,9 +1,9 @@
-"""Another program in place of a frozen one: same PID, same parent, same terminal.  Run by `shim.py seizing`.
+"""Replaces a frozen program with its deputy, keeping its PID, parent and terminal.  Started by `standalone.py`.
 
-A process of its own, since who traces is a thread, and since it must end what it began even if the engine dies over
-it.  The tree comes frozen by its cgroup and already saved; it is taken hold of, thawed, and its root is made to call
-execve() before it executes one more instruction of its own.  Until that call has succeeded everything can be taken
-back, and is: the old program then goes on with the registers and memory that it had.
+This is a separate process because ptrace is tied to one thread, and because it must finish even if the engine dies. The
+tree arrives saved and frozen by its cgroup.  It is seized and thawed, and its root is made to call execve() before
+executing any instruction of its own.  Any failure until then is rolled back: the old program resumes with its registers
+and memory unchanged.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def seize(task: dict[str, Any]) -> str:
-    """Do it; "" or what went wrong, and then everything is as before but thawed."""
+    """Replace the program.  Return "", or the error after which the tree was left unchanged but thawed."""
     machine = MACHINES.get(os.uname().machine)
     if machine is None:
         return f"this kind of processor is not known: {os.uname().machine}"
@@ -37,7 +37,7 @@ def seize(task: dict[str, Any]) -> str:
     except (SeizeError, OSError) as error:
         exits.arm()
         hold.leave()
-        return str(error) or "it cannot be taken hold of"
+        return str(error) or "it cannot be traced"
     hold.drop_signals(task.get("signals", []))
     hold.kill_others()
     _move_back(task["root"], task["cgroups"])
@@ -46,7 +46,7 @@ def seize(task: dict[str, Any]) -> str:
 
 
 def _move_back(pid: int, cgroups: Iterable[str]) -> None:
-    """Into the control group where the old program was."""
+    """Move the deputy into the cgroups of the original program."""
     for path in cgroups:
         try:
             owner = os.stat(path).st_uid  # systemd gives parts of the hierarchy to users
@@ -60,5 +60,5 @@ def main() -> None:
     """Read the task from descriptor 0, do it, answer on descriptor 1."""
     with open(0, "rb", closefd=False) as file:
         data = file.read()
-    if data:  # nothing: the engine thought better of it
+    if data:  # empty if the engine cancelled the adoption
         os.write(1, pack({"problem": seize(unpack(data))}))

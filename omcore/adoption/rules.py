@@ -1,7 +1,7 @@
-"""May this process be adopted?  Guard rails, each with its reason; pure: facts in, checks out.
+"""Decides whether a process may be adopted, with a reason for each refusal.  Pure logic.
 
-What CRIU cannot save is judged by `omcore.moves.preflight.preflight`, as for every job; here is what makes a process
-untouchable, and what a deputy in its place could not be.
+Preflight checks what CRIU can save, as for every job.  These rules cover processes that must never be touched, and
+those that a deputy could not replace.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _PRIVATE = ("/run/", "/var/run/")
 
 
 class Adopter(msgspec.Struct, frozen=True):
-    """Who would adopt: this engine."""
+    """Facts about the engine that would adopt a process."""
 
     pid: int
     uid: int
     arch: str
     has_criu: bool
-    no_freezer: str = ""  # why it cannot hold a tree still
-    lacks: tuple[str, ...] = ()  # capabilities that it needs and has not
+    no_freezer: str = ""  # why it cannot freeze a process tree
+    lacks: tuple[str, ...] = ()  # required capabilities that are missing
     group_path: str = ""  # of its own control group
     asker: int = 0  # the process that asked; 0: not known
     system: bool = False  # it is the engine of all users
@@ -44,7 +44,7 @@ class Adopter(msgspec.Struct, frozen=True):
 
 
 def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iterator[Check]:
-    """Why this process is not to be touched at all; `container`: members of a container were asked for."""
+    """Yield the reasons why a process must not be touched.  `container` allows members of a container."""
     pid = standing.pid
     who = clean(f"{standing.name} {pid}", 60)
     yield from (Check(False, True, code, text, hint) for code, text, hint in _able(adopter))
@@ -54,17 +54,17 @@ def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iter
         )
         return
     if standing.kernel:
-        yield _no("kernel", f"{who} is a thread of the kernel", "It is no program.")
+        yield _no("kernel", f"{who} is a thread of the kernel", "Name an ordinary process.")
         return
     if not standing.alive:
         yield _no("gone", f"There is no process {pid}", "PIDs are those of this machine.")
         return
     if standing.session == pid and standing.tty:
-        text = f"{who} leads the session of its terminal, as a login shell does: with it the whole login would go"
+        text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
         yield _no("session_leader", text, "Name a program that was started in it.")
     yield from _machinery(standing, adopter, who)
     if standing.session == 0:
-        yield _no("session", f"{who} belongs to a session from outside of what this engine sees", _AS_JOB)
+        yield _no("session", f"{who} belongs to a session that this engine cannot see", _AS_JOB)
     if standing.foreign:
         kinds = ", ".join(standing.foreign)
         text = f"{who} is in namespaces of its own ({kinds}), as members of a container and jobs of others are"
@@ -75,14 +75,14 @@ def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iter
         yield _no("apart", text, "omview service install rewrites its unit; no Protect... or Private... may be in it.")
     elif not container and _contained(standing.group_path) and standing.group_path != adopter.group_path:
         text = f"{who} belongs to a container ({clean(standing.group_path, 80)})"
-        yield _no("container", text, "If you mean it: omview migrate --container")
+        yield _no("container", text, "To adopt it anyway: omview migrate --container")
     if standing.unreadable:
-        yield _no("unreadable", f"{who} may not be read", "Only who may read its memory may adopt it.")
+        yield _no("unreadable", f"{who} may not be read", "Ask as a user who may read its memory.")
     yield from _owner(standing, adopter, who)
 
 
 def _owner(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
-    """Whose its processes are: of one user, whom the engine serves."""
+    """Check that all processes of the tree belong to one user, whom this engine serves."""
     owner = standing.uids[0] if standing.uids else adopter.uid
     if others := [uid for uid in standing.users if uid != owner]:
         text = f"{who} is {_user(owner)}'s and has processes with the rights of {_user(others[0])}"
@@ -91,42 +91,42 @@ def _owner(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
         text = f"{who} is a program of {_user(owner)}, and this engine is that of {_user(adopter.uid)}"
         yield _no("other_user", text, "The engine of all users adopts it: omview serve --system")
     if not adopter.has_deputy:
-        text = f"{_user(owner)} can run no Python here, and a deputy is written in it"
-        yield _no("no_python", text, "Install the system's: python3")
+        text = f"{_user(owner)} cannot run Python here, which the deputy needs"
+        yield _no("no_python", text, "Install the system package python3.")
 
 
 def _able(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
     if adopter.uid != 0:
-        yield "no_root", "Only an engine run by root can adopt what runs already", _AS_JOB
+        yield "no_root", "Only an engine run by root can adopt a running process", _AS_JOB
     if adopter.arch not in MACHINES:
         known = " and ".join(sorted(MACHINES))
         yield "arch", f"On {clean(adopter.arch, 20)} nothing can be put in a program's place: only on {known}", _AS_JOB
     if not adopter.has_criu:
         yield "no_criu", "There is no CRIU here", "omview doctor --fix"
     if adopter.uid == 0 and adopter.lacks:
-        text = f"This engine lacks {' and '.join(adopter.lacks)}, without which nothing is adopted"
+        text = f"This engine lacks {' and '.join(adopter.lacks)}, which adoption needs"
         yield "no_capability", text, "An engine that root starts manually has them: omview serve --daemon"
     elif adopter.no_freezer:
-        yield "no_freezer", f"It cannot be held still: {adopter.no_freezer}", _AS_JOB
+        yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", _AS_JOB
 
 
 def _machinery(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
-    """The engine, what it needs, and what people come in by."""
+    """Refuse omview's own processes, the caller's ancestors and the SSH server."""
     if adopter.pid in standing.pids:
         what = "is this engine" if standing.pid == adopter.pid else "has this engine below it"
         yield _no("engine", f"{who} {what}", "It cannot move itself.")
     elif adopter.asker in standing.pids:
-        yield _no("asker", f"{who} has the omview below it that asks", "Ask from another terminal.")
+        yield _no("asker", f"{who} includes this omview command", "Ask from another terminal.")
     elif standing.ppid == adopter.pid:
-        yield _no("engine", f"{who} works for this engine", "It ends with it.")
+        yield _no("engine", f"{who} works for this engine", "Name another process.")
     elif standing.name in _OURS or _is_omview(standing.command):
         yield _no("engine", f"{who} belongs to omview", "Jobs are moved by their names: omview jobs")
     elif standing.name in _SSHD or os.path.basename(standing.exe) in _SSHD:
-        yield _no("sshd", f"{who} is the SSH server: people are logged in by it", "Name a program they started.")
+        yield _no("sshd", f"{who} is the SSH server: users are logged in through it", "Name a program they started.")
 
 
 def _is_omview(command: tuple[str, ...]) -> bool:
-    """Whether this is one of our own programs: `omview ...`, or Python with it."""
+    """Return whether this is one of our own programs: `omview ...`, or Python with it."""
     program, *words = (os.path.basename(word) for word in command[:8])
     if program == "omview":
         return True
@@ -140,12 +140,12 @@ def _contained(path: str) -> bool:
 
 
 def replaceable(standing: Standing, findings: Findings) -> Iterator[Check]:
-    """What stands in the way of a deputy in its place, or of two copies of it for a moment."""
+    """Yield what prevents a deputy from replacing the process, or two copies from existing briefly."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if standing.state in "Tt":
         yield _no("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if standing.bits32:
-        yield _no("bits32", f"{who} is a program of 32 bits, and the deputy is not", _AS_JOB)
+        yield _no("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", _AS_JOB)
     if standing.low_code:
         yield _no("low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB)
     if standing.seccomp:
@@ -156,7 +156,7 @@ def replaceable(standing: Standing, findings: Findings) -> Iterator[Check]:
             yield _no("limit", text, "Raise it: prlimit")
     yield from _stdio(standing, who)
     for lock in findings.locks[:1]:
-        text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: a moment without is waited for"
+        text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: adoption waits for its release"
         yield Check(False, False, LOCKED, text, "If it never releases it: " + _as_job())
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
@@ -167,16 +167,16 @@ def replaceable(standing: Standing, findings: Findings) -> Iterator[Check]:
 
 
 def _sockets(findings: Findings) -> Iterator[Check]:
-    """Ports can be shared for that moment; a name in the file system, or a whole interface, cannot."""
+    """Check the sockets: two copies can share a port, but not a socket file or a whole interface."""
     for sock in findings.sockets:
         if sock.kind in ("raw", "packet") or (sock.kind == "unix" and sock.local):
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
-            yield _no("socket", f"{text}, and for a moment there are two of it", "Have it closed, or " + _as_job())
+            yield _no("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _as_job())
             break
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
-        text = f"{clean(served.owner, 40)} serves port {served.port}: who calls in that moment may be turned away"
-        yield Check(False, False, "port", text, "They can call again.", loss=True)
+        text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"
+        yield Check(False, False, "port", text, "Clients can reconnect.", loss=True)
 
 
 def _as_job() -> str:
@@ -187,11 +187,11 @@ def _stdio(standing: Standing, who: str) -> Iterator[Check]:
     names = ("input", "output", "errors")
     for fd, end in enumerate(standing.ends):
         if end.kind == "other":
-            text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which no deputy can stand at"
-            yield _no("stdio", text, "A terminal of its own, a pipe, a file or /dev/null can be.")
+            text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
+            yield _no("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
         elif end.kind == "file":
-            text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}: elsewhere it is its namesake there"
-            yield Check(False, False, "stdio_file", text, "With --files home it is this one.", loss=True)
+            text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}: another node uses its own file"
+            yield Check(False, False, "stdio_file", text, "To keep this file, use --files home.", loss=True)
     yield from _turns(standing, who)
     for path in standing.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
@@ -205,17 +205,17 @@ def _stdio(standing: Standing, who: str) -> Iterator[Check]:
     for inode, holders in standing.outside.items():
         other = clean(f"{holders[0].name} {holders[0].pid}", 60)
         if inode not in carried:
-            text = f"{who} is connected with {other} by a pipe that is none of its standard streams"
+            text = f"{who} is connected with {other} by a pipe that is not one of its standard streams"
             yield _no("pipe_outside", text, _AS_JOB)
             break
     reader = next((h for h in standing.outside.get(standing.ends[0].inode, ()) if h.reads), None)
     if standing.ends[0].kind == "pipe" and reader is not None:
         text = f"{clean(f'{reader.name} {reader.pid}', 60)} reads from the same pipe as {who}"
-        yield _no("input_shared", text, "A deputy would take what is meant for both.")
+        yield _no("input_shared", text, "A deputy would consume the input of both.")
 
 
 def _turns(standing: Standing, who: str) -> Iterator[Check]:
-    """Files in which it and others go on from where the other stopped: elsewhere it would have a place of its own."""
+    """Check for file offsets shared with other processes, which a move would stop sharing."""
     for turns in standing.turns:
         path, other = clean(turns.path, 120), clean(turns.owner, 60)
         if turns.reads:

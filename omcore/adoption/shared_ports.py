@@ -1,8 +1,8 @@
-"""Two copies of a program on one port for a moment: the frozen one, and the one that is restored beside it.
+"""Lets a frozen program and its restored copy briefly bind the same port.
 
-Two sockets of one user may share an address if both say so (SO_REUSEPORT).  CRIU says so while it binds those that it
-restores, and takes it back; here it is said of the frozen ones, after they were saved.  If the engine dies in between
-they go on saying so, which changes nothing for them: only other programs of the same user could bind the address, too.
+Two sockets of one user may share an address if both set SO_REUSEPORT.  CRIU sets it temporarily on those that it
+restores; this module sets it on the frozen ones after the dump.  If the engine dies in between, the option stays set.
+The only effect is that other programs of the same user could bind the address too.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _BOUND = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
 
 
 def share(pids: Iterable[int]) -> Shared:
-    """Let others bind the addresses of these frozen processes, too; returns the sockets that did not before."""
+    """Set SO_REUSEPORT on the sockets of these frozen processes; return those that were changed."""
     changed = []
     for pid, fd, sock in _sockets(pids):
         if not sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT):
@@ -30,14 +30,14 @@ def share(pids: Iterable[int]) -> Shared:
 
 
 def keep(shared: Shared) -> None:
-    """Stop sharing the addresses of a program that goes on where it was."""
+    """Clear SO_REUSEPORT on these sockets again after a rollback."""
     for pid, fd, sock in _sockets({pid for pid, _ in shared}):
         if (pid, fd) in shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
 
 
 def _sockets(pids: Iterable[int]) -> Iterator[tuple[int, int, socket.socket]]:
-    """Each TCP and UDP socket, borrowed until the next is asked for."""
+    """Yield a duplicate of each TCP and UDP socket, valid until the next iteration."""
     for pid in pids:
         try:
             process = os.pidfd_open(pid)

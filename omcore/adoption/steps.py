@@ -1,7 +1,7 @@
-"""The steps of adopting that are its owner's: look how a process stands, save it, try the program of its deputy.
+"""The steps of an adoption that run as the process's owner: inspect it, save it, and test the deputy program.
 
-A system engine has them done by a child of its helper that is the owner, so that the kernel decides what may be read
-and no image is made by root; what an engine adopts of its own user, it does itself.  Blocking.
+A system engine runs them in a child of its helper, so the kernel decides what may be read and root makes no image. The
+user also owns the cgroup, which their CRIU must freeze and thaw.  Other engines run them directly.  Blocking.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from omcore.types import Check, replace
 
 
 class Stood(msgspec.Struct, frozen=True):
-    """How a process stands, and what is against a deputy in its place; nobody has `seen` what is no program."""
+    """A process's surroundings and the obstacles to replacing it.  `seen` is None if it is not a live program."""
 
     standing: Standing
     checks: tuple[Check, ...] = ()
@@ -41,19 +41,19 @@ class Stood(msgspec.Struct, frozen=True):
 
 
 class Save(msgspec.Struct, frozen=True):
-    """What is to be saved, and where."""
+    """The request to save a frozen process tree."""
 
     criu: Criu
     standing: Standing
     images: str
-    place: str  # the cgroup that holds it still
-    probes: str = ""  # where CRIU may keep what it finds out about this kernel; "": where root's does
+    place: str  # the cgroup that freezes it
+    probes: str = ""  # the directory for CRIU's cache of kernel features; "" for root's
     waits: interrupted_calls.Seen = ()
     history: str = ""  # of its processors
 
 
 def stand(question: Look) -> Stood:
-    """Look at a process that may be adopted; some ms."""
+    """Inspect a candidate for adoption; takes a few milliseconds."""
     standing = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or standing.kernel or not standing.alive:
         return Stood(standing)
@@ -126,7 +126,7 @@ def save(question: Save) -> Saved:
     if shut_in:
         argv.append("--unprivileged")
         os.makedirs(question.probes, exist_ok=True)
-        os.chmod(question.probes, 0o770)  # the engine takes it away, by the right of its group
+        os.chmod(question.probes, 0o770)  # so that the engine can remove it through its group
     environment = {**CRIU_ENVIRONMENT, "XDG_RUNTIME_DIR": question.probes} if shut_in else None
     try:
         status = subprocess.run(
@@ -161,7 +161,7 @@ def _why_not_saved(images: Path) -> CheckpointFailed:
 
 
 def runs(command: tuple[str, ...]) -> bool:
-    """Whether a program starts here and ends well."""
+    """Return whether a command starts and exits with status 0."""
     try:
         return subprocess.run(command, capture_output=True, timeout=10, cwd="/", check=False).returncode == 0
     except (OSError, subprocess.TimeoutExpired):

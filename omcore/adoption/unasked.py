@@ -1,6 +1,6 @@
-"""May balancing take this process away although nobody asked for it?  Pure: facts in, a reason out.
+"""Decides whether the balancer may take a process automatically.  Pure logic.
 
-A person may move what loses something by it.  Balancing takes only what will not notice.
+A user may accept that a move loses something.  The balancer takes only processes that will not notice.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from omcore.moves.preflight.surroundings import Standing
 from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20
-"""Through its deputy, for each second of CPU time.  Carrying more takes the engines what the move would gain."""
+"""The limit on traffic through a deputy per CPU second.  More costs the engines what the move would gain."""
 CALL_S = 0.0005
-"""What a worker waits for one forwarded call, with the network's round trip."""
+"""How long a worker waits for one forwarded call, including the network round trip."""
 LEAVES_BELOW, RETURNS_ABOVE = 0.1, 0.25
 """Time in forwarded calls, for each second of a worker's CPU time."""
 CALLS_FOR_EACH_TRANSFER = 3  # a pool's worker takes and gives a lock for each read and write
 MOST_UNREST = 0.15
 TALKS = "its tasks are too short: it would wait for its job more than a tenth of the time"
-NO_POOL = "it shares pipes, sockets or semaphores with its job, and is no worker of a pool"
+NO_POOL = "it shares pipes, sockets or semaphores with its job, and is not a worker of a pool"
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 
 def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
-    """Return what keeps a process where it is, in a job or outside of one; "" if nothing does."""
+    """Return why the balancer must not move a process, inside or outside a job; "" if it may."""
     if (against := first_obstacle(checks, unasked=True)) is not None:
         return against.text
     if standing.stays:
@@ -41,9 +41,9 @@ def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
 
 
 def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> str:
-    """Judge a worker by its reads and writes, their bytes, and the CPU time in which it has made them.
+    """Return why a worker must stay, judging by its transfers, their bytes and its CPU time; "" if it may move.
 
-    `unrest`: of its semaphores, as `checkpoint/workers.py` measures it.
+    `unrest`: the activity of its semaphores, as measured by `moves/preflight/workers.py`.
     """
     if CALLS_FOR_EACH_TRANSFER * transfers * CALL_S > LEAVES_BELOW * cpu_s or unrest > MOST_UNREST:
         return TALKS
@@ -60,7 +60,7 @@ def why_excluded(standing: Standing, config: Config, user: str, ordinary: bool) 
 
 
 def why_not_adopted(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
-    """Return what keeps a program that is no job, apart from `why_stays`."""
+    """Return why a program outside any job must stay, in addition to `why_stays`; "" if it may move."""
     if why := why_excluded(standing, config, user, ordinary):
         return why
     groups = standing.group_path.split("/")

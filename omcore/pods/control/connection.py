@@ -1,4 +1,4 @@
-"""The engine's connection to the shim of a pod: making or finding it, its events, its standard streams, its death."""
+"""The engine's connection to the shim of a pod: creation, reconnection, events, standard streams and exit."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ _FIND_S = 600.0  # criu may be at work in the pod and must not be disturbed
 
 
 class Counters(msgspec.Struct):
-    """How far every stream is, as last heard of the shim."""
+    """The stream offsets that the shim last reported."""
 
     made: dict[str, int] = {}
     acked: dict[str, int] = {}
@@ -66,7 +66,7 @@ class Counters(msgspec.Struct):
 
 
 class _Link(asyncio.Protocol):
-    """The connection: cuts frames, knows when the shim is gone."""
+    """The socket to a shim: splits the stream into frames and detects disconnection."""
 
     def __init__(self, pod: PodConnection) -> None:
         self._pod = pod
@@ -100,7 +100,7 @@ class _Link(asyncio.Protocol):
 
 
 class PodConnection:
-    """One pod, connected.  Made by `create` or `find`; events come in order on the event loop, one call each."""
+    """The connection to one pod, made by `create` or `find`.  Events are delivered in order on the event loop."""
 
     def __init__(self, directory: Path, criu: Criu | None, on_event: Callable[[PodEvent], None]) -> None:
         self.directory = directory
@@ -112,10 +112,10 @@ class PodConnection:
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
         self.fetching = False  # it was restored lazily, and its memory is not all here
-        self.copies_ahead = False  # the shim of an older omview does not
+        self.copies_ahead = False  # False for the shim of an older omview
         self.has_deputies = False  # a process has left its job
         self.paused = False  # see `Pod.pause`
-        self.knows_workers = self.knows_paging = False  # the shim of an older omview does not
+        self.knows_workers = self.knows_paging = False  # False for the shim of an older omview
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
@@ -128,7 +128,7 @@ class PodConnection:
         self._calls: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._next_call = int.from_bytes(os.urandom(4), "little")
         self._pidfd = -1
-        self.on_forbidden: Callable[[int], None] = lambda pidfd: None  # have it killed: the kernel does not let us
+        self.on_forbidden: Callable[[int], None] = lambda pidfd: None  # kills the pod if we lack permission
         self._ordered_killed = False
         self.cpu_share: CpuShare | None = None  # its owner's, in an engine for all users
         self._dead = asyncio.Event()
@@ -138,7 +138,7 @@ class PodConnection:
         self._inner_root = 0
         self._key = ""
         self._userns = False
-        self.told: tuple[str, ...] = ()  # by the restore, of the job's files: what people must hear
+        self.told: tuple[str, ...] = ()  # notices for the user from the restore, about the job's files
 
     # -- making, finding, leaving
 
@@ -146,9 +146,9 @@ class PodConnection:
     async def create(
         cls, spec: PodSpec, on_event: Callable[[PodEvent], None], fork_server: PodForkServer | None = None
     ) -> Self:
-        """Make an empty pod, out of a fork server where many may be made.
+        """Create an empty pod, using the fork server if one is given.
 
-        Raises PodError in words when the system does not allow it.
+        Raises PodError with the reason if the system does not allow it.
         """
         spec.directory.mkdir(mode=0o700, exist_ok=True)
         listener = await asyncio.to_thread(spawn, spec, fork_server)
@@ -201,7 +201,7 @@ class PodConnection:
             await self._greeted
 
     async def _dial_again(self) -> None:
-        """The connection broke, but the pod lives, and only its death is the end of the job: reach it again."""
+        """Reconnect to a live pod after the connection broke.  Only the pod's death ends the job."""
         pause = _AGAIN_S
         while not self._leaving:
             await asyncio.sleep(pause)
@@ -216,23 +216,23 @@ class PodConnection:
                     self._link.transport.abort()
                 continue
             asyncio.get_running_loop().remove_reader(self._pidfd)
-            self._on_event(Taken(self.counters.taken))  # what was under way is lost: say where it stands
+            self._on_event(Taken(self.counters.taken))  # data in flight is lost, so report the offset
             return
 
     @property
     def inner_root(self) -> int:
-        """The number of the job's root inside the pod; 0: there is none."""
+        """The PID of the job's root inside the pod, or 0 if there is none."""
         return self._inner_root
 
     async def back(self) -> bool:
-        """Whether the connection was broken and stands again; waits for that.  False: it stands, or the pod is dead."""
+        """Wait for a broken connection to be restored.  Return False if it was not broken or the pod is dead."""
         if self._up.is_set():
             return False
         await self._up.wait()
         return not self._leaving
 
     async def close(self) -> None:
-        """Leave; the pod stays and keeps the job."""
+        """Disconnect from the pod, which keeps running the job."""
         self._leaving = True
         self._close()
 
@@ -249,7 +249,7 @@ class PodConnection:
             self._pidfd = -1
 
     def listen(self, on_event: Callable[[PodEvent], None]) -> None:
-        """Send events to somebody else from now on."""
+        """Replace the callback that receives the pod's events."""
         self._on_event = on_event
 
     def kill(self) -> None:
@@ -267,7 +267,7 @@ class PodConnection:
             asyncio.get_running_loop().add_reader(self._pidfd, self._buried)
 
     def _order_killed(self) -> None:
-        """Nobody answers such an order, so it is repeated until the pod is dead."""
+        """Have the pod killed for us.  The request is never acknowledged, so repeat it until the pod is dead."""
         self._ordered_killed = True
         if self._pidfd >= 0:
             self.on_forbidden(self._pidfd)
@@ -286,7 +286,7 @@ class PodConnection:
             await self._dead.wait()
 
     async def end(self) -> None:
-        """Tell the shim of an ended job to go.  Raises PodError in another phase."""
+        """Retire the pod of an ended job.  Raises PodError in any other phase."""
         if self.phase != "ended":
             raise PodError(f"the job has not ended: the pod is {self.phase}")
         await self.retire()
@@ -394,7 +394,6 @@ class PodConnection:
             self._again = loop.create_task(self._dial_again())
 
     def _gone(self) -> None:
-        """The shim is dead."""
         if not self._leaving:
             self._close()
             self._on_event(Gone())
@@ -402,17 +401,17 @@ class PodConnection:
     # -- stdio
 
     def feed(self, offset: int, data: bytes) -> None:
-        """Input of the job from `offset` on; overlap is cut, a gap ignored, more than the shim's queue lost."""
+        """Send input from `offset` on.  The shim drops overlap, data after a gap, and what overflows its queue."""
         for start in range(0, len(data), frames.MAX_DATA):
             piece = data[start : start + frames.MAX_DATA]
             self._write(frames.frame(frames.K_IN, frames.IN.pack(offset + start), piece))
 
     def feed_eof(self, offset: int) -> None:
-        """Input ends at `offset`: a pipe is closed then, a pty is not."""
+        """End the job's input at `offset`.  This closes a pipe, but not a pty."""
         self._write(frames.frame(frames.K_IN_EOF, frames.IN.pack(offset)))
 
     def acknowledge(self, stream: str, offset: int) -> None:
-        """The shim may forget output before `offset`."""
+        """Let the shim discard output before `offset`."""
         self.counters.acked[stream] = max(self.counters.acked.get(stream, 0), offset)
         self._write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
 
@@ -422,7 +421,7 @@ class PodConnection:
         self._write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
 
     def close_output(self, stream: str) -> None:
-        """Nobody reads this stream any more: the job's next write to that pipe gets SIGPIPE; a pty stays open."""
+        """Close an output pipe, so that the job's next write to it gets SIGPIPE.  A pty stays open."""
         self._write(frames.frame(frames.K_CLOSE, frames.OUT.pack(frames.STREAMS.index(stream), 0)))
 
     def answer_piece(self, piece: bytes) -> None:
@@ -430,7 +429,7 @@ class PodConnection:
         self._write(frames.frame(frames.K_PIECE, piece))
 
     def resize(self, rows: int, cols: int) -> None:
-        """Window size of the pty; the kernel sends SIGWINCH."""
+        """Set the window size of the pty; the kernel sends SIGWINCH."""
         size = frames.SIZE.pack(min(rows, 0xFFFF), min(cols, 0xFFFF))
         self._write(frames.frame(frames.K_RESIZE, size))
 

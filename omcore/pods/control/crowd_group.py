@@ -20,7 +20,7 @@ _MOST_CORES = 100
 
 
 def make(cores: float) -> bool:
-    """Make the group; False where that is not possible."""
+    """Create the cgroup with the CPU weight of this many cores; return False if that is not possible."""
     with contextlib.suppress(OSError, LookupError):
         around, version = group_of("cpu")
         # At the top, jobs would yield to the whole machine.  Root freezes them in groups that exclude a threaded one.

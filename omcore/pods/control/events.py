@@ -6,7 +6,7 @@ import msgspec
 
 
 class Output(msgspec.Struct, frozen=True):
-    """The job wrote `data`, from `offset` of that stream on.  Acknowledge it, or after 256 KiB the job waits."""
+    """The job wrote `data` at `offset` of a stream.  Acknowledge it, or after 256 KiB the job waits."""
 
     stream: str  # "out" | "err" | "tty"
     offset: int
@@ -27,7 +27,7 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 class Taken(msgspec.Struct, frozen=True):
-    """All input before `offset` is the pod's; have at most 256 KiB beyond it under way."""
+    """The pod has accepted all input before `offset`.  At most 256 KiB beyond it may be in flight."""
 
     offset: int
 
@@ -45,7 +45,7 @@ class Stopped(msgspec.Struct, frozen=True):
 
 
 class Continued(msgspec.Struct, frozen=True):
-    """The job's root goes on."""
+    """The job's root has resumed."""
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -57,11 +57,11 @@ class Ended(msgspec.Struct, frozen=True):
 
 
 class Whole(msgspec.Struct, frozen=True):
-    """The memory of a job that was restored lazily is all here."""
+    """All memory of a lazily restored job has arrived."""
 
 
 class MissesInstruction(msgspec.Struct, frozen=True):
-    """A thread waits in front of an instruction that this processor lacks."""
+    """A thread is held at an instruction that this processor lacks."""
 
 
 class Gone(msgspec.Struct, frozen=True):

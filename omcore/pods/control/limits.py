@@ -1,7 +1,6 @@
-"""What a guest may take at most: cgroups of its pod with a limit of tasks and one of memory.
+"""Limits the tasks and memory of a guest by putting its pod into cgroups.
 
-They are made below the cgroups that this engine is in.  Where a limit is set and the system does not let us, no guest
-comes: a limit that is not kept is none.
+They are created below the engine's own cgroups.  If a configured limit cannot be enforced, guests are refused.
 
 An engine for all users also gives the guests of each user one group for the CPU.  The kernel then divides the cores
 by users rather than by processes, so that many busy guests starve neither the engine nor another user's job.
@@ -60,7 +59,7 @@ def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | N
             what = "guest_tasks" if controller == "pids" else "guest_memory"
             why = error.strerror if isinstance(error, OSError) else "no cgroup has that controller"
             hint = "Run the engine as a service of systemd 254 or newer: omview service install"
-            raise PodError(f"the limit {what} cannot be kept here: {why}", hint) from error
+            raise PodError(f"the limit {what} cannot be enforced here: {why}", hint) from error
     return tuple(made)
 
 
@@ -70,7 +69,7 @@ def _join(groups: tuple[Path, ...], shim: int) -> None:
         for place in groups:
             (place / "cgroup.procs").write_text(str(shim))
     except OSError as error:
-        raise PodError(f"the limits of guests cannot be kept here: {error.strerror}") from error
+        raise PodError(f"the limits of guests cannot be enforced here: {error.strerror}") from error
 
 
 def share_cores(job: JobId, epoch: Epoch, user: int, shim: int) -> None:
@@ -94,7 +93,7 @@ def _make(place: Path) -> Path:
 
 
 def _hand_on(group: Path, controller: str) -> None:
-    """Have a cgroup of version 2 give a controller to its children; raises OSError or LookupError."""
+    """Enable a controller for the children of a version 2 cgroup; raises OSError or LookupError."""
     if controller in (group / "cgroup.subtree_control").read_text().split():
         return
     if not (group / SUBGROUP).is_dir() or controller not in (group / "cgroup.controllers").read_text().split():
@@ -106,18 +105,18 @@ def _hand_on(group: Path, controller: str) -> None:
 
 
 def lift(job: JobId, epoch: Epoch) -> None:
-    """Take the cgroups of a dead pod away, if it had some."""
+    """Remove the cgroups of a dead pod, if it had any."""
     _remove(_name(job, epoch))
 
 
 def sweep() -> None:
-    """At the start of an engine: those of pods that died meanwhile; what lives in one keeps it."""
+    """Remove the cgroups of pods that died while no engine ran.  Cgroups with processes remain."""
     _remove(f"{_PREFIX}*")
     _remove(f"{_USER}*")
 
 
 def places(pattern: str = f"{_PREFIX}*") -> list[Path]:
-    """The cgroups of pods there are."""
+    """Return the existing cgroups of pods."""
     groups = set()
     for controller in (*_FILES, "cpu"):
         with contextlib.suppress(OSError, LookupError):
@@ -141,13 +140,13 @@ def _name(job: JobId, epoch: Epoch) -> str:
 
 
 def _own(controller: str) -> tuple[Path, int]:
-    """The cgroup in which those of pods are made, and its version; raises LookupError."""
+    """Return the parent of the pods' cgroups and its version; raises LookupError."""
     group, version = group_of(controller)
     return group.parent if version == 2 and group.name == SUBGROUP else group, version
 
 
 def group_of(controller: str) -> tuple[Path, int]:
-    """The cgroup of this process that has a controller, and its version; raises LookupError."""
+    """Return the cgroup of this process that has a controller, and its version; raises LookupError."""
     with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
         mounts = [line.split() for line in file]
     with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:

@@ -1,4 +1,4 @@
-"""A part of a job on its way out of its pod, as the engine sees it: the other end of `shim/part.py`."""
+"""The engine's side of moving a part of a job out of its pod; `shim/part.py` is the other side."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _WRAPPERS = Path(__file__).parents[2] / "moves" / "parts" / "wrappers-x86_64"
 
 
 class Streams(msgspec.Struct, frozen=True):
-    """What becomes of the part's standard streams."""
+    """Describes the standard streams of a departing part."""
 
     tty: tuple[int, ...]  # which of them are the terminal
     key: str  # what CRIU calls the terminal
@@ -31,7 +31,7 @@ class Streams(msgspec.Struct, frozen=True):
 
 
 class Departure:
-    """The line to the process in the pod that does it.  When it is closed before `replace` the part goes on there."""
+    """The connection to the shim's fork that sends a part off.  Closing it before `replace` resumes the part."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, userns: bool, patience: int
@@ -41,13 +41,13 @@ class Departure:
         self._splitter = frames.Splitter()
         self.inner = inner
         self._userns = userns
-        self._patience = patience  # so many times as long may each step take on this machine
+        self._patience = patience  # the factor for timeouts on this machine
 
     @classmethod
     async def begin(
         cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False, memory: bool = False
     ) -> Departure:
-        """Have the pod's shim make that process, for the part whose root has this PID here.  Raises PodError."""
+        """Have the shim fork a sender for the part whose root has this host PID.  Raises PodError."""
         if pod.fetching:
             raise PodError("its job's memory is still arriving here", "Try again in a moment.")
         inner = inner_pid(pid)
@@ -66,9 +66,9 @@ class Departure:
     async def save(
         self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
     ) -> dict[str, int]:
-        """Stop the part and write its images; raises CheckpointFailed or PodError, and then it runs on.
+        """Stop the part and write its images; raises CheckpointFailed or PodError, after which it resumes.
 
-        `first`: where the processes that it starts from now on begin to count.
+        `first`: the PID from which its future processes are numbered.
         """
         argv = dump_argv(criu, self.inner, streams.key, self._userns)
         call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
@@ -78,7 +78,7 @@ class Departure:
         return await self._ask(timeout + _REPLACE_S * self._patience, op="save", scratch=files, **call)
 
     async def replace(self, program: bytes, words: list[str]) -> None:
-        """Put this program in its place as its deputy; raises CheckpointFailed, or PodError if nobody answers."""
+        """Replace the part with this deputy program; raises CheckpointFailed, or PodError if there is no answer."""
         await self._ask(_REPLACE_S * self._patience, op="replace", program=program, words=words)
 
     async def _ask(self, within_s: float, **call: Any) -> dict[str, int]:
@@ -93,7 +93,7 @@ class Departure:
                     for _, payload in self._splitter.feed(data):
                         answer = frames.unpack(payload)
         except (TimeoutError, OSError, ValueError):
-            raise PodError("what was to send it off has ended or is silent") from None
+            raise PodError("the process that sends it has ended or is not responding") from None
         if answer["ok"]:
             return answer
         log = answer["log"]
@@ -101,7 +101,7 @@ class Departure:
         raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]))
 
     async def close(self) -> None:
-        """Hang up, and wait until that was heard: what is not replaced runs on then."""
+        """Disconnect and wait for the sender to notice.  A part that was not replaced then resumes."""
         if self._writer.is_closing():
             return
         try:
@@ -115,7 +115,7 @@ class Departure:
 
 
 def inner_pid(pid: int) -> int:
-    """The number of a process in its own PID namespace; raises PodError when it has ended."""
+    """Return the PID of a process in its own PID namespace; raises PodError when it has ended."""
     if not (inner := procfs.inner_pid(pid)):
         raise PodError(f"process {pid} has ended")
     return inner

@@ -1,7 +1,7 @@
 """A pod as the engine sees it: the namespaces, the PID 1 (the *shim*) and the stdio of one copy of one job.
 
 The shim is a small program of its own (`shim/main.py`) that outlives the engine.  `connection.py` starts it, finds
-it again, and talks to it in the frames of `protocol/frames.py`.  Which call is legal in which phase:
+it again, and talks to it in the frames of `cluster/protocol/frames.py`.  The calls allowed in each phase:
 
     empty      configure, start, restore, retire           a pod may wait here, prepared, for as long as one likes
     running    feed..., signal, resize, acknowledge, system_v, pause, dump, retire
@@ -93,7 +93,7 @@ _PROBE_S = 60.0
 
 
 class DumpReport(msgspec.Struct, frozen=True):
-    """What a dump made; the job is stopped."""
+    """The size and timing of a finished dump."""
 
     image_bytes: int
     tasks: int
@@ -102,20 +102,20 @@ class DumpReport(msgspec.Struct, frozen=True):
 
 
 class Scratch(msgspec.Struct, frozen=True):
-    """How a job leaves its files in /tmp and its like: see `omcore/pods/shim/scratch/places.py`."""
+    """Selects the temporary files that move with a job: see `omcore/pods/shim/scratch/places.py`."""
 
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
-    others: tuple[str, ...] = ()  # what programs beside it use there
+    others: tuple[str, ...] = ()  # paths there that other programs use
 
 
 class Pod(PodConnection):
     """The calls that an engine makes to a pod: start, dump, restore, resume."""
 
     async def start(self, run: RunSpec, first: int = 0, history: str = "") -> int:
-        """Start the job's root; returns its PID here.  Raises PodError with the reason in words.
+        """Start the job's root and return its host PID.  Raises PodError with the reason.
 
-        `first`: the number that it gets inside; 0: the next one.  `history`: see `omcore.host.processor.history`.
+        `first`: its PID inside the pod; 0: the next one.  `history`: see `omcore.host.processor.history`.
         """
         if not run.command:
             raise PodError("there is no command to run")
@@ -161,13 +161,13 @@ class Pod(PodConnection):
         return [os.dup(self._pidfd), *handed]
 
     async def before_freeze(self) -> None:
-        """Let it see what a cgroup is about to hide.  An older pod says no, and does without."""
+        """Let the shim record the system calls that a cgroup freeze would hide.  Older shims decline, harmlessly."""
         await self._call("before_freeze")
 
     async def quick_images(self) -> int:
         """Return a directory in memory for the next `dump`; it ends with the descriptor.  Raises OmError or OSError."""
         if not (handed := await self._handed_over("quick_images", 1)):
-            raise PodError("its pod has handed no directory over")
+            raise PodError("its pod did not return a directory")
         return handed[0]
 
     async def _handed_over(self, operation: str, most: int) -> list[int]:
@@ -184,7 +184,7 @@ class Pod(PodConnection):
                 yield sock
 
     async def probe(self) -> None:
-        """Have CRIU find out about this kernel, in a pod that is still empty; raises PodError."""
+        """Have CRIU probe the kernel's features in a pod that is still empty; raises PodError."""
         if self.criu is not None:
             argv = probe_argv(self.criu, self._userns)
             answer = await self._call("probe", argv=argv, timeout=_seconds(_PROBE_S))
@@ -192,7 +192,7 @@ class Pod(PodConnection):
                 raise PodError(answer["text"], answer["hint"])
 
     async def system_v(self) -> tuple[int, int, int]:
-        """System V segments, queues and semaphore sets of the running job; raises PodError in another phase."""
+        """Count the running job's System V segments, queues and semaphore sets; raises PodError in other phases."""
         answer = await self._call("system_v")
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
@@ -207,12 +207,12 @@ class Pod(PodConnection):
         await self._simple("pause", seconds=seconds)
 
     async def memory(self, count: str = "") -> tuple[int, int]:
-        """Bytes that could be copied ahead; with `count` "touched", also those used since "anew".  Raises OmError."""
+        """Return the bytes that can be copied ahead and, for `count` "touched", those used since "anew"."""
         answer = await self._simple("memory", count=count)
         return int(answer["bytes"]), int(answer["touched"])
 
     async def ahead(self, images: Path) -> None:
-        """Serve the rounds of the transfer worker that will call in this directory; raises OmError."""
+        """Start serving copy-ahead rounds to the transfer worker that connects in this directory; raises OmError."""
         await self._simple("ahead", images=str(images))
 
     async def dump(
@@ -233,8 +233,8 @@ class Pod(PodConnection):
         over the page stream that must have come to the pod already; until then the pod must live.
         `ahead`: rounds have put a store into `images`, whose pages need not be saved again.
         `verify`: the fingerprint covers all of its memory.
-        `scratch`: what of its files in /tmp and its like goes along; None: the destination would take none.  Raises
-        CheckpointFailed; the job then runs on as if nothing had been, or has ended.
+        `scratch`: which temporary files move with the job; None if the destination accepts none.  Raises
+        CheckpointFailed, in which case the job keeps running unchanged or has ended.
         """
         argv = dump_argv(self._need_criu(), self._inner_root, self._key, self._userns, tcp, freezer)
         answer = await self._call(
@@ -255,16 +255,16 @@ class Pod(PodConnection):
     async def calls(self) -> socket.socket:
         """Return the socket on which a worker's calls come from now on.  Raises OmError or OSError."""
         if not (handed := await self._handed_over("calls", 1)):
-            raise PodError("its pod has handed no socket over")
+            raise PodError("its pod did not return a socket")
         return socket.socket(fileno=handed[0])
 
     async def need(self) -> tuple[str, bool, bool]:
-        """For what this worker needs its job's node, or ""; whether it would fail without; whether that is memory."""
+        """Return why this worker needs its job's node (or ""), whether that is vital, and whether it is memory."""
         answer = await self._simple("need")
         return clean(str(answer.get("path", "")), 200), answer.get("vital") is True, answer.get("memory") is True
 
     async def waive(self, vital: bool) -> None:
-        """Let this worker make such calls where it is; raises OmError."""
+        """Let this worker make the calls locally that cannot be forwarded; raises OmError."""
         await self._simple("waive", vital=vital)
 
     async def borrow(self, job: str, lender: Pod) -> None:
@@ -283,7 +283,7 @@ class Pod(PodConnection):
         await self._simple("give_back")
 
     async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
-        """Have one process of the running job sent off alone, on a line that has come already; see `pod/part.py`."""
+        """Have the shim send off one process, over a connection that is already open; see `part.py`."""
         answer = await self._call("part", root=inner, worker=worker, memory=memory)
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
@@ -293,7 +293,7 @@ class Pod(PodConnection):
         return str((await self._simple("deputies", pids=pids))["states"])
 
     async def merge(self, images: Path) -> tuple[str, ...]:
-        """Give the running job the scratch files of a part that has ended; returns what people must hear."""
+        """Give the running job the scratch files of a part that has ended; returns notices for the user."""
         return tuple((await self._simple("merge", images=str(images)))["told"])
 
     @property
@@ -302,7 +302,7 @@ class Pod(PodConnection):
         return self._userns
 
     async def undo(self) -> None:
-        """Let the frozen job go on here.  Raises CheckpointFailed when it is not frozen."""
+        """Resume the frozen job on this node.  Raises CheckpointFailed if it is not frozen."""
         await self._simple("undo")
 
     async def restore(self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False) -> float:
@@ -347,7 +347,7 @@ class Pod(PodConnection):
         return 0 if answer.get("empty") is True else int(answer["bytes"])
 
     async def resume(self) -> None:
-        """Let the restored job go on.  Raises CheckpointFailed when it is not restored."""
+        """Resume the restored job.  Raises CheckpointFailed if it is not restored."""
         await self._simple("resume")
 
     async def _simple(self, operation: str, **arguments: Any) -> dict[str, Any]:
@@ -363,7 +363,7 @@ class Pod(PodConnection):
 
 
 def read_stdio(images: Path) -> Stdio:
-    """What CRIU must be handed at the restore of these images; raises OSError, ValueError or KeyError."""
+    """Return the streams that CRIU needs to restore these images; raises OSError, ValueError or KeyError."""
     # The directory is the job's owner's, who may put anything under that name.
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     with open(os.open(images / RELAY, flags), "rb") as file:
@@ -378,7 +378,7 @@ def read_stdio(images: Path) -> Stdio:
         raise ValueError("the terminal's name is damaged")
     tcp = state.get("tcp", "")
     if tcp not in TCP:
-        raise ValueError("it says nothing known of TCP connections")
+        raise ValueError("its TCP mode is unknown")
     # Paths only where the job has just left a process of this node; an engine that does not know them refuses them.
     inodes = tuple(name if isinstance(name, str) else int(name) for name in relay["inodes"])
     return Stdio(tuple(relay["tty"]), inodes, key, at_end, tcp, state.get("lazy") is True)
@@ -396,7 +396,7 @@ def _start_error(answer: dict[str, Any]) -> PodError:
     subject = clean(answer["subject"], 300)
     if step == "exec" and answer["errno"] == errno.ENOENT:
         if "/" in subject and found:
-            return CommandNotExecutable(f"{subject}: what should run it was not found", "See its first line: #!")
+            return CommandNotExecutable(f"{subject}: its interpreter was not found", "See its first line: #!")
         hint = "Check the spelling, and PATH in the job's environment."
         return CommandNotFound(f"{subject}: command not found", hint)
     if step == "exec":

@@ -35,7 +35,7 @@ _MADE = b"ok"
 
 
 class TapSpec(msgspec.Struct, frozen=True):
-    """What a pod needs whose network lives at home: see `shim/tap.py`."""
+    """The settings of a pod whose network runs through its home: see `shim/tap.py`."""
 
     home_ports: tuple[int, ...]
     small_windows: bool
@@ -43,7 +43,7 @@ class TapSpec(msgspec.Struct, frozen=True):
 
 
 class PodSpec(msgspec.Struct, frozen=True):
-    """What a pod needs to be made."""
+    """The parameters for creating a pod."""
 
     job: JobId
     directory: Path  # the job's runtime directory, 0700; holds the socket, the lock, the shim's log
@@ -51,20 +51,20 @@ class PodSpec(msgspec.Struct, frozen=True):
     kdat: Path | None  # this user's and node's cache of criu's kernel probes; shared by all pods
     masks: tuple[str, ...] = ()  # directories that the job must see empty; `directory` is always masked
     own_net: bool = False  # a network namespace of its own, with nothing but its loopback
-    apart: tuple[str, ...] = ()  # of the places for scratch files, those that it has for itself
+    apart: tuple[str, ...] = ()  # the scratch directories that are private to this pod
     store: Path | None = None  # where the contents of `files` are
     files: Places = Places()  # that came along with the job
-    home: HomeDoor | None = None  # its root is home's file system, behind this door
+    home: HomeDoor | None = None  # the endpoint of home's file system, if that is the pod's root
     call_back: tuple[str, bool] = ("", False)  # for a home that cannot be dialled: see `root_of`
-    account: Account | None = None  # whose it is, where that is not the engine's own user
-    helper: Helper | None = None  # who makes it then
+    account: Account | None = None  # its owner, unless that is the engine's own user
+    helper: Helper | None = None  # creates the pod for that account
     tap: TapSpec | None = None  # its own network leads to its home
     processor: str = ""  # this node's, see `omcore.host.processor.kind`
 
 
 @contextlib.contextmanager
 def short_name(directory: Path) -> Iterator[str]:
-    """A name for the directory that fits into a socket address, however long its path is."""
+    """Yield an alias of a directory that is short enough for a socket address."""
     fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{fd}"
@@ -73,7 +73,7 @@ def short_name(directory: Path) -> Iterator[str]:
 
 
 def is_alive(directory: Path) -> bool:
-    """Whether a shim holds the lock of this directory."""
+    """Return whether a shim holds the lock of this directory."""
     try:
         fd = os.open(directory / LOCK, os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -98,7 +98,7 @@ def certainly_held(directory: Path) -> bool:
 
 
 class PodForkServer:
-    """Where the pods of guests come from: the engine's end of `shim/fork_server.py`.  Its calls block."""
+    """The engine's client of `shim/fork_server.py`, which forks the pods of guests.  Its calls block."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -106,7 +106,7 @@ class PodForkServer:
         self._door: socket.socket | None = None
 
     def make(self, config: bytes, log: int, listener: int, pages: int) -> bytes:
-        """What the shim of a new pod says; b"" when none was made.  Raises OSError when it takes too long."""
+        """Fork a pod and return its shim's reply, or b"" if none was made.  Raises OSError on timeout."""
         ours, theirs = socket.socketpair()
         with ours:
             with theirs:
@@ -154,20 +154,20 @@ class PodForkServer:
             self._process = None
 
     def reap(self) -> None:
-        """Once a second: take note when it has ended by itself.  Does not wait."""
+        """Reap the fork server if it has exited.  Called once a second; does not block."""
         if self._process is not None:
             self._process.poll()
 
     def close(self) -> None:
-        """End it; pods go on."""
+        """Stop the fork server.  Its pods keep running."""
         with self._lock:
             self._close()
 
 
 def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.socket:
-    """Start the shim and wait for its word (40 ms: run in a thread); returns the listening socket, ours to close.
+    """Start a shim and wait for it (40 ms: use a thread).  Return its listening socket, which the caller closes.
 
-    With a `fork_server` it comes from there, and where that has none, as without.
+    The `fork_server` is tried first; if it fails, the shim is started directly.
     """
     if is_alive(spec.directory):
         raise PodError("there is a pod already", "Retire it first.")
@@ -219,7 +219,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
 
 
 def _run(config: bytes, sockets: tuple[int, int], log: IO[bytes]) -> bytes:
-    """Start the shim as the user that we are; its word."""
+    """Start the shim as the current user and return its reply."""
     return subprocess.run(
         [sys.executable, *SHIM],
         input=config,
@@ -232,7 +232,7 @@ def _run(config: bytes, sockets: tuple[int, int], log: IO[bytes]) -> bytes:
 
 
 def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int], log: int) -> bytes:
-    """Have the helper make a shim that becomes the job's owner: he need not be able to read the interpreter."""
+    """Have the helper fork a shim as the job's owner, who then need not be able to read the interpreter."""
     assert spec.account is not None
     assert spec.helper is not None
     held = os.open(spec.directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -265,7 +265,7 @@ def _pod_error(text: str, directory: Path) -> PodError:
 
 
 def outer_pid(shim: int, inner: int) -> int:
-    """The PID, here, of the child of the shim that is `inner` in the pod; 0 when it is gone."""
+    """Return the host PID of the shim's child with PID `inner` in the pod, or 0 if it is gone."""
     with contextlib.suppress(OSError, ValueError):
         for child in Path(f"/proc/{shim}/task/{shim}/children").read_text().split():
             if procfs.inner_pid(child) == inner:

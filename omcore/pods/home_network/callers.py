@@ -1,4 +1,4 @@
-"""New callers of a job, kept back while it moves: CRIU cannot save a connection that is not accepted yet.
+"""Delays incoming connections while a job moves: CRIU cannot save one that has not been accepted yet.
 
 A newer passt repeats an unanswered SYN after a second, with another sequence number, and then only that one is valid.
 A job that gets both resets the caller.  So a SYN that is about to be repeated is not delivered: its repetition is.
@@ -18,7 +18,7 @@ _MOST = 4096
 
 
 class Callers:
-    """The newest SYN of each caller.  Pure."""
+    """Holds the newest SYN of each incoming connection.  Pure logic."""
 
     def __init__(self) -> None:
         self._kept: dict[Flow, bytes] = {}
@@ -32,12 +32,12 @@ class Callers:
         return self._closed or self._old_bytes > 0 or bool(self._kept)
 
     def close(self, since: float) -> None:
-        """Keep all new callers back."""
+        """Start delaying new connections."""
         self._since = min(self._since, since) if self.sifting else since
         self._closed = True
 
     def open(self, now: float, unread: int) -> list[bytes]:
-        """Let callers in, and return the SYNs to deliver now.  `unread` bytes of passt have waited meanwhile."""
+        """Accept new connections again; return the SYNs to deliver now.  `unread`: passt's backlog in bytes."""
         if not self._closed:
             return []
         self._closed = False
@@ -46,11 +46,11 @@ class Callers:
         return self.rest() if young else []
 
     def rest(self) -> list[bytes]:
-        """Return the SYNs that still wait, unless callers are kept back again."""
+        """Return the SYNs that are still delayed, or none if new connections are blocked again."""
         return [] if self._closed else [self._kept.pop(flow) for flow in list(self._kept)]
 
     def passes(self, frame: memoryview, opened: Flow | None) -> bool:
-        """True if this frame goes on to the job; `opened` is the connection that it opens, if any."""
+        """Return whether to deliver this frame to the job; `opened` is the connection that it opens, if any."""
         old = self._old_bytes > 0
         self._old_bytes -= len(frame)
         if opened is None:

@@ -38,7 +38,7 @@ Connect = Callable[[Listener], Awaitable[Line]]
 
 
 class Carrier:
-    """Owns the descriptors of `orders.Carry`, and lives until its pod is dead and all is delivered."""
+    """Moves one pod's frames until the pod is dead and all are delivered.  Owns the descriptors of `orders.Carry`."""
 
     def __init__(self, descriptors: Sequence[int], gone: Callable[[], object]) -> None:
         self._descriptors, self._gone = descriptors, gone
@@ -57,7 +57,7 @@ class Carrier:
         self._life = asyncio.create_task(self._live())
 
     async def connect(self, connect: Connect) -> None:
-        """Reach the gateway in this way from now on.  Raises OSError if that fails now; it is tried again."""
+        """Connect to the gateway with this function from now on.  Raises OSError on failure, but keeps retrying."""
         self._connect = connect
         try:
             await self._dial()
@@ -72,7 +72,7 @@ class Carrier:
             self._say_state()
 
     async def cut(self, patience: float) -> None:
-        """Let nothing reach the job any more.  Raises `Refused` if it leaves a caller waiting; `join` undoes both."""
+        """Block traffic to the job.  Raises `Refused` if a connection stays unaccepted; `join` undoes either."""
         async with self._turn:
             self._patience = patience
             await self._ask(CALM)
@@ -83,7 +83,7 @@ class Carrier:
             await self._ask(HOLD)
 
     async def leave(self, moves: bool = True) -> None:
-        """Deliver what the job has sent, and go on only with connections that it has closed."""
+        """Deliver what the job has sent, and keep serving only the connections that it has closed."""
         async with self._turn:
             if not self._speaks:
                 return
@@ -147,7 +147,7 @@ class Carrier:
             self.take(await self._connect(self))
 
     def take(self, line: Line) -> None:
-        """Go on over this line, unless there is one already."""
+        """Use this connection to the gateway, unless there is one already."""
         if self.line is None and not self._closed:
             self.line = line
             self._say_state()
@@ -168,7 +168,7 @@ class Carrier:
         self.regulate()
 
     async def _ask(self, kind: int, data: bytes = b"") -> None:
-        """Wait until the gateway has done something.  A silent one loses its line, which cuts as well."""
+        """Send a request and wait for the gateway.  On timeout, disconnect, which also stops the traffic."""
         if self.line is None:
             return
         self._answers.append(done := asyncio.Event())

@@ -30,7 +30,7 @@ _UNUSED_S = 120.0  # a gateway that nobody can reach closes; the engine opens it
 
 
 class Gateway:
-    """Starts passt with the job's first packet or port, so that a job without traffic costs no process."""
+    """One job's gateway.  It starts passt at the first packet or port, so a job without traffic costs no process."""
 
     def __init__(self, order: Open, gone: Callable[[], object]) -> None:
         self.order = replace(order, ports=())
@@ -41,7 +41,7 @@ class Gateway:
         self._loop = asyncio.get_running_loop()
         self._passt: Passt | None = None
         self._failed = self._closed = False
-        self._lines: dict[Line, HomeDoor | None] = {}  # with the door through which each came
+        self._lines: dict[Line, HomeDoor | None] = {}  # with the ticket that each presented
         self._runner: Line | None = None
         self._held = False
         self._callers = Callers()
@@ -52,13 +52,13 @@ class Gateway:
 
     @property
     def connected(self) -> bool:
-        """True while some carrier has a line here."""
+        """True while any carrier is connected."""
         return bool(self._lines)
 
     # -- orders of the engine
 
     async def update(self, order: Open) -> None:
-        """Take new rules and ports; raises `Refused`, and then the ports stay as they were."""
+        """Apply new rules and ports.  Raises `Refused`, in which case the ports are unchanged."""
         self._rules = Rules(order.allow, order.home_ports, order.name_servers)
         if order.ports != self.order.ports:
             check_free(order.ports, self.order.ports)
@@ -71,7 +71,7 @@ class Gateway:
         self.order = order
 
     def add(self, line: Line, door: HomeDoor | None) -> None:
-        """Take the line of a carrier; without a door it is one of this node."""
+        """Register a carrier's connection.  `door` is its ticket, or None for a carrier on this node."""
         if len(self._lines) >= _MOST_LINES:
             oldest = next(one for one in self._lines if one is not self._runner)
             oldest.close()
@@ -217,7 +217,7 @@ class Gateway:
         self.regulate()
 
     def _sort(self, data: memoryview) -> defaultdict[Line | None, list[memoryview]]:
-        """Sort passt's frames by the line that gets them."""
+        """Group passt's frames by the carrier connection that receives them."""
         batches: defaultdict[Line | None, list[memoryview]] = defaultdict(list)
         for frame in packets.split(data):
             line, opened = self._runner, None

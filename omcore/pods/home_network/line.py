@@ -1,10 +1,10 @@
-"""The line between a pod's carrier and the job's gateway: encrypted between nodes, plain calls within one relay.
+"""The link between a pod's carrier and the job's gateway: encrypted between nodes, plain calls within one relay.
 
-Whoever has dialled, the carrier says `door 16 | nonce 16`, and the gateway answers `nonce 16`.  Then both send the
-sealed frames of `transfer/frames.py`, under a key made of the door's key and both nonces.  Each side's first is HELLO.
+Whoever dialled, the carrier sends `ticket 16 | nonce 16`, and the gateway answers `nonce 16`.  Then both send the
+sealed frames of `transfer/frames.py`, under a key made of the ticket key and both nonces.  Each side's first is HELLO.
 
     FRAMES  both ways: whole Ethernet frames
-    GOT     both ways: so many more FRAMES have come
+    GOT     both ways: this many more FRAMES have come
     JOIN    the job runs here: send me its frames
     CALM    keep new callers back                                            answered by DONE
     HOLD    send nothing more                                                answered by DONE, behind the last frame
@@ -33,7 +33,7 @@ from omcore.types import HomeDoor
 
 HELLO, FRAMES, JOIN, CALM, HOLD, LEAVE, DONE, GOT = range(1, 9)
 BATCH = 512 * 1024
-"""Most bytes of one message."""
+"""The maximum size of one message, in bytes."""
 LINGER_S = 300.0
 """How long connections that a job has closed may take to deliver their last bytes, after it has moved or ended."""
 GREET_S = 5.0
@@ -51,20 +51,20 @@ _PLAIN = buffer(BATCH)
 
 
 class Listener(Protocol):
-    """One end of a line."""
+    """The callbacks of a carrier or gateway for its connection."""
 
     def heard(self, line: Line, kind: int, data: memoryview) -> None:
-        """Take a message, which is valid during this call only.  `RemoteProtocolError` closes the line."""
+        """Handle a message, which is valid only during this call.  `RemoteProtocolError` closes the connection."""
 
     def regulate(self) -> None:
-        """Look again whether the line is `full`."""
+        """Adjust flow control, because `full` of the connection may have changed."""
 
     def lost(self, line: Line) -> None:
-        """Forget a line that has closed."""
+        """Forget a connection that has closed."""
 
 
 class Line(ABC):
-    """Messages in order, both ways."""
+    """An ordered, two-way message channel between a carrier and a gateway."""
 
     @property
     def full(self) -> bool:
@@ -81,11 +81,11 @@ class Line(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Close the line; both ends hear of it soon."""
+        """Close the connection; both ends are notified soon."""
 
 
 class LocalLine(Line):
-    """The line of a job that runs at its home.  `other` is the same line, as `theirs` sees it."""
+    """The in-process connection of a job that runs at home.  `other` is the opposite end."""
 
     def __init__(self, ours: Listener, theirs: Listener, other: LocalLine | None = None) -> None:
         self._ours, self._theirs = ours, theirs
@@ -104,7 +104,7 @@ class LocalLine(Line):
 
 
 class SealedLine(Line):
-    """The line of a guest, on a socket whose ends have shown the key."""
+    """The encrypted connection of a guest, on a socket whose ends have both proved the key."""
 
     def __init__(self, sock: socket.socket, ciphers: tuple[Frames, Frames], listener: Listener) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -188,7 +188,7 @@ async def dial(door: HomeDoor, listener: Listener) -> Line:
 
 
 async def knock(sock: socket.socket, door: HomeDoor, listener: Listener) -> Line:
-    """Make a line of a connection to the home; raises OSError.  The caller closes `sock`."""
+    """Authenticate a socket to the job's home and wrap it; raises OSError.  The caller closes `sock`."""
     nonce = secrets.token_bytes(_NONCE)
     async with asyncio.timeout(GREET_S):
         await asyncio.get_running_loop().sock_sendall(sock, door.door + nonce)
@@ -197,7 +197,7 @@ async def knock(sock: socket.socket, door: HomeDoor, listener: Listener) -> Line
 
 
 async def greet(sock: socket.socket, find: Callable[[bytes], HomeDoor]) -> tuple[HomeDoor, tuple[Frames, Frames]]:
-    """Have a caller name a door and show its key; raises OSError, as `find` does for an unknown door."""
+    """Authenticate a carrier by its ticket and key; raises OSError, as `find` does for an unknown ticket."""
     async with asyncio.timeout(GREET_S):
         first, nonce = await read_exactly(sock, 2 * _NONCE), secrets.token_bytes(_NONCE)
         door = find(first[:_NONCE])

@@ -1,6 +1,6 @@
-"""What an engine tells a relay: one order and one `Reply` for each connection to the relay's socket.
+"""The requests from an engine to a relay: one request and one `Reply` per connection to the relay's socket.
 
-A relay outlives updates of omview.  So these only grow, and a new field has a default.
+A relay outlives updates of omview.  Fields are therefore only added, each with a default.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Open(msgspec.Struct, frozen=True, tag=True):
 
 
 class Admit(msgspec.Struct, frozen=True, tag=True):
-    """Let a node's carrier in, at this address and the first free port; the reply has the door."""
+    """Let a node's carrier in, at this address and the first free port; the reply has the ticket."""
 
     job: JobId
     node: NodeId
@@ -41,7 +41,7 @@ class Admit(msgspec.Struct, frozen=True, tag=True):
 
 
 class Settle(msgspec.Struct, frozen=True, tag=True):
-    """Shut the doors of all nodes but the one that runs the job."""
+    """Revoke the tickets of all nodes except the one that runs the job."""
 
     job: JobId
     node: NodeId
@@ -54,7 +54,7 @@ class End(msgspec.Struct, frozen=True, tag=True):
 
 
 class Carry(msgspec.Struct, frozen=True, tag=True):
-    """Connect a pod's carrier with the gateway behind this door, or in this relay.  No frame passes before `Join`.
+    """Connect a pod's carrier with the gateway of this ticket, or in this relay.  No frame passes before `Join`.
 
     For a new carrier, descriptors come along: a pidfd of the shim, the tap, and the tables of TCP sockets.
     """
@@ -66,14 +66,14 @@ class Carry(msgspec.Struct, frozen=True, tag=True):
 
 
 class Knock(msgspec.Struct, frozen=True, tag=True):
-    """Give a carrier the connection that comes along: the home has called, because it cannot be dialled."""
+    """Give a carrier the attached socket, which the job's home opened because it cannot be dialled."""
 
     pod: str
     door: HomeDoor
 
 
 class Greet(msgspec.Struct, frozen=True, tag=True):
-    """Treat the connection that comes along as a caller; its other end gets a `Knock`."""
+    """Treat the attached socket as an incoming carrier connection; its other end gets a `Knock`."""
 
 
 class Join(msgspec.Struct, frozen=True, tag=True):
@@ -83,7 +83,7 @@ class Join(msgspec.Struct, frozen=True, tag=True):
 
 
 class Cut(msgspec.Struct, frozen=True, tag=True):
-    """Let nothing reach the job any more, before a dump."""
+    """Block all traffic to the job, before a dump."""
 
     pod: str
     patience: float = 1.0
@@ -96,7 +96,7 @@ class Leave(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """The answer to any order."""
+    """A relay's answer to any request."""
 
     error: str = ""
     hint: str = ""

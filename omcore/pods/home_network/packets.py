@@ -1,4 +1,4 @@
-"""Ethernet frames as passt takes them, each behind its length (u32, big endian), and what a gateway reads in them."""
+"""Parses and builds Ethernet frames in passt's format, each prefixed by its length (u32, big endian)."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def parse(frame: memoryview) -> Packet | None:
 
 
 def refusal(frame: memoryview, packet: Packet) -> bytes:
-    """Return the answer to a SYN or a datagram by which the program hears "Connection refused" at once."""
+    """Return the reply to a SYN or datagram that gives the sender "Connection refused" at once."""
     six, ends = len(packet.source) == 16, packet.target + packet.source
     ports = _IP + (40 if six else 20)
     if packet.protocol == TCP:
@@ -95,7 +95,7 @@ def greeting() -> bytes:
 
 
 def answers_greeting(frame: memoryview) -> bool:
-    """True for an ARP reply."""
+    """Return True for an ARP reply."""
     return len(frame) >= _IP + 8 and struct.unpack_from(">H6xH", frame, _IP - 2) == (0x0806, 2)
 
 

@@ -34,7 +34,7 @@ _FIX = "At the job's home: omview doctor --fix"
 
 
 class Passt:
-    """`take` gets whole frames for the job; `ended` hears passt's last words.  Raises `Refused` if it cannot start."""
+    """A passt process.  `take` gets frames for the job, `ended` its last message.  Raises `Refused` at startup."""
 
     def __init__(self, order: Open, take: Callable[[memoryview], None], ended: Callable[[str], None]) -> None:
         self._program, self._take = order.program, take
@@ -90,7 +90,7 @@ class Passt:
         return self._stream.unread()
 
     def regulate(self, runs: bool, heard: bool) -> None:
-        """Say whether passt runs, and whether its frames are read.
+        """Set whether passt runs, and whether its frames are read.
 
         A passt that gets no answers resets connections.  For a stopped one, the kernel keeps them alive.
         """
@@ -116,7 +116,7 @@ class Passt:
             raise Refused(f"The ports cannot be changed: {_last_words(done.stderr)}.", "Try another port.")
 
     def close(self) -> str:
-        """End passt, and return its last words.  The kernel still delivers what is in its sockets."""
+        """End passt, and return its last message.  The kernel still delivers what is in its sockets."""
         if not self._why:
             self._process.kill()
             self._process.wait()

@@ -1,4 +1,4 @@
-"""The relay: one process for each user of a node, with the gateways and carriers of all his `--net home` jobs.
+"""The relay: one process for each user of a node, with the gateways and carriers of all their `--net home` jobs.
 
 The engine starts it (`relays.py`) with a listening socket as descriptor 0, on which it takes `orders.py`.  It outlives
 the engine, and ends when it has had nothing to carry for a moment.
@@ -41,7 +41,7 @@ _ORDERS: msgspec.msgpack.Decoder[orders.Order] = msgspec.msgpack.Decoder(orders.
 
 
 class Relay:
-    """Takes orders of the engine, and calls of other nodes' carriers."""
+    """Serves requests from the engine and connections from other nodes' carriers."""
 
     def __init__(self) -> None:
         self._gateways: dict[JobId, Gateway] = {}
@@ -51,7 +51,7 @@ class Relay:
         self._greetings: set[asyncio.Task[None]] = set()
 
     async def serve(self, control: socket.socket) -> None:
-        """Obey until nothing is left to do."""
+        """Serve requests until no gateway or carrier is left."""
         at_work: Tasks = []
         accepting = asyncio.create_task(accept_each(control, self._answer, at_work, sys.maxsize))
         while True:

@@ -1,4 +1,4 @@
-"""The engine's side of its relays: starts one where none runs, and gives orders."""
+"""The engine's side of its relays: starts one where none runs, and sends requests."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from omcore.types import Account
 LOG_BYTES = 1 << 20
 _ANSWER_S = 60.0
 _KEEP_HEAP = {"MALLOC_MMAP_THRESHOLD_": str(1 << 20), "MALLOC_TRIM_THRESHOLD_": str(8 << 20)}
-"""Else each batch of frames that a line keeps gets fresh pages, whose faults cost more than the copy."""
+"""Without these, each retained batch of frames gets fresh pages, whose faults cost more than the copy."""
 
 
 class Relays:
-    """The relays of one node; their sockets and log lie in `directory`."""
+    """The relays of one node; their sockets and log are stored in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -34,12 +34,12 @@ class Relays:
         self._starting: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def tell(self, uid: int, order: Order, descriptors: Sequence[int] = ()) -> Reply:
-        """Give an order to a user's relay, if one runs.  Raises `Refused` with its words, or `PodError`."""
+        """Send a request to a user's relay, if one runs.  Raises `Refused` with the relay's error, or `PodError`."""
         self._rotate_log()
         return await self._ask(uid, order, descriptors) or Reply(known=False)
 
     def _rotate_log(self) -> None:
-        """Relays keep the file open, so its end is copied and it is emptied."""
+        """Rotate the log by copying its tail and truncating it, because relays keep the file open."""
         with contextlib.suppress(OSError):
             if self._log.stat().st_size > LOG_BYTES:
                 with open(self._log, "r+b") as log:
@@ -49,7 +49,7 @@ class Relays:
                 self._log.with_suffix(".log.1").write_bytes(end)
 
     async def begin(self, account: Account | None, order: Order, descriptors: Sequence[int] = ()) -> Reply:
-        """Give an order as `tell` does, and start the relay if need be; without an account it is the engine's user."""
+        """Send a request like `tell`, starting the relay if needed.  No account means the engine's user."""
         uid = uid_of(account)
         for _ in range(3):  # an idle relay may be just ending
             if (reply := await self._ask(uid, order, descriptors)) is not None:

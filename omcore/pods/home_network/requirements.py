@@ -20,7 +20,7 @@ from omcore.types import Account, Check
 OLDEST = "2025-05-03"
 """The passt of Debian 13.  That of Debian 12 never regains its speed after a long freeze."""
 BUFFER_BYTES = 4 << 20
-"""Of the socket to passt.  With less it takes several times the CPU, unless the job's receive windows are small."""
+"""The buffer of the socket to passt.  Less costs several times the CPU, unless the job's receive windows are small."""
 _PATH = "/usr/local/bin:/usr/bin:/bin"
 
 
@@ -59,7 +59,7 @@ def _version(command: tuple[str, ...]) -> str:
 
 
 def small_buffers() -> bool:
-    """True if net.core.wmem_max allows less than `BUFFER_BYTES`."""
+    """Return True if net.core.wmem_max allows less than `BUFFER_BYTES`."""
     with socket.socket(socket.AF_UNIX) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
         return sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) < 2 * BUFFER_BYTES  # the kernel doubles it

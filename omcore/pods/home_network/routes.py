@@ -13,7 +13,7 @@ _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL, errno.E
 
 
 def has_route(target: bytes, port: int) -> bool:
-    """False if a datagram could not leave this machine, as of a second ago at most."""
+    """Return False if a datagram could not leave this machine, as of a second ago at most."""
     return target in (HOME4, NAMES4, NAMES6) or _ask_kernel(target, port, int(time.monotonic()))
 
 

@@ -29,7 +29,7 @@ class Rules:
         self._reaches = functools.lru_cache(256)(self._decide)
 
     def passes(self, packet: Packet) -> bool:
-        """True if this packet of the job may go to passt."""
+        """Return True if this packet of the job may go to passt."""
         if packet.source not in (JOB4, JOB6):
             return False
         if packet.protocol == TCP and not packet.opens:

@@ -17,7 +17,7 @@ def buffer(size: int) -> memoryview:
 
 
 class Stream:
-    """`take` gets what has come, and returns how much of it is used; it must leave less than half of `room`."""
+    """A buffered socket.  `take` returns how many bytes it consumed, and must leave less than half of `room`."""
 
     def __init__(
         self,

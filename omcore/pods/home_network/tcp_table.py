@@ -20,7 +20,7 @@ class TcpTable:
         self._tables = tables
 
     def unaccepted(self) -> int:
-        """Return a port at which a caller has not been accepted yet; 0 if there is none."""
+        """Return a port with a connection that has not been accepted yet, or 0."""
         for local, _, state, queues, _ in self._rows():
             if state == _SYN_RECV or (state == _LISTEN and int(queues.partition(b":")[2], 16)):
                 return _end(local)[1]

@@ -1,14 +1,14 @@
 """The copy of a job in a pod: start it, stop it, dump it, restore it, see its end.  Runs in the pod's PID 1.
 
 Phases: empty -> running (start) -> frozen (dump) -> running (undo); empty -> restored (restore) -> running (resume);
-running -> ended.  While criu runs the phase is "dumping" or "restoring".  A stopped copy goes on only on an engine's
-word, never by itself.
+running -> ended.  While criu runs the phase is "dumping" or "restoring".  A stopped copy resumes only when an engine
+asks for it.
 
-Who may die at any moment without a second copy running, or the only one staying stopped:
-  CRIU over a dump (`dump.py`), over a restore (`restore.py`), while it sends or fetches pages
-  (`_pages_done`, `lazy_pages.py`); one process of a stopped copy (`hold.py`); we: all of the pod dies with its PID 1.
-  The engine, its helper, fork servers and transfer workers hold no process of a job: what they were about to do is
-  either written down and done again, or an empty pod or a part of an image, which nobody lets run.
+Any of these may die without causing a second running copy or leaving the only one stopped: CRIU during a dump
+(`dump.py`), a restore (`restore.py`) or a page transfer (`_pages_done`, `lazy_pages.py`); one process of a stopped copy
+(`hold.py`); the shim, since the whole pod dies with its PID 1.  The engine, its helper, fork servers and transfer
+workers hold no process of a job.  Their work is either recorded and repeated, or leaves only an empty pod or a partial
+image, which is never run.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Copy(Dumping, Restoring):
     semaphore_files = SemaphoreFiles()
 
     def call(self, call: dict[str, Any]) -> None:
-        """Do what an engine asks, or say why not; a dump and a restore are answered when criu has ended."""
+        """Execute or refuse an engine's call.  A dump or restore is answered when criu has ended."""
         try:
             operation = call["op"]
             if operation != "tap" and _NEEDED.get(operation) != self.phase:
@@ -214,7 +214,7 @@ class Copy(Dumping, Restoring):
     def _calls(self, call: dict[str, Any]) -> None:
         """Give the engine the socket on which this worker's calls come from now on."""
         if not self.forwarder.pid:
-            raise Refused("it is no worker")
+            raise Refused("it is not a worker")
         with open(self.pages.stream(), "wb") as stream, open(self.forwarder.new_line(), "wb") as line:
             syscalls.send_fds(stream.fileno(), [line.fileno()])
         self._answer(call, ok=True)
@@ -297,7 +297,7 @@ class Copy(Dumping, Restoring):
         self.shared_memory.end()
 
     def _last_look_at_memory(self) -> None:
-        """The root has ended, perhaps over the loss of the keeper.  A file in /dev/shm outlives it."""
+        """End memory paging after the root's exit, which losing the keeper may have caused.  /dev/shm outlives it."""
         try:
             away = self.shared_memory.ask()["workers"]
             if named := not away and self.shared_memory.leases.names():
@@ -311,7 +311,7 @@ class Copy(Dumping, Restoring):
             self.relay.add_error(f"omview: {text}")
 
     def _pause_tracer(self) -> None:
-        """Let the sender of a part trace it; `reap` ends the pause."""
+        """Pause the tracer so that the sender of a part can trace it; `reap` ends the pause."""
         if self.tracer.traced:
             self._hold_traced(waits := Waits(processes.pids(), self._clock()))
             stops.all_wait_on(self.tracer.threads, waits)
@@ -349,7 +349,7 @@ class Copy(Dumping, Restoring):
         }
 
     def pages_ready(self) -> None:
-        """The criu that sends pages has written the images; or the one that fetches them can be asked for some."""
+        """Proceed with a lazy move once criu has written the images, or its page daemon is ready."""
         ready, work = self.pages.is_ready(), self.criu
         if not ready or work is None:
             return  # it has ended, and will be reaped
@@ -364,7 +364,7 @@ class Copy(Dumping, Restoring):
             os.close(work.images)
 
     def _pages_done(self, status: int) -> None:
-        """The criu that sent pages has ended, or the guardian of those that came."""
+        """Handle the exit of the criu that sent pages, or of the guardian that received them."""
         fetching = self.pages.fetching
         self.pages.over()
         if not fetching:
@@ -372,7 +372,7 @@ class Copy(Dumping, Restoring):
         if status == 0:
             self._tell_whole()
         elif self.phase == "restored":
-            os._exit(3)  # nobody let it go on: that is no end of the job, only of this pod
+            os._exit(3)  # the copy never ran, so only this pod ends, not the job
         elif self.phase == "running":
             self.pages.lost = not self.killed  # that signal strikes the guardian too
             self._kill_all()
@@ -420,7 +420,7 @@ class Copy(Dumping, Restoring):
             self.relay.pty.close_slave()
 
     def _server_ended(self, status: int) -> None:
-        """A worker cannot live without it."""
+        """Handle the exit of the forwarding server, without which a worker cannot run."""
         if self.phase in ("frozen", "restored"):
             os._exit(3)
         self._kill_all()
@@ -446,10 +446,10 @@ class Copy(Dumping, Restoring):
             self.status = os.waitstatus_to_exitcode(status) if served and self.last_status is None else -KILL
             self._end()
         elif self.phase in ("frozen", "restored"):
-            os._exit(3)  # a stopped copy was killed: that is no end of the job, only of this pod
+            os._exit(3)  # a stopped copy was killed: only this pod ends, not the job
 
     def _end(self) -> None:
-        """The root ended: the rest of the pod goes with it, then the last output is read to its end."""
+        """Kill the rest of the pod after the root has exited.  The remaining output is still read."""
         self.stopped = 0
         if self.phase == "running":
             self.phase = "ended"
@@ -470,7 +470,7 @@ class Copy(Dumping, Restoring):
             if self.phase == "empty":
                 if self.kdat:
                     self._share_kdat()
-                self._answer(work.call, ok=True)  # the question itself was none
+                self._answer(work.call, ok=True)  # a probe's exit status does not matter
             elif self.phase == "dumping":
                 self._dumped(work, failed, took, killed=os.WIFSIGNALED(status))
             else:

@@ -1,4 +1,4 @@
-"""Files of an image that the pod itself reads or writes: the relay state and CRIU's note of terminals."""
+"""Reads and edits CRIU's image files, and the relay state that is stored with them."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def message(found: Iterable[tuple[int, int | bytes]]) -> bytes:
 
 
 def entries(images: int, name: str) -> list[bytes]:
-    """The messages of an image file, still encoded; raises OSError, ValueError."""
+    """Return the messages of an image file, still encoded; raises OSError, ValueError."""
     data = read(images, name)
     found, at = [], _HEADER
     while at < len(data):
@@ -149,7 +149,7 @@ def write_entries(images: int, name: str, found: Iterable[bytes]) -> None:
 
 
 def messages(images: int, name: str) -> list[Fields]:
-    """The fields of all messages of an image file; raises OSError, ValueError."""
+    """Return the fields of all messages of an image file; raises OSError, ValueError."""
     return [fields(entry) for entry in entries(images, name)]
 
 
@@ -173,28 +173,28 @@ def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Field
 
 
 def unix_socket(file: bytes) -> dict[int, int | bytes]:
-    """The fields of the unix_sk_entry in a message of files.img; none for a file of another kind."""
+    """Return the fields of the unix_sk_entry in a message of files.img; none for a file of another kind."""
     return dict(fields(dict(fields(file))[_AS_UNIX])) if file.startswith(_IS_UNIX) else {}
 
 
 def with_unix_socket(file: bytes, sock: Iterable[tuple[int, int | bytes]]) -> bytes:
-    """The same message with other fields in its unix_sk_entry."""
+    """Return a message of files.img with the fields of its unix_sk_entry replaced."""
     return message((field, message(sock) if field == _AS_UNIX else value) for field, value in fields(file))
 
 
 def descriptor_table(images: int, pid: int) -> str:
-    """The name of the image that lists a process's descriptors; raises OSError, ValueError or KeyError."""
+    """Return the name of the image that lists a process's descriptors; raises OSError, ValueError or KeyError."""
     return f"fdinfo-{int(dict(next(iter(messages(images, f'ids-{pid}.img')), ()))[_TABLE])}.img"
 
 
 def sum_of_images(images: int) -> int:
-    """Bytes of all image files."""
+    """Return the total size of all image files."""
     with os.scandir(images) as entries:
         return sum(entry.stat(follow_symlinks=False).st_size for entry in entries if entry.name.endswith(".img"))
 
 
 def log_of(images: int, name: str) -> str:
-    """The end of a criu log; "" if there is none."""
+    """Return the end of a criu log; "" if there is none."""
     try:
         return read(images, name, tail=65536).decode("utf-8", "replace")
     except OSError:
@@ -202,7 +202,7 @@ def log_of(images: int, name: str) -> str:
 
 
 def read(images: int, name: str, tail: int = 0) -> bytes:
-    """A file of the images, or just its last `tail` bytes; raises OSError, or ValueError if it is too large."""
+    """Return a file of the images, or just its last `tail` bytes; raises OSError, or ValueError if it is too large."""
     fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
     with open(fd, "rb") as file:
         size = (about := os.fstat(fd)).st_size

@@ -100,7 +100,7 @@ class Dumping(JobCopy):
         self.reads_clocks |= bool(self.carried.memory.reading_clocks)
         self.carried = CarriedState(self.root, self.hardening.userns, call["lazy"], call.get("verify", False))
         lookups = self.carried.memory.lookups(self.root, found, thorough=self.has_failed)
-        began = time.monotonic()  # the job stands still for this, too
+        began = time.monotonic()  # this counts towards the freeze too
         pids, clock = [task.pid for task in found], self._clock()
         waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting(), self.seen)
         self.rounds.waits, self.seen = interrupted_calls.Waits(), ()
@@ -141,7 +141,7 @@ class Dumping(JobCopy):
                 self._with_settled_worker(self.forwarder.prepare_dump)
             if leased:
                 _check_leases([task.pid for task in self._tasks()])
-            if ringed or connected:  # the dump changes these; the job stands, or a cgroup holds it
+            if ringed or connected:  # the dump changes these; the job is stopped or frozen
                 self.carried.look_at_original(self._tasks(), early=True)
             if ringed:
                 self._take_out_rings()
@@ -194,7 +194,7 @@ class Dumping(JobCopy):
         if failed or self.relay is None:
             self.has_failed = True
             self.pages.over()
-            self._mend()  # of no use where CRIU took back its own work; it may have been killed
+            self._mend()  # needed if CRIU was killed before it could undo its own changes
             if killed or self.stood:
                 self._take_back_stops()
             self.phase = "running"
@@ -296,7 +296,7 @@ class Dumping(JobCopy):
         mended: a process dies of SIGTRAP if CRIU is killed while injecting code into it, which takes under 1 ms.
         """
         self._give_back_rings()
-        # All where we had told them to stop: some are just about to
+        # If we sent SIGSTOP, include all: some are only about to stop.
         stopped = [task for task in processes.tasks() if self.stood or task.state == "T"]
         self._wake(stopped)  # also to those that do not look stopped yet
         processes.stop(self.carried.asleep)  # CRIU wakes these for its work
@@ -308,12 +308,12 @@ class Dumping(JobCopy):
 
 
 def _is_move(call: dict[str, Any]) -> bool:
-    """The dump of a checkpoint does not say when the job began."""
+    """Return whether a dump is for a move.  That of a checkpoint carries no start time of the job."""
     return bool(call["scratch"] and call["scratch"]["since"])
 
 
 def _check_leases(pids: list[int]) -> None:
-    """Preflight saw the job running, so it may have deleted or mapped such a file since."""
+    """Refuse leases on mapped or deleted files, which may have appeared since preflight."""
     mapped = {one.inode for pid in pids for one in procfs.maps(pid)}
     for (_, inode), (pid, fd) in leased_by(pids).items():
         if inode in mapped:

@@ -15,19 +15,19 @@ _DYNAMIC_SYMBOLS, _MOST_BYTES = 11, 16 << 20
 
 
 def names(read: Read) -> bytes:
-    """The names of its symbols and libraries, each with a NUL after it."""
+    """Return the names of an ELF file's symbols and libraries, each terminated by NUL."""
     return _section(read, linked=True)
 
 
 def symbols(read: Read) -> dict[bytes, int]:
-    """The address of each symbol, from the start of the file."""
+    """Return the address of each symbol, from the start of the file."""
     text, table = names(read), _section(read, linked=False)
     rows = _SYMBOL.iter_unpack(table[: len(table) - len(table) % _SYMBOL.size])
     return {text[name : text.index(0, name)]: address for name, address in rows}
 
 
 def places(read: Read) -> dict[bytes, list[tuple[int, int]]]:
-    """For each version of each symbol: where its address is kept, and that address; both from the start of the file.
+    """Return, for each version of each symbol, the file offset of its address field and that address.
 
     This holds for a library whose table of symbols is in its first segment.
     """

@@ -30,7 +30,7 @@ class Link:
         self._told_waits_at = 0
 
     def read(self) -> bytes:
-        """What the engine sent; b"" at its end, raises BlockingIOError when there is nothing."""
+        """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""
         try:
             return os.read(self.fd, 1 << 18)
         except ConnectionError:
@@ -66,8 +66,8 @@ class Link:
     def send(self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool) -> bool:
         """Write as much as the socket takes; True when more is waiting for it.  Raises OSError: the engine is gone.
 
-        `quiet`: say nothing of output (a restored copy that nobody has told to go on); `lost`: it ended because a part
-        of its memory never came.
+        `quiet`: send no output (a restored copy that has not been resumed).  `lost`: the job ended because part of its
+        memory never arrived.
         """
         if not self.ready:
             return False
@@ -147,5 +147,5 @@ class Link:
         return all(s.eof_sent for s in relay.streams.values()) and relay.channels.settled()
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection to the engine."""
         os.close(self.fd)

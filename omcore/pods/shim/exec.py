@@ -68,7 +68,7 @@ def start_job(
 
 
 def _stop_after_exec(pid: int) -> None:
-    """Until its exec() the child is as closed to tracers as we are, so it has had to ask for us."""
+    """Leave the child stopped after its exec().  Until then it is undumpable, so it uses PTRACE_TRACEME."""
     try:
         ptrace.stop_of(pid)
         ptrace.set_options(pid, _TRACE_EXEC)
@@ -124,7 +124,7 @@ def _limit(number: int, soft: int, hard: int) -> None:
 
 
 def _exec(command: list[str], environment: dict[str, str]) -> None:
-    """exec, searching PATH of the job's own environment as a shell would; a script without #! goes to sh."""
+    """Execute a command, searching the job's own PATH as a shell would; a script without #! is run by sh."""
     name = command[0]
     places = [""] if "/" in name else environment.get("PATH", os.defpath).split(":")
     problem = FileNotFoundError(2, "not found")

@@ -1,7 +1,7 @@
-"""Files that came along with a job, mounted inside its pod: over namesakes, or into covered directories.
+"""Mounts a job's shipped files inside its pod: over files of the same name, or into covered directories.
 
-Which and where `omcore.moves.files.placement` has decided; this runs in the pod's PID 1. Contents are opened before the masks
-hide the store; mounts are made after all others, so that covers show those, too.
+`omcore.moves.files.placement` decides which and where.  Contents are opened before the masks hide the store.  These
+mounts come after all others, so that covered directories show those too.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The fork server of pods: one process that has loaded the shim, and forks the first process of each pod.
 
-The engine starts it with the first guest (`pod/spawn.py`); it ends with the engine, or when nobody came for a while.  A
-Python that starts costs 18 ms of a core, a fork of one 3 ms, which counts where ten guests come at once.  It knows
-nothing of any job.  The pods it made do not need it: like others they outlive it.
+The engine starts it for the first guest (`control/spawn.py`).  It exits with the engine, or after an idle period.
+Starting Python costs 18 ms of CPU and a fork 3 ms, which matters when ten guests arrive at once.  It knows nothing
+about jobs, and the pods that it made outlive it.
 
 On descriptor 0 each message is one byte with four descriptors: a socket on which the set-up comes, and "ok" or the
 error is said; the pod's log; and its two listening sockets.

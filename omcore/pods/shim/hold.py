@@ -1,4 +1,4 @@
-"""Holds a stopped copy by ptrace, so that only an engine's order can resume it.
+"""Holds a stopped copy by ptrace, so that only an engine can resume it.
 
 SIGSTOP alone is not enough.  Anybody may send SIGCONT, and the kernel does so itself when a stopped process group
 becomes orphaned.  One process killed for lack of memory could thus wake the others while the job runs elsewhere.  A

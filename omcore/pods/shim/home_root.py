@@ -1,8 +1,8 @@
 """Home's file system as the root of a pod: what the job opens at the destination are home's own files.
 
-`sshfs` speaks SFTP over a pair of sockets whose other end a channel worker joins to home (`omcore.moves.files`). Both stay
-in the node's own PID and mount namespaces, where the job cannot see or stop them; they end with the pod, when its mount
-goes. The pod's own /proc, /dev, /sys and /run are mounted over home's, and the CRIU of this node below /run.
+`sshfs` speaks SFTP over a socket pair, which a channel worker connects to home (`omcore.moves.files`).  Both stay in
+the node's PID and mount namespaces, where the job cannot see or stop them, and exit when the pod's mount disappears.
+The pod's /proc, /dev, /sys and /run are mounted over home's, and this node's CRIU below /run.
 """
 
 from __future__ import annotations

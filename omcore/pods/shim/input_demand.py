@@ -1,4 +1,4 @@
-"""Whether a part waits for its standard input, where the rest of its job reads that input, too.
+"""Detects when a part waits for a standard input that it shares with the rest of its job.
 
 Most children inherit their parent's input and never read it.  A deputy that read ahead would steal the parent's lines.
 So the deputy reads only when the part is blocked on its input, and no more than the part asked for.  The kernel tells
@@ -27,7 +27,7 @@ _CALLS = {
 _KINDS = {number: kind for kind, numbers in _CALLS.get(os.uname().machine, {}).items() for number in numbers}
 _UNTOLD = 4096  # bytes for a reader that names no size
 _MOST_FDS = 1024
-_FIRST_S, _MOST_S = 0.001, 0.25  # between two looks: who has just read reads again soon
+_FIRST_S, _MOST_S = 0.001, 0.25  # between checks; a recent reader is likely to read again soon
 
 
 class Demand:
@@ -39,7 +39,7 @@ class Demand:
         self._due = 0.0
 
     def look(self, relay: Relay) -> int | None:
-        """Look if it is time; return the milliseconds until the next look, None if there is to be none."""
+        """Check for a blocked reader if due; return the milliseconds until the next check, or None."""
         entry, now = relay.input, time.monotonic()
         if not entry.shared or entry.fd < 0:
             return None

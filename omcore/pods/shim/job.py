@@ -72,7 +72,7 @@ class CriuRun:
         self.skipping: Skipping | None = None  # of a dump after memory was copied ahead
         self.saved: dict[str, Any] = {}
         self.original: Fingerprint | None = None  # of a restore, if it could be read while criu worked
-        self.born: set[int] = set()  # processes that it made, seen before it was heard that it made them
+        self.born: set[int] = set()  # children of criu that stopped before their fork was reported
 
 
 class JobCopy:
@@ -124,15 +124,15 @@ class JobCopy:
         raise NotImplementedError
 
     def reap(self) -> None:
-        """Take note of every child that ended, stopped or goes on."""
+        """Handle every child that has exited, stopped or resumed."""
         raise NotImplementedError
 
     def history(self) -> str:
-        """The processors that the job has met, as text."""
+        """Return the job's processor history as text."""
         return str(self.tracer.history or "")
 
     def state(self) -> dict[str, Any]:
-        """Everything an engine must know to go on with this pod."""
+        """Return the state that an engine needs to take control of this pod."""
         relay = self.relay
         counters = relay.counters() if relay else {"tty": [], "streams": {}, "taken": 0, "received": 0, "signals": 0}
         key = relay.pty.key if relay and relay.pty and relay.pty.slave >= 0 else ""
@@ -181,7 +181,7 @@ class JobCopy:
             return
 
     def _tasks(self) -> list[processes.Task]:
-        """The job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
+        """Return the job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
         other = self.pages.pid or -1
         return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
 
@@ -214,7 +214,7 @@ class JobCopy:
             self.tracer.take_rest()
 
     def _hold_traced(self, waits: Waits) -> None:
-        """Have the tracer hold all of the running job; raises Refused, and then the job runs on."""
+        """Have the tracer hold all of the running job; raises Refused, after which the job resumes."""
         try:
             self.tracer.take(processes.pids)
         except SeizeError as error:
@@ -231,11 +231,11 @@ class JobCopy:
     def _give_back_rings(self) -> None:
         try:
             self.rings.put_back()
-        except (SeizeError, OSError, ValueError) as error:  # a process was killed under our hands
+        except (SeizeError, OSError, ValueError) as error:  # a process was killed meanwhile
             print(f"io_uring could not be put back: {error}", file=sys.stderr, flush=True)
 
     def _mend(self) -> None:
-        """Refill the job's terminals and let its connections speak again; call before any of its processes goes on."""
+        """Refill the job's terminals and reactivate its connections.  Call before any of its processes resumes."""
         unread, self.unread = self.unread, []
         inner_terminals.refill(unread)
         self.forwarder.go()

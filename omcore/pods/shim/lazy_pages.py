@@ -1,4 +1,4 @@
-"""Pages of a lazy move: the criu that sends or fetches them after the job's images have gone or come.
+"""Runs the criu that sends or fetches the pages of a lazy move, after the images have been transferred.
 
 While a job runs whose memory is still arriving, pages that it touches are fetched by criu's daemon through
 userfaultfd descriptors.  If the last of those were closed the kernel would give zeros for what is missing.  So a
@@ -40,7 +40,7 @@ class Pages:
         self._words = -1
 
     def ends(self) -> dict[int, int]:
-        """Descriptors for a criu that serves pages: the stream for them, and where to say that it is ready."""
+        """Return the descriptors for a criu that serves pages: the page stream and the readiness pipe."""
         stream = self.stream()
         self.status, theirs = os.pipe2(os.O_CLOEXEC)
         return {PAGES_FD: stream, STATUS_FD: theirs}
@@ -70,10 +70,10 @@ class Pages:
             except BlockingIOError:
                 break
             if stream >= 0:
-                os.close(stream)  # of a move that was taken back
+                os.close(stream)  # of a move that was rolled back
             stream = fd
         if stream < 0:
-            raise OSError(107, "no stream has come for it")
+            raise OSError(107, "no stream has connected to the pod")
         os.set_blocking(stream, True)
         return stream
 
@@ -84,7 +84,7 @@ class Pages:
         return bool(said)
 
     def stop(self) -> None:
-        """Kill the criu that serves pages, because the move is taken back; the cgroup keeps the job frozen."""
+        """Kill the criu that serves pages, because the move is rolled back; the cgroup keeps the job frozen."""
         pid, self.pid = self.pid, 0
         if pid:
             os.kill(pid, 9)
@@ -101,7 +101,7 @@ class Pages:
         return self.fetching
 
     def failed(self) -> bool:
-        """Whether the guardian killed the job because its pages stopped coming."""
+        """Return whether the guardian killed the job because its pages stopped coming."""
         os.set_blocking(self._answers, False)
         try:
             return os.read(self._answers, 1) == b"l"
@@ -128,7 +128,7 @@ def _keep_only(wanted: set[int]) -> None:
             try:
                 os.close(int(name))
             except OSError:
-                continue  # the one that was listed with
+                continue  # the descriptor of the listing itself
 
 
 def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int:

@@ -10,12 +10,12 @@ SAVED = 3
 
 
 def look(pids: list[int]) -> list[list[int]]:
-    """Rows of a PID, a resource and its soft limit; raises OSError."""
+    """Return rows of PID, resource and soft limit; raises OSError."""
     return [[pid, number, soft % 2**64] for pid in pids for number, soft, _ in procfs.limits(pid)]
 
 
 def give(rows: list[list[int]]) -> None:
-    """Set them as far as possible; the comparison decides whether that is far enough.  Raises OSError."""
+    """Restore soft limits as far as possible; the comparison judges the result.  Raises OSError."""
     now = {(pid, number): pair for pid in {row[0] for row in rows} for number, *pair in procfs.limits(pid)}
     for pid, number, wanted in rows:
         soft, hard = now.get((pid, number), (0, 0))

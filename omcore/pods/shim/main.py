@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 _TERM, _KILL, _OVERFLOW_UID = 15, 9, 65534
 _MAX_WAITING_SIGNALS = 256
 _ALONE_MS = 30_000  # an empty pod that no engine looks after is of no use to anybody
-_STANDS_MS = 1_000  # a restored copy that waits longer than this for its word is held
-_ENDS_S = 5.0  # that a job has to end by itself, where all ends and no engine looks after it
+_STANDS_MS = 1_000  # a restored copy that waits longer than this to be resumed is held
+_ENDS_S = 5.0  # how long a job may take to exit at shutdown if no engine is connected
 _WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
 
 
 class Pod(Copy):
-    """The copy of the job and the engine that looks after it."""
+    """The shim's main loop: serves the job's copy and the connected engine."""
 
     def __init__(
         self, host: Host, hardening: Hardening, listener: int, pages: int, kdat: str, lock: int, kind: Kind | None
@@ -93,10 +93,10 @@ class Pod(Copy):
                 self._ready(fd)
             if self.criu and time.monotonic() >= self.criu.deadline and not self.criu.expired:
                 self.criu.expired = True
-                os.kill(self.criu.pid, _KILL)  # the kernel drops ptrace: a dumped job goes on by itself
+                os.kill(self.criu.pid, _KILL)  # the kernel drops ptrace: a dumped job resumes
 
     def _serving(self) -> Channels | None:
-        """Return the pipes for descriptors above 2, if there are any and this copy is the one that speaks."""
+        """Return the pipes for descriptors above 2, if there are any and this copy is the active one."""
         relay = self.relay
         return relay.channels if relay and relay.channels.open and self.phase in ("running", "ended") else None
 
@@ -108,7 +108,7 @@ class Pod(Copy):
         return channels.look(self.phase == "ended", self.killed, send)
 
     def _ends_alone_ms(self) -> int:
-        """The machine goes down, and no engine sends the job away: have it end; how long it may take, 0: it is over."""
+        """Terminate the job at shutdown when no engine can move it; return the milliseconds that it has left."""
         now = time.monotonic()
         if not self.last:
             self.last = now + _ENDS_S
@@ -142,7 +142,7 @@ class Pod(Copy):
                 self.relay.input.write()
 
     def _watch(self) -> None:
-        """Tell the kernel what we wait for: only what we can use now, or poll() would spin on hang-ups."""
+        """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
         wanted = {self.children: select.POLLIN, self.listener: select.POLLIN}
         if self.pages.status >= 0:
             wanted[self.pages.status] = select.POLLIN
@@ -196,7 +196,7 @@ class Pod(Copy):
         self._answer(call, ok=True)
 
     def _stay_paused(self) -> None:
-        """The main loop rests meanwhile, so nothing else has to know of this state."""
+        """Keep the job paused.  This blocks the main loop, so no other code has to know about the pause."""
         try:
             if self.phase == "running" and self._pause_ms() and self.forwarder.pid:
                 self._change_worker(lambda _: self._wait_paused())
@@ -327,7 +327,7 @@ def main(given: tuple[int, int] | None = None) -> None:
 
 
 def serve(config: dict[str, Any], listener: int, pages: int) -> None:
-    """Be the PID 1 of a new pod until it has ended, as the user that this process is."""
+    """Run as PID 1 of a new pod, as the current user, until the pod ends."""
     for fd in (listener, pages):
         os.set_inheritable(fd, False)
     try:

@@ -37,8 +37,8 @@ _NESTED = ("user", "mnt", "net", "pid", "uts", "ipc", "cgroup")
 class Host:
     """Paths of the host, reached through a descriptor of its root opened before the pod's own mounts.
 
-    The engine may have mounts of its own, as services have.  They would end with it, and below its root nothing would
-    be found any more; so we hold them.
+    An engine that runs as a service may have its own mount namespace.  The shim keeps that open, because its mounts
+    would otherwise disappear with the engine.
     """
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class Host:
         return os.open(path.lstrip("/") or ".", flags | os.O_CLOEXEC, mode, dir_fd=self.root)
 
     def read(self, path: str) -> bytes:
-        """The whole of a small file; b"" if there is none."""
+        """Return the whole of a small file; b"" if there is none."""
         try:
             fd = self.open(path, os.O_RDONLY)
         except OSError:
@@ -59,7 +59,7 @@ class Host:
             return file.read()
 
     def replace(self, path: str, data: bytes) -> None:
-        """Write a file atomically; a node that cannot keep it goes without."""
+        """Write a file atomically; do nothing if it cannot be created."""
         temporary = f"{path}.{os.getpid()}-{os.urandom(4).hex()}"
         try:
             fd = self.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
@@ -164,7 +164,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
 
 
 def allow_mount_copies(allowed: bool) -> None:
-    """A loose copy of a mount counts as a mount namespace.  The job has no capability with which to make one."""
+    """Allow or forbid detached mounts, which count as mount namespaces.  The job has no capability to make one."""
     _write("/proc/sys/user/max_mnt_namespaces", "64" if allowed else "0")
 
 
@@ -202,7 +202,7 @@ def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
 
 
 def note_mounts() -> None:
-    """Root's job may mount more, which no move carries; this list lets `can-move` tell those from the pod's own."""
+    """Record the pod's own mounts, so that `can-move` can detect those added by a root job, which no move carries."""
     place = os.path.dirname(MOUNTS_NOTE)
     os.makedirs(place, exist_ok=True)
     os.chmod(place, 0o755)
@@ -220,7 +220,7 @@ def _no_multipath() -> None:
 def _terminals() -> None:
     """Mount a private /dev/pts, so that terminals made by the job (tmux, script) keep their numbers on any node.
 
-    On the node's they would be taken there.  A pod that cannot have them does without, and so do such programs.
+    In the node's /dev/pts those numbers could be in use.  If the mount fails, the pod runs without it.
     """
     try:
         flags = syscalls.MS_NOSUID | syscalls.MS_NOEXEC

@@ -51,7 +51,7 @@ def narrow(on: bool) -> None:
 
 
 def _name(address: str) -> bytes:
-    """A struct sockaddr_in."""
+    """Return a struct sockaddr_in."""
     return struct.pack("=HH4B8x", _AF_INET, 0, *(int(part) for part in address.split(".")))
 
 

@@ -1,6 +1,6 @@
 """Shipped system libraries on a machine with a newer C library.
 
-Mounted over their namesakes they would break each program that the job starts there.  So they are copied into the pod's
+Mounted over the node's own, they would break each program that the job starts there.  So they are copied into the pod's
 own /run instead, and the image is told to map them from there.  /run goes along with every later move.
 """
 
@@ -18,7 +18,7 @@ _HEAD_BYTES = 4096  # linkers put the build-id at the beginning
 
 
 class OldLibraries:
-    """Those of a job's shipped files that are set aside; none for most jobs."""
+    """The shipped libraries that are copied to /run instead of being mounted; none for most jobs."""
 
     def __init__(self, shipped: list[tuple[int, str]]) -> None:
         """`shipped`: a descriptor and the path of each file.  Raises OSError."""
@@ -31,7 +31,7 @@ class OldLibraries:
         self.files = {path: fd for path, fd in beside.items() if os.path.dirname(path) in newer}
 
     def lay_out(self, images: int) -> None:
-        """Copy those that the image names, and have it name the copies; raises OSError, ValueError."""
+        """Copy the libraries that the image uses, and point the image at the copies; raises OSError, ValueError."""
         if self.files:
             criu_images.rewrite(
                 images, "files.img", lambda field, one: self._renamed(one) if field == _REGULAR else one
@@ -58,7 +58,7 @@ class OldLibraries:
 
 
 def _release(libc: str) -> int:
-    """The highest N of the symbol versions GLIBC_2.N in a C library."""
+    """Return the highest N of the symbol versions GLIBC_2.N in a C library."""
     with open(libc, "rb") as file:
         versions = [rest[:4].partition(b"\0")[0] for rest in file.read().split(b"\0GLIBC_2.")[1:]]
     return max((int(version) for version in versions if version.isdigit()), default=0)

@@ -1,4 +1,4 @@
-"""Images of processes that no pod had to itself, made into such as pods make.
+"""Converts the images of a part or an adopted process into images that a pod can restore.
 
 Three things differ: sessions and groups lead out of the tree, the terminal is another's, and no relay had its streams.
 """
@@ -30,9 +30,9 @@ def join_pod(images: int, root: int, session: int, group: int) -> None:
 
 
 def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
-    """The process tree of an image with the session of the shim and, where the root leads no group, one of its own.
+    """Return pstree.img with the shim's session, and with a new group for a root that leads none.
 
-    What the tree made itself stays as it is.  Raises ValueError for what is no such image.
+    Sessions and groups that the tree created are kept.  Raises ValueError for an invalid image.
     """
     out = bytearray(tree[:_HEADER])
     at = _HEADER
@@ -54,9 +54,9 @@ def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
 
 
 def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:
-    """What a relay would have saved of standard streams of which nothing is under way: all of that stays at home.
+    """Return a relay state with no data in flight; buffered data stays behind with the deputy.
 
-    `tty`: which of them are the terminal; `names`: what CRIU calls those for which pipes come, 0: it is none.
+    `tty`: the streams that are the terminal.  `names`: CRIU's names of those that pipes replace, otherwise 0.
     """
     streams: dict[str, list[object]] = {
         name: [0, b"", not names[fd]] for fd, name in ((1, "out"), (2, "err")) if fd not in tty
@@ -78,9 +78,9 @@ def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | 
 
 
 def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> list[object]:
-    """Name, settings, size and foreground group of the terminal that is a process's descriptor `number`.
+    """Return name, settings, size and foreground group of the terminal at a process's descriptor `number`.
 
-    `raw`: what it prints is not changed on its way, since it comes to the old terminal, which does that.
+    `raw`: turn off output processing, because the original terminal still does it.
     """
     process = os.pidfd_open(pid)
     try:

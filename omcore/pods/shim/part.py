@@ -1,12 +1,12 @@
-"""A part of the job leaves its pod alone: one of its processes, with all below it.  A fork of PID 1 sees to that.
+"""Moves a part of a job, one process and its descendants, out of the pod.  Runs in a fork of PID 1.
 
-    save      CRIU writes its images.  It is stopped from then on, and held by ptrace, so that no signal lets it go on
+    save      CRIU writes its images.  It is stopped from then on, and held by ptrace, so that no signal resumes it
     replace   its root becomes a deputy by one execve(); what is below it is killed.  From here on it is elsewhere
 
-Its parent must not see a child that was stopped, or a shell would say so.  So the parent stands still too, but only
+Its parent must not see a child that was stopped, or a shell would say so.  So the parent is held too, but only
 from the moment in which CRIU has read all of the part until we hold that: some milliseconds.
 
-Whatever happens before the execve() takes all back: if the engine hangs up, or we die, the part goes on where it was.
+Any failure before the execve() is rolled back: if the engine disconnects or this fork dies, the part resumes.
 """
 
 from __future__ import annotations
@@ -47,13 +47,13 @@ if TYPE_CHECKING:
     from typing import Any
 
 _CHLD, _CONT, _KILL = 17, 18, 9
-_SAID, _TOLD = 27, 28  # descriptors in criu: by the one its script says that all is read, by the other it may go on
+_SAID, _TOLD = 27, 28  # descriptors in criu: its script reports the dump on one, and waits on the other
 _SCRIPT = f"""#!/bin/sh
 [ "$CRTOOLS_SCRIPT_ACTION" = post-dump ] || exit 0
 echo >/proc/$PPID/fd/{_SAID}
 read go </proc/$PPID/fd/{_TOLD}
 """
-"""Ends with an error, and CRIU then lets the part go on, where nobody is left who could tell it to."""
+"""CRIU's action script.  It fails if the sender has died, which makes CRIU resume the part."""
 _PARENT_S, _STOPS_S, _IDLE_S = 2.0, 5.0, 2.0
 _PAUSE_S = 0.0002
 _NAME = "omview-part"
@@ -79,9 +79,9 @@ def send_off(
     history: str,
     shared: Shared | None,
 ) -> int:
-    """Let a fork of this process do what an engine asks on `line` for the process `root`; returns its PID.
+    """Fork a sender for the process `root`, which serves the engine's calls on `line`; return its PID.
 
-    `shared`: of a worker; None for another part.
+    `shared`: what a worker shares with its job; None for other parts.
     """
     child = -1
     try:
@@ -101,7 +101,7 @@ def send_off(
 
 
 def tasks_without_senders() -> list[processes.Task]:
-    """The pod's processes once the forks of `send_off` are gone: one lives on for a moment after it has hung up."""
+    """Return the pod's processes after the forks of `send_off`, which linger briefly, have exited."""
     until = time.monotonic() + _STOPS_S
     while True:
         found = processes.tasks()
@@ -151,7 +151,7 @@ def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.
 
 
 class Departure:
-    """One part on its way out."""
+    """Saves one part of a job and replaces it with a deputy."""
 
     def __init__(
         self,
@@ -183,7 +183,7 @@ class Departure:
         self._calls: list[dict[str, Any]] = []
 
     def serve(self) -> None:
-        """Do what is asked until the engine hangs up."""
+        """Serve the engine's calls until it disconnects."""
         try:
             while (call := self._next()) is not None:
                 began = time.monotonic()
@@ -212,7 +212,7 @@ class Departure:
     # -- saving
 
     def _save(self, call: dict[str, Any]) -> dict[str, Any]:
-        """Have its images written into a directory of the host; it stands still afterwards."""
+        """Write the part's images to a host directory, and leave the part stopped."""
         found = self._found()
         if not found or found[0].state in "ZX":
             raise Refused("it has just ended")
@@ -293,7 +293,7 @@ class Departure:
     def _read(self, criu: int, said: int, timeout: int) -> bool:
         """Wait until criu has read all of the part; False: it has ended, or took too long.
 
-        An engine that hangs up is no reason to kill it: that could take the part along.
+        CRIU is not killed if the engine disconnects, because that could kill the part too.
         """
         process = os.pidfd_open(criu)
         try:
@@ -313,7 +313,7 @@ class Departure:
         return os.waitpid(criu, 0)[1]
 
     def _finish(self, call: dict[str, Any], images: int) -> int:
-        """Make the images those of a pod; returns their bytes."""
+        """Convert the part's images for use in a pod; return their size."""
         found = [task for task in self._found() if task.pid in self.pids]
         terminal_files.correct(images, self.pids, call["key"], keys_come=0 in call["tty"])
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
@@ -335,10 +335,10 @@ class Departure:
             self.shared.save(images, living, call["names"], call["wrappers"], call.get("relayed", []))
         return size
 
-    # -- the end of it here
+    # -- replacing or resuming
 
     def _replace(self, call: dict[str, Any]) -> dict[str, Any]:
-        """Put the deputy in its place.  If that fails it is as it was, and still held."""
+        """Replace the part with its deputy.  On failure the part is unchanged and still held."""
         machine = ptrace.MACHINES.get(os.uname().machine)
         if machine is None:
             raise Refused(f"this kind of processor is not known: {os.uname().machine}")
@@ -361,7 +361,7 @@ class Departure:
         return {}
 
     def _let_go(self) -> None:
-        """It goes on as if nothing had been."""
+        """Roll back, and resume the part unchanged."""
         if self.shared:
             self.shared.take_back(self.root)
         self.carried.roll_back()

@@ -12,7 +12,7 @@ OPEN, CLOSED, NOT_YET = "open", "closed", "not opened yet"
 
 
 def other_end(file: int) -> str:
-    """What this end of a named pipe knows of the other one; raises OSError.
+    """Return the state of the other end of a named pipe; raises OSError.
 
     A reader hears only of writers that have closed since it came.  So with unread bytes, NOT_YET looks like OPEN.
     """

@@ -29,17 +29,17 @@ OURS = {1}
 
 
 def tasks() -> list[Task]:
-    """Every process of the pod but `OURS`, zombies included."""
+    """Return every process of the pod except `OURS`, including zombies."""
     return procfs.stats(pids())
 
 
 def pids() -> list[int]:
-    """Their PIDs."""
+    """Return the PIDs of all processes of the pod except `OURS`."""
     return [pid for pid in procfs.pids() if pid not in OURS]
 
 
 def leaves_first(found: list[Task]) -> list[Task]:
-    """Sort children before their parents: a shell that goes on must not see its child still stopped."""
+    """Sort children before their parents: a shell that resumes must not see its child still stopped."""
     parents = {task.pid: task.ppid for task in found}
 
     def depth(pid: int) -> int:
@@ -53,18 +53,18 @@ def leaves_first(found: list[Task]) -> list[Task]:
 
 
 def strays(found: list[Task], root: int) -> list[Task]:
-    """Processes that are no longer below the root: CRIU would leave them behind without a word."""
+    """Return the processes outside the root's tree, which CRIU would silently leave behind."""
     return [task for task in found if task.ppid in (0, 1) and task.pid != root and task.state not in "ZX"]
 
 
 def has_orphans(found: list[Task], root: int) -> bool:
-    """Whether the job's root has adopted daemons whose session leader has ended."""
+    """Return whether the job's root has adopted daemons whose session leader has ended."""
     home = next((task.sid for task in found if task.pid == root), 0)
     return any(task.ppid == root and task.sid not in (task.pid, home) for task in found)
 
 
 def too_mighty(found: list[Task], uid: int) -> list[str]:
-    """Names of tasks that have more rights than a job in a user namespace may have: a doctored image."""
+    """Return the names of tasks that are too privileged for a user's job, a sign of a tampered image."""
     wanted = {
         "Uid": [str(uid)] * 4,
         "CapPrm": ["0" * 16],
@@ -87,7 +87,7 @@ PAPERS = ("Uid", "Gid", "Groups", "CapPrm", "NoNewPrivs")
 
 
 def papers(found: list[Task]) -> dict[str, list[str]]:
-    """The credentials of each thread, by "pid/thread"; an empty list for a zombie."""
+    """Return the credentials of each thread, by "pid/thread"; an empty list for a zombie."""
     told: dict[str, list[str]] = {}
     for task in found:
         if task.state in "ZX":
@@ -100,23 +100,23 @@ def papers(found: list[Task]) -> dict[str, list[str]]:
 
 
 def own_groups() -> str:
-    """The pod's own supplementary groups, as `papers` has them."""
+    """Return the pod's own supplementary groups, as `papers` has them."""
     return " ".join(procfs.status("self")["Groups"].split())
 
 
 def catches(pid: int, number: int) -> bool:
-    """Whether a process handles a signal itself."""
+    """Return whether a process handles a signal itself."""
     return bool(int(procfs.status(pid)["SigCgt"], 16) >> (number - 1) & 1)
 
 
 def ignores(pid: int, number: int) -> bool:
-    """Whether a signal has no effect on a process."""
+    """Return whether a signal has no effect on a process."""
     fields = procfs.status(pid)
     return bool((int(fields["SigIgn"], 16) | _HARMLESS & ~int(fields["SigCgt"], 16)) >> (number - 1) & 1)
 
 
 def notices(pid: int, number: int) -> bool:
-    """Whether a process handles a signal or blocks it, as it does for signalfd(); False if it has ended."""
+    """Return whether a process handles a signal or blocks it, as it does for signalfd(); False if it has ended."""
     try:
         fields = procfs.status(pid)
     except (FileNotFoundError, ProcessLookupError):
@@ -125,7 +125,7 @@ def notices(pid: int, number: int) -> bool:
 
 
 def expects_signal(pid: int) -> bool:
-    """Whether a process handles a signal that is due, or that one of its timers may send; False if it has ended."""
+    """Return whether a process handles a signal that is pending or that its timers may send; False if it ended."""
     try:
         fields = procfs.status(pid)
         caught = int(fields["SigCgt"], 16)
@@ -136,7 +136,7 @@ def expects_signal(pid: int) -> bool:
 
 
 def filters_calls(pid: int) -> bool:
-    """Whether seccomp restricts the system calls of a process, by a filter or in its strict mode."""
+    """Return whether seccomp restricts the system calls of a process, by a filter or in its strict mode."""
     return procfs.status(pid).get("Seccomp", "0") != "0"
 
 
@@ -146,7 +146,7 @@ def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: s
     `groups`: in a user namespace nobody can change those of the pod itself, which differ from node to node.
     """
     for thread in sorted(left.keys() ^ came.keys()):
-        return f"it has a task {thread} that did not leave" if thread in came else f"its task {thread} is missing"
+        return f"it has a task {thread} that the original lacked" if thread in came else f"its task {thread} is missing"
     for thread, now in came.items():
         before = left[thread]
         if now and before and groups is not None:
@@ -158,7 +158,7 @@ def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: s
 
 
 def pending(pid: int, number: int) -> bool:
-    """Whether a signal waits for a process; False where that has ended."""
+    """Return whether a signal waits for a process; False where that has ended."""
     try:
         return bool(int(procfs.status(pid)["ShdPnd"], 16) >> (number - 1) & 1)
     except (FileNotFoundError, ProcessLookupError):
@@ -166,7 +166,7 @@ def pending(pid: int, number: int) -> bool:
 
 
 def held_back(pid: int, numbers: tuple[int, ...]) -> list[int]:
-    """Those of these signals that are pending for a process whose main thread blocks them."""
+    """Return those of these signals that are pending for a process and blocked by its main thread."""
     try:
         fields = procfs.status(pid)
     except (FileNotFoundError, ProcessLookupError):
@@ -176,12 +176,12 @@ def held_back(pid: int, numbers: tuple[int, ...]) -> list[int]:
 
 
 def sleeps(thread: int) -> int:
-    """How often a thread has given up its processor by itself; raises OSError if it has ended."""
+    """Return a thread's number of voluntary context switches; raises OSError if it has ended."""
     return int(procfs.status(thread)["voluntary_ctxt_switches"])
 
 
 def mostly_waits(pid: int) -> bool:
-    """Whether a process has computed for less than half of its life; False where it has ended."""
+    """Return whether a process has computed for less than half of its life; False where it has ended."""
     now = time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS
     try:  # /proc/PID/stat may show the start on another node: see `carried/start_times.py`
         return procfs.stat(pid).busy < (now - procfs.stat(f"{pid}/task/{pid}").start) / 2
@@ -190,7 +190,7 @@ def mostly_waits(pid: int) -> bool:
 
 
 def stopped_by_user(found: list[Task]) -> list[int]:
-    """The PIDs of the tasks that are stopped now."""
+    """Return the PIDs of the tasks that are stopped now."""
     return [task.pid for task in found if task.state == "T"]
 
 
@@ -204,7 +204,7 @@ def stop(pids: list[int]) -> None:
 
 
 def numbers(found: list[Task]) -> list[int]:
-    """Every number an image of these tasks needs free: PIDs, thread ids, groups and sessions."""
+    """Return all IDs that must be free to restore these tasks: PIDs, thread IDs, groups and sessions."""
     used: set[int] = set()
     for task in found:
         used.update((task.pid, task.pgid, task.sid))
@@ -223,7 +223,7 @@ def keep_clear_of(used: list[int]) -> None:
 
 
 def last_number() -> int:
-    """The PID that this namespace gave last."""
+    """Return the PID that this namespace gave last."""
     with open("/proc/sys/kernel/ns_last_pid", encoding="utf-8") as file:
         return int(file.read())
 
@@ -240,10 +240,10 @@ def _limit() -> int:
 
 
 def system_v(root: int) -> tuple[int, int, int]:
-    """System V segments, queues and semaphore sets that the job has.
+    """Count the job's System V segments, queues and semaphore sets.
 
-    Only who is in an IPC namespace can count what is in it. A job that has come here with some is in one of its own,
-    and then they are told as one segment: it may have any of them.
+    They can only be counted from inside their IPC namespace.  A job that arrived with some has a namespace of its own,
+    and is reported as having one segment, although it may have any kind.
     """
     if os.readlink(f"/proc/{root}/ns/ipc") != os.readlink("/proc/self/ns/ipc"):
         return (1, 0, 0)
@@ -255,13 +255,13 @@ def system_v(root: int) -> tuple[int, int, int]:
 
 
 def keep_only(*wanted: int) -> None:
-    """In a fork of PID 1, close all else: its ends of the job's pipes, and the lock that says whether the pod lives."""
+    """Close all other descriptors in a fork of PID 1, notably the job's pipes and the pod's lock."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2 and int(name) not in wanted:
             try:
                 os.close(int(name))
             except OSError:
-                continue  # the one that was listed with
+                continue  # the descriptor of the listing itself
 
 
 def start_own(name: str, given: list[int], work: Callable[[], None]) -> int:
@@ -284,7 +284,7 @@ def start_own(name: str, given: list[int], work: Callable[[], None]) -> int:
 
 
 def all_stopped() -> bool:
-    """Whether no thread of the job can run.  /proc/PID/stat would wait for an execve(), which may wait for us."""
+    """Return whether no thread of the job can run.  Avoids /proc/PID/stat, which could deadlock with an execve()."""
     threads = (thread for pid in pids() for thread in procfs.threads(pid))
     return all(procfs.status_or_empty(thread).get("State", "X")[0] in "TZX" for thread in threads)
 
@@ -313,7 +313,7 @@ def borrow(pid: int, fd: int) -> int:
 
 
 def borrow_sockets(places: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int, _socket.socket]]:
-    """The socket at each PID and descriptor that has one, until the next is asked for."""
+    """Yield a duplicate of the socket at each PID and descriptor, valid until the next iteration."""
     for pid, fd in places:
         if (ours := borrow(pid, fd)) < 0:
             continue

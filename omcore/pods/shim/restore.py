@@ -36,7 +36,7 @@ _CHLD = 17
 class Restoring(JobCopy):
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
-    told: list[str]  # of its files, when they were put in their places
+    told: list[str]  # notices for the user from placing the job's files
     deleted_parents: list[bytes]  # which exist only while CRIU restores
     stand_ins = proc_files.StandIns()
     resets = -1  # the descriptor that holds TCP resets back while CRIU restores
@@ -164,7 +164,7 @@ class Restoring(JobCopy):
             if pid == work.saved["root"]:
                 ptrace.make_subreaper(pid)
         except ptrace.SeizeError as error:
-            print(f"the root takes no orphans in: {error}", file=sys.stderr, flush=True)  # `_restored` will see it
+            print(f"the root is not a subreaper: {error}", file=sys.stderr, flush=True)  # `_restored` will see it
         ptrace.let_go(pid)
 
     def _restored(self, work: CriuRun, failed: bool, took: float) -> None:
@@ -304,8 +304,8 @@ class Restoring(JobCopy):
             self.watch.add(self.named, NetworkMounts())
 
     def stand(self) -> None:
-        """Hold a restored copy by ptrace when the order to resume is slow to come.
+        """Hold a restored copy by ptrace when the request to resume is slow to come.
 
-        Not at once: as a rule the order comes within milliseconds, and this would add to the freeze.
+        Not at once: as a rule the request comes within milliseconds, and this would add to the freeze.
         """
         self.hold.take(self._tasks())

@@ -44,7 +44,7 @@ _EXACT = {
     _NETLINK: "NETLINK_PKTINFO=3 NETLINK_BROADCAST_ERROR=4 NETLINK_NO_ENOBUFS=5 NETLINK_LISTEN_ALL_NSID=8"
     " NETLINK_CAP_ACK=10 NETLINK_EXT_ACK=11 NETLINK_GET_STRICT_CHK=12",
 }
-"""These change what a program sends or receives, so the copy must have them."""
+"""Options that change what a program sends or receives, so the copy must have them."""
 _TUNING = {
     _SOCKET: "SO_DEBUG=1 SO_BUSY_POLL=46 SO_MAX_PACING_RATE=47 SO_PREFER_BUSY_POLL=69 SO_TXREHASH=74",
     _IP: "IP_TOS=1 IP_MULTICAST_IF=32",
@@ -53,7 +53,7 @@ _TUNING = {
     " TCP_THIN_LINEAR_TIMEOUTS=16 TCP_FASTOPEN=23 TCP_FASTOPEN_CONNECT=30 TCP_FASTOPEN_NO_COOKIE=34 TCP_TX_DELAY=37"
     " TCP_RTO_MAX_MS=44 TCP_RTO_MIN_US=45 TCP_DELACK_MAX_US=46",
 }
-"""These are given where the new node allows it."""
+"""Options that are restored only if the new node allows it."""
 _OPTIONS = {
     name: (level, int(number))
     for table in (_EXACT, _TUNING)
@@ -75,7 +75,7 @@ class Reader:
         self._defaults: dict[Kind, Values] = {}
 
     def chosen(self, sock: _socket.socket) -> Values:
-        """The options that the program has changed."""
+        """Return the options that the program has changed."""
         kind = sock.family, sock.type, sock.proto
         if kind not in self._defaults:
             self._defaults[kind] = _of_new_socket(kind)
@@ -84,7 +84,7 @@ class Reader:
         return {name: value for name, value in found.items() if value != defaults.get(name)}
 
     def facts(self, fd: int) -> dict[str, str]:
-        """For the comparison: of the original what it has chosen, and of the copy all that it may be asked for."""
+        """Return the options to compare: those that the original has changed, or all comparable ones of the copy."""
         sock = _socket.socket(fileno=fd)
         try:
             if self._of_copy:
@@ -98,7 +98,7 @@ class Reader:
 
 
 def look(pids: list[int]) -> list[list[Any]]:
-    """PID, descriptor and chosen options of each socket of the stopped tree that has any; raises OSError."""
+    """Return PID, descriptor and changed options for the sockets of a stopped tree; raises OSError."""
     reader = Reader()
     rows = ([pid, fd, reader.chosen(sock)] for pid, fd, sock in processes.borrow_sockets(procfs.sockets(pids)))
     return [row for row in rows if row[2]]
@@ -130,7 +130,7 @@ def _names(kind: Kind, listens: bool) -> list[str]:
 
 
 def _of_new_socket(kind: Kind) -> Values:
-    """Where that kind needs a privilege, or is slow to close like a packet socket, a simpler one stands in."""
+    """Return a new socket's options.  A simpler kind stands in for one that is privileged or slow to close."""
     family, sort, protocol = kind
     if family in (_socket.AF_INET, _socket.AF_INET6):
         model = kind if sort == _socket.SOCK_STREAM else (family, _socket.SOCK_DGRAM, _UDP)

@@ -1,4 +1,4 @@
-"""What ssh needs in an ordinary user's pod, where root's files seem to be nobody's.
+"""Makes ssh work in an ordinary user's pod, where root's files appear to belong to `nobody`.
 
 ssh ends with "Bad owner or permissions" if its configuration includes such a file, as that of Debian 13 and Fedora
 does.  So the pod covers each with a copy that is the user's.

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
 MOST_QUEUED = 4 * WINDOW
-"""Of input: two windows that home may have under way, behind as much in a saved job's image.  What is dropped comes
-again only a second later."""
+"""The limit on queued input: two windows in flight from home, plus as much from a saved job's image.  Dropped input is
+resent only a second later."""
 
 
 class Stream:
@@ -60,7 +60,7 @@ class Stream:
         return False
 
     def close(self) -> None:
-        """No more output can come."""
+        """Close the reading end of the stream."""
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1
@@ -72,7 +72,7 @@ class Stream:
             self.base = offset
 
     def rewind(self) -> None:
-        """A new engine listens: send again from the first unacknowledged byte."""
+        """Resend from the first unacknowledged byte, for a newly connected engine."""
         self.sent = self.base
         self.eof_sent = False
 
@@ -95,7 +95,7 @@ class Input:
 
     @property
     def received(self) -> int:
-        """Offset of the next byte that is welcome."""
+        """The offset of the next expected input byte."""
         return self.taken + len(self.queue)
 
     def accept(self, offset: int, data: bytes) -> None:
@@ -105,7 +105,7 @@ class Input:
             self.queue += data[skip : skip + max(0, MOST_QUEUED - len(self.queue))]
 
     def write(self) -> bool:
-        """Hand the job what it takes; whether `taken` moved.  Input that nobody can read any more is swallowed."""
+        """Write queued input to the job; return whether `taken` advanced.  Input without a reader is discarded."""
         before = self.taken
         try:
             with memoryview(self.queue) as view:
@@ -120,7 +120,7 @@ class Input:
         return self.taken != before
 
     def end(self, offset: int) -> None:
-        """No input comes after `offset`; the first such word counts."""
+        """End the input at `offset`; only the first call counts."""
         if self.eof_at < 0 and offset >= self.received:
             self.eof_at = offset
             self.finish()
@@ -148,7 +148,7 @@ class Input:
         self.unread = bytes(data)
 
     def push_back(self, pty: Pty | None) -> None:
-        """Give it to the job again, first of all; what does not fit goes to the head of the queue."""
+        """Write the input from `pull_back` to the job again; what does not fit goes to the head of the queue."""
         data, self.unread = self.unread, b""
         if self.is_pty and pty:
             pty.push_back(data)
@@ -169,7 +169,7 @@ class Input:
 
 
 class Relay:
-    """All stdio of one job: which descriptors are the pty (`tty`), the input, the outputs, and who is in front."""
+    """All stdio of one job: which descriptors are the pty (`tty`), the input, the outputs, and the foreground group."""
 
     def __init__(self, tty: list[int], capacity: list[int] | None = None) -> None:
         self.tty = tty
@@ -218,14 +218,14 @@ class Relay:
             stream.kept += f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n")
 
     def close_job_ends(self) -> None:
-        """The job has its ends: ours would hide end-of-file from it and from us."""
+        """Close our copies of the job's pipe ends, which would hide end-of-file from both sides."""
         for fd in self.job_fds.values():
             os.close(fd)
         self.job_fds.clear()
         self.channels.close_job_ends()
 
     def close(self) -> None:
-        """Drop everything."""
+        """Close all pipes and the pty."""
         self.close_job_ends()
         self.channels.close()
         for stream in self.streams.values():
@@ -248,7 +248,7 @@ class Relay:
                 pass
 
     def counters(self) -> dict[str, Any]:
-        """What an engine wants to know on connecting."""
+        """Return the stream offsets that an engine needs when it connects."""
         return {
             "tty": self.tty,
             "streams": {s.name: [s.made, s.base, s.fd < 0] for s in self.streams.values()},
@@ -258,7 +258,7 @@ class Relay:
         }
 
     def save(self) -> dict[str, Any]:
-        """The relay's part of relay.img; the job is stopped and `pull_back` and `drain` were done."""
+        """Return the relay's part of relay.img; the job is stopped and `pull_back` and `drain` were done."""
         pty = self.pty
         for fd, name in ((0, ""), (1, "out"), (2, "err")):
             ours = self.input.fd if fd == 0 else self.streams[name].fd if name in self.streams else -1
@@ -282,7 +282,7 @@ class Relay:
 
     @classmethod
     def load(cls, saved: dict[str, Any]) -> Relay:
-        """A relay with fresh pipes and pty that goes on where the saved one stopped."""
+        """Return a relay with new pipes and a new pty that continues from a saved state."""
         relay = cls(saved["tty"], saved["capacity"])
         for name, (base, kept, at_end) in saved["streams"].items():
             stream = relay.streams[name]

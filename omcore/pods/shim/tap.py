@@ -49,7 +49,7 @@ _MAIN, _LOCAL, _TO_HOME = 254, 255, 100  # routing tables
 
 
 def own_socket_table() -> None:
-    """Go on into a network namespace with a small table of TCP sockets, where the kernel can (6.1).
+    """Enter a network namespace with a small table of TCP sockets, where the kernel can (6.1).
 
     A move lists the pod's sockets while the job is frozen; in the machine's table that takes 10 ms.  The size is a
     setting of the namespace before, so the caller must be in a new one already.
@@ -87,7 +87,7 @@ def make(home_ports: list[int], small_windows: bool) -> int:
 
 
 def turn_inward(family: int, on: bool) -> None:
-    """Make all addresses the pod's own, or end that.  Connections that close meanwhile keep no port taken."""
+    """Route all addresses to the pod itself, or stop doing so.  Connections closed meanwhile skip TIME_WAIT."""
     _set({"ipv4/tcp_max_tw_buckets": "0" if on else _TIME_WAITS})
     kernel = syscalls.open_socket(netlink.FAMILY, netlink.RAW_CLOEXEC)
     try:

@@ -45,12 +45,12 @@ class Pty:
         fcntl.ioctl(self.master, termios.TIOCSWINSZ, _WINSIZE.pack(rows, cols, 0, 0))
 
     def size(self) -> tuple[int, int]:
-        """The window size as rows and columns."""
+        """Return the window size as rows and columns."""
         rows, cols, _, _ = _WINSIZE.unpack(fcntl.ioctl(self.master, termios.TIOCGWINSZ, bytes(8)))
         return rows, cols
 
     def pack(self) -> bytes:
-        """The line settings, in the form of RunSpec.term: four flag words, then the control characters."""
+        """Return the line settings, in the form of RunSpec.term: four flag words, then the control characters."""
         return pack_terminal(self.slave)
 
     def apply(self, packed: bytes) -> None:
@@ -65,7 +65,7 @@ class Pty:
         termios.tcsetattr(self.slave, termios.TCSANOW, settings)
 
     def foreground(self) -> int:
-        """Process group in the foreground."""
+        """Return the terminal's foreground process group."""
         return os.tcgetpgrp(self.slave)
 
     def set_foreground(self, pgid: int) -> None:
@@ -136,9 +136,9 @@ def retype(master: int, slave: int, data: bytes, write: Callable[[int, bytes], o
 
 
 def pack_terminal(fd: int, raw: bool = False) -> bytes:
-    """The line settings of any terminal, in the form of RunSpec.term; raises termios.error.
+    """Return the line settings of any terminal, in the form of RunSpec.term; raises termios.error.
 
-    `raw`: but what is printed goes out as it is.
+    `raw`: turn off output processing.
     """
     iflag, oflag, cflag, lflag, _, _, chars = termios.tcgetattr(fd)
     if raw:

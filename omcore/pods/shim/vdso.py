@@ -18,7 +18,7 @@ _GETRES, _GETRANDOM = b"__vdso_clock_getres", b"__vdso_getrandom"  # on zeros, g
 
 
 class Vdso:
-    """That of one stopped process; raises OSError."""
+    """The vDSO of one stopped process; raises OSError."""
 
     def __init__(self, pid: int, mappings: list[procfs.Mapping]) -> None:
         self.pid = pid
@@ -28,15 +28,15 @@ class Vdso:
         self.proxy: tuple[int, ...] = _MARK.unpack_from(self._code)[1:] if marked else ()
 
     def sum(self) -> int:
-        """Equal sums mean the same code at the same address."""
+        """Return a checksum of the vDSO's code and address."""
         return zlib.crc32(self._code, zlib.crc32(b"%d" % self._own.start))
 
     def has(self, address: int) -> bool:
-        """Whether an address is in its code; a proxy is taken to be as large."""
+        """Return whether an address is in the vDSO's code, or in a proxy, which is assumed to be as large."""
         return address in self._own or any(0 <= address - start < len(self._own) for start in self.proxy[:1])
 
     def functions(self) -> list[int]:
-        """The addresses that the process knows for the functions which CRIU overlooks; 0 for those that it has not."""
+        """Return the process's addresses of the vDSO functions that CRIU overlooks; 0 for a missing one."""
         start = self.proxy[0] if self.proxy else self._own.start
 
         def read(at: int, size: int) -> bytes:
@@ -50,7 +50,7 @@ class Vdso:
 
 
 def without_proxy(pid: int, mappings: list[procfs.Mapping]) -> list[procfs.Mapping]:
-    """The mappings of a stopped process, except the code and data of a proxy; raises OSError."""
+    """Return the mappings of a stopped process, except the code and data of a proxy; raises OSError."""
     if not any(one.permissions == "r-xp" and not one.path for one in mappings):
         return mappings
     proxy = Vdso(pid, mappings).proxy

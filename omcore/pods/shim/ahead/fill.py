@@ -31,13 +31,13 @@ _VECTOR = struct.Struct("2Q")
 
 
 class Store:
-    """The store, mapped.  Only the kernel reads it, so one that shrinks gives an error instead of SIGBUS."""
+    """A mapping of `ahead.img`.  Only the kernel reads it, so truncation gives an error instead of SIGBUS."""
 
     def __init__(self) -> None:
         self._map: FileMap | None = None
 
     def close(self) -> None:
-        """Unmap it; that takes a while, so not in the freeze."""
+        """Unmap the store.  This is slow, so do not call it during the freeze."""
         if self._map:
             self._map.close()
         self._map = None

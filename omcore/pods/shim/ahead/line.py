@@ -1,4 +1,4 @@
-"""What a shim and a transfer worker say to each other about rounds.
+"""The protocol between a shim and a transfer worker for the rounds of copying ahead.
 
 The worker asks and the shim answers.  Each message is a memory file passed over the socket, so the shim never waits for
 the worker, however long a message is.

@@ -27,7 +27,7 @@ class Mappings:
 
 
 def of_small_pages(mappings: list[procfs.Mapping]) -> spans.Spans:
-    """Those of these lines of smaps that can be copied ahead, and in which a fault makes no huge page."""
+    """Return the mappings that can be copied ahead and in which a fault creates no huge page."""
     return [(one.start, one.end) for one in mappings if _can_be_copied(one) and not one.may_get_huge_pages]
 
 
@@ -42,12 +42,12 @@ def _sizes(pid: int, name: str) -> dict[str, int]:
 
 
 def written_unseen(pid: int, mappings: Mappings) -> bool:
-    """Whether the kernel or a device may write to a process's pages past their protection; raises OSError."""
+    """Return whether the kernel or a device may write to a process's pages past their protection; raises OSError."""
     return mappings.rings or _sizes(pid, "status").get("VmPin", 0) > 0
 
 
 def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:
-    """The processes that are worth watching, with their private bytes; `known` ones are left out.
+    """Return the processes that are worth watching, with their private bytes; `known` ones are left out.
 
     Memory that is still shared since a fork is left to CRIU, which restores it shared.
     """
@@ -65,7 +65,7 @@ def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict
 
 
 def touched(pid: int, anew: bool) -> int:
-    """Private bytes that a process has read or written since the last call with `anew`; 0 if it has ended."""
+    """Return the private bytes that a process has accessed since the last reset (`anew`); 0 if it has ended."""
     try:
         if anew:
             with open(f"/proc/{pid}/clear_refs", "w", encoding="utf-8") as file:

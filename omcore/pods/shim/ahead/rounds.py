@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Rounds:
-    """The watches of one move.  They end with the worker's line, whoever dies or takes the move back."""
+    """The write tracking for one move.  It ends when the worker disconnects, after a crash or rollback too."""
 
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
@@ -44,7 +44,7 @@ class Rounds:
         self._listens, self.waits = True, Waits()
 
     def end(self) -> None:
-        """Hang up, and lift all protection."""
+        """Disconnect the worker and remove all write protection."""
         for watch in self.watches.values():
             watch.close()
         if self.fd >= 0:
@@ -52,7 +52,7 @@ class Rounds:
         self.fd, self.watches, self._top = -1, {}, 0
 
     def serve(self, own_time: int, root: int) -> None:
-        """Answer the worker's next question."""
+        """Answer the transfer worker's next request."""
         try:
             if self._listens:
                 door, self.fd, self._listens = self.fd, syscalls.accept(self.fd), False

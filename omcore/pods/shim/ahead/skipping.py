@@ -32,7 +32,7 @@ class Skipping:
         self._skipped: dict[Watch, spans.Spans] = {}
 
     def serve(self, call: Call) -> None:
-        """Narrow CRIU's question."""
+        """Restrict CRIU's PAGEMAP_SCAN query to pages that were written."""
         criu, fd, query = call.pid, call.arguments[0] & 0xFFFFFFFF, call.arguments[2]
         try:
             watch = self._watches.get(os.readlink(f"/proc/{criu}/fd/{fd}"))
@@ -53,7 +53,7 @@ class Skipping:
                 os.pwrite(memory.fileno(), _MASKS.pack(inverted, required | written_pages.WRITTEN, any_of), masks_at)
 
     def runs(self, images: int) -> bytes:
-        """After the dump: the pages that only the store has.  Raises OSError or ValueError."""
+        """Return the pages that the dump skipped and only the store has.  Raises OSError or ValueError."""
         runs: list[line.Run] = []
         for watch, skipped in self._skipped.items():
             lacking = spans.without(skipped, _saved(images, watch.pid))
@@ -62,7 +62,7 @@ class Skipping:
 
 
 def _saved(images: int, pid: int) -> spans.Spans:
-    """The pages of a process that CRIU has saved."""
+    """Return the pages of a process that CRIU has saved."""
     found = []
     for entry in map(dict, criu_images.messages(images, f"pagemap-{pid}.img")[1:]):
         start, pages = int(entry[_ADDRESS]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2])

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def run_all(works: list[Callable[[], None]]) -> None:
-    """Run each in a thread of its own and wait for all; raises the first error, OSError if there is no thread."""
+    """Run each function in its own thread and wait; raises the first error, or OSError if a thread cannot start."""
     errors: list[BaseException] = []
 
     def run(work: Callable[[], None], busy: _thread.LockType) -> None:

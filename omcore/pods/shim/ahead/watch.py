@@ -29,10 +29,10 @@ def userfaultfd_of(pid: int) -> int:
 
 
 class Watch:
-    """One address space.  The descriptors belong to it, not to the PID, so an exec() leaves them empty."""
+    """Tracks writes to one address space.  Its descriptors do not follow the PID, so exec() leaves them empty."""
 
     def __init__(self, pid: int) -> None:
-        """Begin with a held process; raises OSError or SeizeError."""
+        """Start watching a held process; raises OSError or SeizeError."""
         self.pid = pid
         self.layout = spans.Layout()
         self._stored: Spans = []  # read after they were last protected
@@ -57,7 +57,7 @@ class Watch:
         self.memory = self._pagemap = self._faults = -1
 
     def alive(self) -> bool:
-        """Whether the address space still exists."""
+        """Return whether the address space still exists."""
         return bool(os.pread(self._pagemap, 8, 0))
 
     def protect(self, mappings: Mappings) -> Protected:
@@ -79,7 +79,7 @@ class Watch:
         return self._asked
 
     def _thread_areas(self) -> Spans:
-        """Pages in which the kernel tells threads their processor.  The restore writes to them, so CRIU has them."""
+        """Return the pages with the threads' rseq areas.  The restore writes to them, so CRIU must save them."""
         areas = [ptrace.sequence_area(thread) for thread in procfs.threads(self.pid)]
         return spans.joined([(area & -PAGE, (area & -PAGE) + PAGE) for area in areas if area])
 
@@ -88,7 +88,7 @@ class Watch:
         self._stored, self._asked = spans.joined(self._stored + spans.without(self._asked, unread)), []
 
     def left(self) -> tuple[int, int]:
-        """Bytes that the next round would copy, and all bytes that can be copied; raises OSError."""
+        """Return the bytes that the next round would copy, and all that can be copied; raises OSError."""
         mappings = Mappings(self.pid)
         runs = written_pages.scan(self._pagemap, 0, mappings.end)
         whole = spans.common(spans.joined([run[:2] for run in runs]), mappings.private)
@@ -97,11 +97,11 @@ class Watch:
         return spans.size(spans.without(whole, good)), spans.size(whole)
 
     def settle(self) -> Spans:
-        """With CRIU holding the process: leave only stored pages protected, and return them.
+        """While CRIU holds the process, leave only stored pages protected, and return them.
 
         Raises OSError if another page stays protected; CRIU must then skip nothing.
         """
-        mappings, pagemap = Mappings(self.pid), self._open("pagemap")  # anew: of whatever has this PID now
+        mappings, pagemap = Mappings(self.pid), self._open("pagemap")  # reopened, for whatever has this PID now
         try:
             runs = [run for run in written_pages.scan(pagemap, 0, mappings.end) if not run[2] & WRITTEN]
             watched = [(start, end) for start, end, kind in runs if kind & WATCHED]

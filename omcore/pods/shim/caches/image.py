@@ -13,7 +13,7 @@ from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
 FILE = "network-paths.img"
 MOST_PATHS = 20_000
 _ONE_NUMBERING = ("nfs", "ceph", "lustre", "gpfs", "gfs2", "ocfs2")
-"""All clients of these show the same inode for a file."""
+"""File systems on which all clients see the same inode number for a file."""
 
 
 def save(images: int, pids: list[int], changed: list[str], same_files: bool = True) -> int:

@@ -16,7 +16,7 @@ _TRUST_S = 60  # nfs(5); a mount shows only other values
 
 
 def kind_of(device: int, mounts: Iterable[procfs.Mount]) -> str:
-    """The word of `KINDS` for the file system with this `st_dev`; "" if it is local, or not among the mounts."""
+    """Return the entry of `KINDS` for the file system with this `st_dev`; "" if it is local or not mounted."""
     wanted = f"{os.major(device)}:{os.minor(device)}"
     return next((_kind(mount) for mount in mounts if mount.device == wanted), "")
 
@@ -27,7 +27,7 @@ def _kind(mount: procfs.Mount) -> str:
 
 
 def mount_at(path: str, mounts: list[procfs.Mount]) -> procfs.Mount | None:
-    """The mount that holds a path without symbolic links."""
+    """Return the mount that holds a path without symbolic links."""
     above = (one for one in reversed(mounts) if _within(path, one.point))
     return max(above, key=lambda one: len(one.point), default=None)
 
@@ -41,7 +41,7 @@ def _moved(path: str, old: str, new: str) -> str:
 
 
 def _exported(mounts: list[procfs.Mount]) -> list[str]:
-    """Each place where an export shows: /home is often a bind mount of /srv/home, or the other way round."""
+    """Return each path at which an export is visible: /home is often a bind mount of /srv/home, or vice versa."""
     if (own := mount_at(EXPORTS, mounts)) is None or _kind(own) or own.kind.startswith("fuse"):
         return []  # it would be another machine's list
     try:
@@ -61,24 +61,24 @@ def _exported(mounts: list[procfs.Mount]) -> list[str]:
 
 
 class NetworkMounts:
-    """Tells by its path alone whether a file is on one, so it never waits for a server.  False if there is none."""
+    """Recognises paths on network file systems without contacting a server.  False if none is mounted."""
 
     def __init__(self, mounts: list[procfs.Mount] | None = None) -> None:
         mounts = procfs.mounts() if mounts is None else mounts
         self._kinds = {mount.point: _kind(mount) for mount in mounts}
         self.exported = _exported(mounts)
-        """Local directories that this node serves.  The others see them through their caches, so they count, too."""
+        """Local directories that this node exports.  They count too, because other nodes cache them."""
         self._kinds |= dict.fromkeys(self.exported, "nfs")
         options = (option.partition("=") for mount in mounts for option in mount.super_options)
         times = (int(value) for name, _, value in options if name in ("acregmax", "acdirmax") and value.isdigit())
         self.trust_s = max((_TRUST_S, *times))
-        """For so long a client with our options answers from its cache."""
+        """How long a client with our mount options answers from its cache."""
 
     def __bool__(self) -> bool:
         return any(self._kinds.values())
 
     def kind_at(self, path: str) -> str:
-        """The word of `KINDS` for a path without symbolic links; "" if it is local."""
+        """Return the entry of `KINDS` for a path without symbolic links; "" if it is local."""
         while path not in self._kinds and path != (above := os.path.dirname(path)):
             path = above
         return self._kinds.get(path, "")

@@ -16,7 +16,7 @@ MOST_WORDS = 1000
 
 
 def by_command(cwd: str, command: Iterable[str], mounts: NetworkMounts) -> list[str]:
-    """The directory of a command, and whatever its words may name; that need not exist."""
+    """Return the network paths among a command's directory and arguments; they need not exist."""
     if not mounts:
         return []
     parts = dict.fromkeys(part for word in command for part in paths_in(word) if not part.startswith("-"))
@@ -25,7 +25,7 @@ def by_command(cwd: str, command: Iterable[str], mounts: NetworkMounts) -> list[
 
 
 def by_processes(pids: list[int], mounts: NetworkMounts) -> list[str]:
-    """The same for running commands, followed by their open files."""
+    """Return the network paths that these processes name in their commands or have open."""
     if not mounts:
         return []
     commands = {}
@@ -39,9 +39,9 @@ def by_processes(pids: list[int], mounts: NetworkMounts) -> list[str]:
 
 
 def held(pids: list[int], mounts: NetworkMounts) -> dict[str, int]:
-    """The inode of each file that these stopped processes have open or mapped; raises OSError.
+    """Return the inode of each file that these stopped processes have open or mapped; raises OSError.
 
-    To be asked for a file's times makes a client send what was written to it, so the server has that afterwards.
+    Asking for a file's times makes the client flush its writes, so the server has them afterwards.
     """
     mapped = [one for pid in pids for one in procfs.maps(pid)]
     refresh(one.path for one in mapped if one.shared and mounts.kind_at(one.path))

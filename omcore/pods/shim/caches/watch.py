@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 MOST_DIRECTORIES, MOST_ENTRIES, MOST_CHANGED = 1000, 2000, 5000
-"""The entries are those that are listed of one directory."""
+"""`MOST_ENTRIES` limits the listing of each directory."""
 SLICE_S, FINISH_S = 0.005, 3.0
 SKEW_S = 5.0
-"""The times of files are the server's."""
+"""The allowance for clock skew, since file times come from the server."""
 _ATTRIB, _CLOSE_WRITE, _MOVED_FROM, _MOVED_TO, _CREATE, _DELETE = 0x4, 0x8, 0x40, 0x80, 0x100, 0x200
 _OVERFLOW, _IS_DIRECTORY = 0x4000, 0x40000000
 _EVENTS = _ATTRIB | _CLOSE_WRITE | _MOVED_FROM | _MOVED_TO | _CREATE | _DELETE
@@ -29,7 +29,7 @@ _EVENT = struct.Struct("iIII")
 
 
 class Watch:
-    """That of one pod.  It costs nothing until `add` is given a path."""
+    """Tracks changed network paths for one pod.  It costs nothing until `add` is given a path."""
 
     def __init__(self) -> None:
         self.fd = -1
@@ -55,14 +55,14 @@ class Watch:
                 self._want(os.path.dirname(path), 1)
 
     def note(self, paths: Iterable[str], when: float) -> None:
-        """Count these as changed: a third node has not heard of what came from the second."""
+        """Mark paths as changed, so that the next node also learns of the previous node's changes."""
         for path in paths:
             self._note(path, when)
             if (directory := os.path.dirname(path)) not in self._listed and len(self._told) < MOST_CHANGED:
                 self._told.setdefault(directory, set()).add(path)
 
     def work(self, seconds: float = SLICE_S) -> None:
-        """List directories for about so long."""
+        """List pending directories for about this many seconds."""
         until = time.monotonic() + seconds
         while self._waiting and time.monotonic() < until:
             directory = min(self._waiting, key=self._waiting.__getitem__)
@@ -74,7 +74,7 @@ class Watch:
                 self._listed.pop(directory, None)  # it is gone, or not ours to read
 
     def hear(self) -> None:
-        """Take the events that have come."""
+        """Process pending inotify events."""
         try:
             data, at = os.read(self.fd, 1 << 20), 0
         except BlockingIOError:
@@ -90,7 +90,7 @@ class Watch:
                 self._watched.pop(number, None)
 
     def changed(self, since: float = 0.0) -> list[str]:
-        """What another node may still have in its cache as it was before, the latest first."""
+        """Return the paths that may be stale in another node's cache, most recently changed first."""
         if self.fd >= 0:
             self.hear()
         watched = set(self._watched.values())  # the user may have no inotify left
@@ -100,7 +100,7 @@ class Watch:
         return [path for path in self._latest() if self._changed[path] >= since]
 
     def copy(self) -> Watch:
-        """A watch for a fork, which would take our events away."""
+        """Return a separate watch for a forked child, which would otherwise consume our events."""
         other = Watch()
         self.work(FINISH_S)
         for directory in self._listed:
@@ -112,7 +112,7 @@ class Watch:
         return other
 
     def close(self) -> None:
-        """Give the watches back, which count against the user's limits."""
+        """Release the inotify watches, which count against the user's limits."""
         fd, self.fd, self._watched = self.fd, -1, {}
         if fd >= 0:
             os.close(fd)
@@ -162,5 +162,5 @@ class Watch:
             self._changed = {one: self._changed[one] for one in self._latest()}
 
     def _latest(self) -> list[str]:
-        """Directories come first: one call makes all names in them right."""
+        """Return the changed paths, directories first: refreshing one refreshes all names in it."""
         return sorted(self._changed, key=lambda one: (one not in self._listed, -self._changed[one]))[:MOST_CHANGED]

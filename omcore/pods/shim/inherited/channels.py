@@ -1,4 +1,4 @@
-"""The pipes that stand for the caller's descriptors above 2, and the shim's side of `protocol/pieces.py`.
+"""The pipes that stand for the caller's descriptors above 2, and the shim's side of `cluster/protocol/pieces.py`.
 
 Input counts as delivered only when the job has read it.  Until then it is still in the caller's pipe or file, so a job
 that ignores a descriptor takes nothing from it, and a move has no unread input to carry.
@@ -64,7 +64,7 @@ class Output(Channel):
         self._hold(*os.pipe2(os.O_CLOEXEC))
 
     def events(self) -> int:
-        """What to poll for."""
+        """Return the poll events that this pipe waits for."""
         return select.POLLIN if self.fd >= 0 and len(self.kept) < 2 * pieces.MOST_DATA else 0
 
     def serve(self) -> bool:
@@ -79,15 +79,15 @@ class Output(Channel):
         return bool(data)
 
     def look(self, now: float, ended: bool) -> float:
-        """Nothing here needs a timer."""
+        """Return `_NEVER`, because output needs no timer."""
         return _NEVER
 
     def waits(self, ended: bool) -> bool:
-        """Whether there is a piece to send."""
+        """Return whether there is a piece to send."""
         return bool(self.kept) or self.fd < 0
 
     def owes(self) -> bool:
-        """Whether the end of the job has to wait for an answer."""
+        """Return whether the end of the job has to wait for an answer."""
         return bool(self.kept) or self.fd >= 0
 
     def piece(self, ended: bool) -> bytes:
@@ -100,7 +100,7 @@ class Output(Channel):
         return pieces.pack(self.number, self.offset, pieces.END if last else pieces.MORE, bytes(self.kept[:size]))
 
     def answered(self, offset: int, flag: int, data: bytes, ended: bool) -> None:
-        """Forget what has been written."""
+        """Handle an acknowledgement: discard the output that the caller has written."""
         if offset > self.sent:
             self.lost = True
         elif flag == pieces.END:
@@ -111,7 +111,7 @@ class Output(Channel):
             self.hurry()
 
     def save(self) -> list[Any]:
-        """Return the state at the cut of a move."""
+        """Return the pipe's state for the image of the frozen job."""
         while self.fd >= 0 and self.serve():
             pass
         return [self.number, "out", self.inode, self.offset, self.sent, bytes(self.kept)]
@@ -130,7 +130,7 @@ class Input(Channel):
         self._hold(ours, theirs)
 
     def events(self) -> int:
-        """What to poll for."""
+        """Return the poll events that this pipe waits for."""
         return select.POLLOUT if self.piped < len(self.kept) and not self.unwanted else 0
 
     def serve(self) -> bool:
@@ -157,11 +157,11 @@ class Input(Channel):
         return now + min(max(_LOOK_S, (now - self.fed_at) / 8), _LOOK_MOST_S)
 
     def waits(self, ended: bool) -> bool:
-        """Whether there is a piece to send."""
+        """Return whether there is a piece to send."""
         return self.owes() if ended else not self.kept
 
     def owes(self) -> bool:
-        """Whether the end of the job has to wait for an answer."""
+        """Return whether the end of the job has to wait for an answer."""
         return self.offset > self.confirmed
 
     def piece(self, ended: bool) -> bytes:
@@ -169,7 +169,7 @@ class Input(Channel):
         return pieces.pack(self.number, self.offset, pieces.END if ended else pieces.MORE)
 
     def answered(self, offset: int, flag: int, data: bytes, ended: bool) -> None:
-        """Take more input, or its end."""
+        """Handle an answer that brings more input or end-of-file."""
         if offset > self.offset:
             self.lost = True
         elif offset == self.offset and (ended or not self.kept):
@@ -182,13 +182,13 @@ class Input(Channel):
                 self.hurry()
 
     def save(self) -> list[Any]:
-        """Return the state at the cut of a move."""
+        """Return the pipe's state for the image of the frozen job."""
         self.look(0.0, ended=True)
         return [self.number, "in", self.inode, self.offset, self.confirmed, b""]
 
 
 class Channels:
-    """All such pipes of one job; as a rule there are none.  `say` writes a line to the job's standard error."""
+    """The pipes for a job's descriptors above 2, usually none.  `say` writes a line to its standard error."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
         self.open: dict[int, Input | Output] = {}
@@ -267,7 +267,7 @@ class Channels:
         self._say(f"descriptor {channel.number} was cut off: {why}")
 
     def settled(self) -> bool:
-        """Whether `omview run` has all output of the ended job, and knows how much input it has read."""
+        """Return whether `omview run` has all output of the ended job, and knows how much input it has read."""
         for channel in self.open.values():
             channel.look(0.0, ended=True)
         return not any(channel.lost or channel.owes() for channel in self.open.values())
@@ -280,7 +280,7 @@ class Channels:
                 channel.job_end = -1
 
     def close(self) -> None:
-        """Drop everything."""
+        """Close both ends of all pipes."""
         self.close_job_ends()
         while self.open:
             self.open.popitem()[1].close()
@@ -294,7 +294,7 @@ class Channels:
         """Make new pipes that continue the saved ones; raises ValueError or TypeError if the state is damaged."""
         for number, kind, inode, offset, mark, kept in saved:
             if not all(type(one) is int and 0 <= one < 1 << 63 for one in (number, inode, offset, mark)):
-                raise ValueError("a descriptor's counters are no numbers")
+                raise ValueError("a descriptor's counters are not numbers")
             channel = self.add(number, kind, offset)
             self._saved_inodes[number] = inode
             if kind == "broken":

@@ -1,4 +1,4 @@
-"""Puts back what a fault has changed before the tracer could hide it.
+"""Restores the signal actions and masks that a fault changed before the tracer could hide it.
 
 If a thread blocks or ignores the signal of its fault, the kernel unblocks the signal and removes the handler of the
 whole process.  It tells nobody what there was, so the actions are noted whenever a thread arrives or is born.
@@ -36,12 +36,12 @@ class Actions:
         return bool(numbers)
 
     def forget(self, thread: int) -> None:
-        """Call when a thread has ended."""
+        """Forget a thread that has ended."""
         for table in (self._processes, self._masks, self._noted):
             table.pop(thread, None)
 
     def repair(self, thread: int, number: int) -> None:
-        """Call for a thread whose fault is not delivered."""
+        """Restore the signal action and mask of a thread whose fault is suppressed."""
         noted = self._noted.get(self._processes.get(thread, 0), {})
         mask, bit = ptrace.mask(thread), 1 << number - 1
         blocked = mask & _OTHER_FAULTS == _OTHER_FAULTS or self._masks.get(thread) == mask | bit

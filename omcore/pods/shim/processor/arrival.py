@@ -20,7 +20,7 @@ _X86 = ptrace.MACHINES["x86_64"]
 
 
 class Arrival:
-    """One restore.  The methods raise Unfit, OSError or ValueError.
+    """The processor checks for one restore.  The methods raise Unfit, OSError or ValueError.
 
     A rehearsal has the real destination as `dest`, so that its objections are known while the original still exists.
     """
@@ -31,7 +31,7 @@ class Arrival:
         self._source, self._dest, self._saved = self._history.last, dest, saved
 
     def check_images(self, images: int) -> None:
-        """Call before CRIU runs."""
+        """Check that the images fit the destination's processor, before CRIU runs."""
         rules.check(self._history, self._dest, self._saved.get("lazy") is True)
         if self._source.layout != self._dest.layout:
             registers.check_images(images, self._source, self._dest)
@@ -39,7 +39,7 @@ class Arrival:
                 raise Unfit("it uses memory protection keys, which the other processor lacks")
 
     def fit(self, images: int, found: list[procfs.Stat], verify: bool) -> History:
-        """Call for the stopped copy when all else has been compared; returns the job's history from now on."""
+        """Adapt the stopped copy to this processor, after the comparison; return the job's new history."""
         if (verify or self._source != self._dest) and not self._saved.get("lazy"):
             for task in found:
                 if not task.ended:

@@ -15,7 +15,7 @@ _known: dict[tuple[int, ...], str] = {}
 
 
 def why_untraceable(pid: int) -> str:
-    """The reason, to follow the name of the process; "" if there is none."""
+    """Return why a process cannot be traced, as a phrase to follow its name; "" if it can."""
     try:
         if _preloads_sanitizer(pid):
             return _SANITIZED
@@ -33,7 +33,7 @@ def why_untraceable(pid: int) -> str:
 
 
 def is_32_bit(pid: int) -> bool:
-    """Whether a process runs a program of 32 bits."""
+    """Return whether a process runs a program of 32 bits."""
     return why_untraceable(pid) == _32_BITS
 
 

@@ -1,4 +1,4 @@
-"""Tells which instruction has made a traced thread fault, and runs CPUID in its place."""
+"""Identifies the instruction at which a traced thread faulted, and emulates CPUID."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _MOST_CACHED = 1024
 
 
 def is_refusal(info: bytes) -> bool:
-    """Whether a signal says that the processor has refused an instruction, rather than an access to a page."""
+    """Return whether a signal says that the processor has refused an instruction, rather than an access to a page."""
     code = int.from_bytes(info[8:12], "little", signed=True)
     return (info[0] == SIGILL and code > 0) or (info[0], code) == (SIGSEGV, _SI_KERNEL)
 
 
 def opcode_at(thread: int, address: int) -> tuple[bytes, int]:
-    """The first bytes of an instruction after its prefixes, and their address."""
+    """Return the first bytes of an instruction after its prefixes, and their address."""
     code = ptrace.word(thread, address & ~7)[address & 7 :]
     while len(opcode := code.lstrip(_PREFIXES)) < 3 and len(code) < 16:
         if not (more := ptrace.word(thread, address + len(code))):
@@ -38,7 +38,7 @@ def opcode_at(thread: int, address: int) -> tuple[bytes, int]:
 
 
 def may_run_elsewhere(number: int, opcode: bytes) -> bool:
-    """Whether another processor could accept a refused instruction."""
+    """Return whether another processor could accept a refused instruction."""
     if number == SIGILL:
         return not opcode.startswith(_ON_PURPOSE)
     operand = int.from_bytes(opcode[2:3], "little")
@@ -53,7 +53,7 @@ class Answers:
         self._known: dict[tuple[int, int, int], dict[str, int]] = {}
 
     def spare_loader(self, pid: int) -> bool:
-        """Whether the dynamic loader of a new program may ask the processor itself; raises OSError.
+        """Return whether the dynamic loader of a new program may ask the processor itself; raises OSError.
 
         It asks some sixty times, which would take ten times as long as the start of a small program.
         """
@@ -62,7 +62,7 @@ class Answers:
         return loader.is_dynamic(pid) and all(f"-{name}" in told for name in OF_GLIBC if BITS[name] & self._hidden)
 
     def give(self, thread: int, registers: bytes, address: int) -> None:
-        """Put the answer into a thread that stands at CPUID, and put the thread behind it."""
+        """Emulate CPUID for a thread that is stopped at it, and advance the thread past the instruction."""
         leaf, subleaf = _X86.get(registers, "result") & 0xFFFFFFFF, _X86.get(registers, "rcx") & 0xFFFFFFFF
         cores = os.sched_getaffinity(thread) if leaf in _PER_CORE else ()  # OpenMP and hwloc ask core by core
         question = leaf, subleaf, min(cores) if len(cores) == 1 else -1

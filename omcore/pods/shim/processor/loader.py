@@ -39,7 +39,7 @@ def check_outside(pid: int, places: list[int]) -> None:
 
 
 def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
-    """Raise the size in a stopped process, which will resume at these places.  Raises Unfit or OSError."""
+    """Enlarge the loader's save area in a stopped process that resumes at `places`.  Raises Unfit or OSError."""
     mappings = procfs.maps(pid)
     for name in (os.path.basename(one.path) for one in mappings):
         if name.startswith(_OTHERS):
@@ -64,12 +64,12 @@ def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
 
 
 def is_dynamic(pid: int) -> bool:
-    """Whether a process begins in a dynamic loader; raises OSError."""
+    """Return whether a process begins in a dynamic loader; raises OSError."""
     return bool(_vector(pid).get(_AT_BASE))
 
 
 def has_asked_processor(thread: int) -> bool:
-    """Whether a starting loader, which has stopped at a system call, is past CPUID and behind that call."""
+    """Return whether a starting loader, which has stopped at a system call, is past CPUID and behind that call."""
     machine = ptrace.MACHINES["x86_64"]
     now = ptrace.registers(thread, machine)
     return machine.get(now, "asked") not in _FIRST_CALLS and machine.get(now, "result") != _AT_CALL_ENTRY
@@ -85,7 +85,7 @@ def _is_loader(mapping: procfs.Mapping) -> bool:
 
 
 def _saves(pid: int, mappings: list[procfs.Mapping]) -> Iterator[tuple[int, bytes]]:
-    """The address of each xsave in the loader or the static program, and the code in front of it."""
+    """Yield the address of each xsave in the loader or the static program, and the code in front of it."""
     vector = _vector(pid)
     first = vector.get(_AT_BASE) or vector.get(_AT_ENTRY, 0)
     files = {(one.device, one.inode) for one in mappings if _is_loader(one) or one.start <= first < one.end}

@@ -30,7 +30,7 @@ _COMPARED = (*range(15), 16, 19, 21, 22)  # in struct user_regs_struct: r15 to r
 
 
 def uses(component: int) -> Unfit:
-    """The refusal for a value in registers that the destination lacks; the caller puts the process in front."""
+    """Return the refusal for registers that the destination lacks; the caller prepends the process name."""
     return Unfit(f"uses {_NAMES.get(component, 'registers')}, which the other processor lacks", COMMON)
 
 

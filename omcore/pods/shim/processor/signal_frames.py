@@ -57,7 +57,7 @@ def convert(pid: int, source: Kind, dest: Kind) -> list[int]:
 
 
 def in_layout(old: bytes, source: Kind, dest: Kind) -> bytes:
-    """The xsave area of a frame as the destination's kernel would have written it; raises Unfit."""
+    """Return the xsave area of a frame as the destination's kernel would have written it; raises Unfit."""
     new = bytearray(old[:_ABOUT_AT].ljust(dest.frame_bytes, b"\0") + _ENDS)
     if len(new) > _SLOT_BYTES - _SLOT.size:
         raise Unfit("has a signal frame, and those of the other processor are too large to convert")
@@ -77,7 +77,7 @@ def in_layout(old: bytes, source: Kind, dest: Kind) -> bytes:
 
 
 def _areas(pid: int, memory: Memory) -> Iterator[int]:
-    """The addresses that have the magic number where an xsave area would have it."""
+    """Yield the addresses that have the magic number where an xsave area would have it."""
     for mapping in procfs.smaps(pid):
         for start, end in memory.worth_reading(mapping) if "w" in mapping.permissions and not mapping.shared else ():
             words = memoryview(memory.padded(start, end - start)).cast("I")
@@ -88,7 +88,7 @@ def _areas(pid: int, memory: Memory) -> Iterator[int]:
 
 
 def _intact(memory: Memory, area: int) -> bytes:
-    """An xsave area; nothing if it is so far overwritten that no kernel would take it back."""
+    """Return an xsave area, or b"" if it is so damaged that no kernel would accept it."""
     _, _, components, size = _ABOUT.unpack(memory.padded(area + _ABOUT_AT, _ABOUT.size))
     data = memory.padded(area, min(size, _LARGEST) + len(_ENDS))
     header = int.from_bytes(data[LEGACY_BYTES : LEGACY_BYTES + HEADER_BYTES], "little")

@@ -38,7 +38,7 @@ _BORN, _EXECUTED, _ARRIVED = "born", "executed", "arrived"
 
 
 class Tracer:
-    """`reap` must pass all wait statuses to `hears`.  It can stand in for a `ThreadHold` of the whole job."""
+    """Traces a job, and can act as its `ThreadHold`.  `reap` must pass all wait statuses to `hears`."""
 
     def __init__(self, reap: Callable[[], None]) -> None:
         self.history: History | None = None
@@ -76,7 +76,7 @@ class Tracer:
     # -- beginning and ending
 
     def take_over(self, pid: int, threads: list[int]) -> None:
-        """Trace a process whose threads we hold, and let it go on; as `release_process`, the main thread first."""
+        """Trace a process whose threads we hold, and resume it; as `release_process`, the main thread first."""
         if debuggers.why_untraceable(pid):
             for thread in threads if self._answers else ():  # we may have traced it until a dump that has failed
                 try:
@@ -182,12 +182,12 @@ class Tracer:
         return procfs.state(thread) not in "ZX"
 
     def _unborn(self, pids: Iterable[int]) -> list[int]:
-        """New threads whose first stop we have yet to hear of."""
+        """Return the new threads whose first stop has not been reported yet."""
         unknown = (thread for pid in pids for thread in procfs.threads(pid) if thread not in self.traced)
         return [thread for thread in unknown if procfs.status_or_empty(thread).get("TracerPid") == "1"]
 
     def release(self) -> None:
-        """Let the held threads go on."""
+        """Resume the held threads."""
         held, self.threads, self._holding = self.threads, {}, False
         for pid, threads in _by_process(held).items():
             self._release(pid, threads)
@@ -209,7 +209,7 @@ class Tracer:
     # -- serving
 
     def hears(self, thread: int, status: int) -> bool:
-        """Serve a wait status; True if it was a stop that concerns nobody else."""
+        """Handle a wait status; return True if it was a stop that concerns only the tracer."""
         if not os.WIFSTOPPED(status):
             self._forget(thread)
             return False
@@ -348,7 +348,7 @@ def _interrupt(thread: int) -> None:
 
 
 def _reset_options(thread: int) -> None:
-    """An `Agent` may have replaced them, to suspend the thread's seccomp filter."""
+    """Set the ptrace options again; an `Agent` may have replaced them to suspend a seccomp filter."""
     try:
         ptrace.set_options(thread, _OPTIONS)
     except SeizeError:

@@ -18,13 +18,13 @@ _EINTR, _NO_CALL, _MILLISECOND = 2**64 - 4, 2**64 - 1, 10**6
 
 
 class WokenCalls:
-    """Nobody knows when a call began, so its timeout starts again at the first interruption, but at no later one."""
+    """Restarts interrupted calls.  Their start is unknown, so a timeout counts from the first interruption."""
 
     def __init__(self) -> None:
         self._waits: dict[int, tuple[interrupted_calls.Call, interrupted_calls.Call, int]] = {}  # ours, its own, end
 
     def forget(self, thread: int) -> None:
-        """Call when a thread has ended."""
+        """Forget a thread that has ended."""
         self._waits.pop(thread, None)
 
     def mend(self, thread: int, signal: int = 0) -> bool:

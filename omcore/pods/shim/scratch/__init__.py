@@ -1,1 +1,1 @@
-"""A job's files in /tmp and its like: which they are, how they travel, and how they come home."""
+"""A job's temporary files: which they are, how they move with it, and how they return home."""

@@ -1,6 +1,6 @@
-"""Which files in /tmp and its like are a job's: found when it leaves its home, where everybody shares these places.
+"""Finds a job's temporary files when it leaves its home, where it shares /tmp, /var/tmp and /dev/shm with others.
 
-All of the job stands still meanwhile, but files of others change as they like: what has gone is left out.
+The job is stopped meanwhile, but other programs' files may change; those that disappear are skipped.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"
-"""Each pod has its own, at home too."""
+"""Each pod has a private /run, even at home."""
 DEPUTY, DOOR = "/run/omview-deputy", "/run/omview-deputies"
 """The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
 CALLS = "/run/omview-calls"
@@ -31,11 +31,11 @@ PAGED = "/run/omview/memory"
 _ALL_PLACES = (*PLACES, RUN)
 _NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
-"""How names begin of what no program must take to another machine unless it uses it: keys, and doors of this one."""
+"""Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
-_COARSE_NS = 20_000_000  # a file's time may lie so much before the clock's
+_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
 _KINDS = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK)
-"""All but devices, which belong to a machine."""
+"""All file types except devices, which belong to a machine."""
 _NO_FILES = ("/dev/null", "/dev/pts/", "/proc/", "/memfd:")
 _LONG_PATH = 4000
 _BETWEEN_PATHS = str.maketrans(dict.fromkeys("=:,;&|<>()'\"`@", " "))
@@ -44,7 +44,7 @@ _MOST_STEPS = 200  # links may form a circle
 
 
 class Entry:
-    """One name in an image."""
+    """One path in a scratch image, with its metadata."""
 
     _SAVED = ("at", "extents", "gid", "link", "mode", "mtime", "path", "size", "target", "uid", "used")
     __slots__ = (*_SAVED, "atime", "attributes", "checksum", "inode", "takes")
@@ -71,19 +71,19 @@ class Entry:
         self.link = first.path
 
     def state(self) -> State:
-        """Return its content and metadata."""
+        """Return the entry's content and metadata."""
         state = State.of(self.mode, self.size, self.mtime, self.uid, self.gid)
         state.content = self.checksum if stat.S_ISREG(self.mode) else self.target
         state.attributes = self.attributes
         return state
 
     def pack(self) -> list[Any]:
-        """Plain values."""
+        """Return the entry as a list of plain values."""
         return [getattr(self, name) for name in self._SAVED]
 
     @classmethod
     def unpack(cls, values: list[Any]) -> Entry:
-        """The entry of these values; raises ValueError for a name that lies elsewhere."""
+        """Return the entry for packed values; raises ValueError for a path outside the scratch directories."""
         entry = cls.__new__(cls)
         for name, value in zip(cls._SAVED, values, strict=True):
             setattr(entry, name, value)
@@ -96,13 +96,13 @@ class Entry:
 
 
 def check(path: str) -> None:
-    """Raise ValueError for a name that no pod saved: it would lead out of the places."""
+    """Raise ValueError unless a path is normalised and inside a scratch directory."""
     if os.path.normpath(path) != path or place_of(path) in ("", path) or "\0" in path:
         raise ValueError(f"the image names {path!r}")
 
 
 def place_of(path: str) -> str:
-    """The place in which a path lies; "" if it is in none."""
+    """Return the scratch directory that contains a path, or ""."""
     if not path.startswith(_ALL_PLACES):  # asked for each mapping of each process
         return ""
     return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
@@ -125,7 +125,7 @@ def reach(path: str) -> int:
 
 
 def used_by(pids: Iterable[int]) -> set[str]:
-    """Paths in the places that these processes have open or mapped, run, or work in."""
+    """Return the scratch paths that these processes have open or mapped, execute, or work in."""
     found: set[str] = set()
     for pid in pids:
         try:
@@ -145,7 +145,7 @@ def used_by(pids: Iterable[int]) -> set[str]:
 
 
 def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
-    """By inode, the PID and descriptor of each lease of these processes that opening the file would break or wait for.
+    """Return, by inode, the PID and descriptor of each lease that opening its file would break or wait for.
 
     Of a lease that is being broken the kernel shows only what it shall become, so all of those count.
     """
@@ -163,7 +163,7 @@ def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
 
 
 def tmpdirs_of(pids: Iterable[int]) -> set[str]:
-    """Directories in the places that these processes were told to use for what they need for a while."""
+    """Return the scratch paths that these processes have as TMPDIR."""
     found: set[str] = set()
     for pid in pids:
         try:
@@ -176,7 +176,7 @@ def tmpdirs_of(pids: Iterable[int]) -> set[str]:
 
 
 def named_by(pids: Iterable[int]) -> set[str]:
-    """Paths in the places that the command lines of these processes name, alone or as in `--in=PATH` and `sh -c`."""
+    """Return the scratch paths in these processes' command lines, including `--in=PATH` and `sh -c` forms."""
     words: set[str] = set()
     for pid in pids:
         try:
@@ -193,7 +193,7 @@ def named_by(pids: Iterable[int]) -> set[str]:
 
 
 def paths_in(word: str) -> list[str]:
-    """The pieces of a word of a command line that may be paths."""
+    """Return the pieces of a word of a command line that may be paths."""
     parts = (word, word.partition("=")[2], *word.translate(_BETWEEN_PATHS).split()[:_MOST_WORDS])
     return [part for part in parts if part]
 
@@ -203,7 +203,7 @@ def _of_the_login(path: str) -> bool:
 
 
 def users_of(pids: Iterable[int]) -> set[int]:
-    """As whom these processes run."""
+    """Return the UIDs of these processes."""
     found = set()
     for pid in pids:
         try:
@@ -214,10 +214,10 @@ def users_of(pids: Iterable[int]) -> set[int]:
 
 
 class Wanted:
-    """What of the shared places goes along: `elsewhere` those that the destination does not share with home.
+    """Selects the scratch files that move.  `elsewhere`: directories that the destination does not share with home.
 
     `since`: when the job began, nanoseconds since 1970 by the clock of this machine.  `others`: files and directories
-    that programs beside it use: they are theirs, with all that is in them, however new.
+    that other programs use, which stay behind with all their contents, however new.
     """
 
     def __init__(self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = ()) -> None:
@@ -252,7 +252,7 @@ class Wanted:
                 path = os.path.dirname(path)
 
     def _follow(self, root: str, path: str) -> None:
-        """A name that leads through links also names these links, and what they lead to."""
+        """Add the symbolic links along a path, and their targets, to `named`."""
         done, rest = "", path.split("/")[1:]
         for _ in range(_MOST_STEPS):
             if not rest:
@@ -270,19 +270,19 @@ class Wanted:
         self.named.add(path)
 
     def uses(self, path: str) -> bool:
-        """Whether it uses this, or something in it."""
+        """Return whether the job uses this path or something below it."""
         return path in self._leads
 
     def names(self, path: str, info: os.stat_result) -> bool:
-        """Whether its command names this.  A copy of an older pipe or socket would lead nowhere."""
+        """Return whether the job's command names this path.  Pipes and sockets do not count: a copy is useless."""
         return path in self.named and not (stat.S_ISFIFO(info.st_mode) or stat.S_ISSOCK(info.st_mode))
 
     def is_theirs(self, path: str) -> bool:
-        """Whether others work there, and the job does not."""
+        """Return whether other programs use this directory and the job does not."""
         return path in self._rooms and path not in self._leads
 
     def is_leased_by_others(self, entry: Entry) -> bool:
-        """Whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
+        """Return whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
         if entry.used or entry.inode in self.leased or not stat.S_ISREG(entry.mode):
             return False
         if self._leased_on_host is None:  # only if needed, because the kernel takes milliseconds for it
@@ -290,7 +290,7 @@ class Wanted:
         return procfs.lock_name(*entry.inode) in self._leased_on_host
 
     def is_new(self, path: str, info: os.stat_result, inside: bool) -> bool:
-        """Whether the job may have made or changed it.
+        """Return whether the job may have created or changed this path.
 
         `inside` a new directory of the job's that others cannot write to, the owner says nothing: root's tar sets it.
         """
@@ -298,7 +298,7 @@ class Wanted:
         return mine and info.st_ctime_ns >= self._since
 
     def uses_older(self, root: str, directory: str) -> bool:
-        """Whether it uses something there that was there before it."""
+        """Return whether the job uses something in this directory that is older than the job."""
         for path in self.used:
             if path == directory or path.startswith(directory + "/"):
                 try:
@@ -310,7 +310,7 @@ class Wanted:
 
 
 def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Entry]:
-    """What goes along: all of the places that are the pod's own, and the job's part of the shared ones.
+    """Yield the files that move: everything in the pod's private directories, and the job's part of shared ones.
 
     `root`: put before each path.
     """
@@ -323,7 +323,7 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Ent
 
 
 def closed_to_us(root: str, place: str) -> list[str]:
-    """The directories of a place in which `survey` can find nothing of this user's, now or later; the fullest first.
+    """Return the subdirectories in which `survey` can never find this user's files, the fullest first.
 
     They are looked for while the job runs, so that other users' files do not make its freeze longer.
     """
@@ -347,7 +347,7 @@ def closed_to_us(root: str, place: str) -> list[str]:
 
 
 def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[Entry]:
-    """Everything in a place but what is mounted there."""
+    """Yield everything in a scratch directory, without crossing mount points."""
     if (device := _device(root + place)) is not None:
         yield from _below(root, place, device, used)
 
@@ -370,7 +370,7 @@ def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Itera
 
 
 def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_result]]:
-    """The names in a directory, on its own file system; none where it has gone or may not be read."""
+    """Return the names in a directory, on its own file system; none where it has gone or may not be read."""
     found = []
     try:
         handle = reach(root + directory)
@@ -396,9 +396,9 @@ def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_
 
 
 def _made(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
-    """Of a shared place: what the job may have made or changed, what it uses, and what its command names.
+    """Yield the files in a shared directory that the job may have changed, uses, or names in its command.
 
-    A directory of which it uses something older goes along whole: it works there, or runs from there.
+    A subdirectory in which the job uses an older file moves whole, because the job works or runs there.
     """
     if (device := _device(root + place)) is None:
         return
@@ -413,7 +413,7 @@ def _made(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
 
 
 def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[Entry]:
-    """A name with what is below it, as far as that is the job's; an older directory is looked into for two levels."""
+    """Yield the job's files at and below `top`.  Older directories are searched two levels deep."""
     waiting = [(top, info, 0, False)]
     above: list[tuple[Entry, int]] = []  # older directories on the way, which go along only if something in them does
     while waiting:

@@ -41,7 +41,7 @@ def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry], lease: tupl
     try:
         info = os.fstat(handle)
         if (info.st_dev, info.st_ino) != entry.inode or stat.S_IFMT(info.st_mode) != stat.S_IFMT(entry.mode):
-            return False  # another file than was looked at: somebody swaps things in a place that is everybody's
+            return False  # the file was replaced after the survey
         if first := names.get(entry.inode):
             entry.copy_from(first)
             return True
@@ -61,7 +61,7 @@ def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry], lease: tupl
 
 
 def _add_content(entry: Entry, handle: int, out: int, lease: tuple[int, int] | None) -> bool:
-    """The checksum is of the very bytes that are copied, so it holds even if another program writes to the file."""
+    """Copy a file's content.  The checksum covers the copied bytes, so it holds despite concurrent writes."""
     if lease is not None:
         fd = _borrow(entry.path, *lease)
     else:
@@ -115,7 +115,7 @@ def fill(image: int, entry: Entry, fd: int) -> None:
 
 
 def write_list(fd: int, entries: list[Entry], history: History) -> int:
-    """End the file with the names of what is in it; returns its bytes."""
+    """Append the list of entries to a scratch image; return the image's size."""
     names = frames.pack(
         {
             "version": 1,
@@ -131,7 +131,7 @@ def write_list(fd: int, entries: list[Entry], history: History) -> int:
 
 
 def read(fd: int) -> tuple[list[Entry], History]:
-    """Return what an image says; raises ValueError or TypeError for what no pod wrote."""
+    """Return the entries and history of a scratch image; raises ValueError or TypeError if it is invalid."""
     size = os.fstat(fd).st_size
     (length,) = _LENGTH.unpack(os.pread(fd, _LENGTH.size, max(0, size - _LENGTH.size)).ljust(_LENGTH.size, b"\0"))
     if not 0 < length <= size - _LENGTH.size:

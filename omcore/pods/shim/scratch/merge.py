@@ -23,7 +23,7 @@ _SET_ID = stat.S_ISUID | stat.S_ISGID
 
 
 class Name:
-    """One of the job's names, and what becomes of it here."""
+    """One of the job's paths, and its state during a merge."""
 
     def __init__(self, entry: Entry, seen: list[State | None], parent: Name | None) -> None:
         self.entry, self.parent = entry, parent
@@ -39,12 +39,12 @@ class Name:
 
     @property
     def changed(self) -> bool:
-        """Whether the job has changed it."""
+        """Whether the job has changed this file."""
         return not self.job.same(self.seen[0])
 
     @property
     def base(self) -> State | None:
-        """The state from which others began: as it left, or as a move that was rolled back has put it here."""
+        """The merge base: the file's state when it left, or as a rolled-back move placed it here."""
         if (here := self.here) is None:
             return None
         for fits in (here.same, here.same_writing):
@@ -55,7 +55,7 @@ class Name:
 
     @property
     def written_here(self) -> bool:
-        """Whether others have made or replaced what is here, or have written to it."""
+        """Whether other programs have created, replaced or written to the local file."""
         return self.here is not None and not self.here.same_content(self.base)
 
     @property
@@ -69,12 +69,12 @@ class Name:
 
     @property
     def foreign(self) -> bool:
-        """Whether what is here belongs to another user."""
+        """Whether the local file belongs to another user."""
         return self.info is not None and self.info.st_uid != os.geteuid() != 0
 
 
 class Merge:
-    """One merge.  `told`: what the user must hear.  `failed`: the entries that are not in their places as they were."""
+    """One merge of scratch files.  `told`: notices for the user.  `failed`: entries that were not placed intact."""
 
     def __init__(self, image: int, entries: list[Entry], history: History) -> None:
         self._history = history
@@ -108,7 +108,7 @@ class Merge:
         self.failed = [(name.entry, name.failed) for name in names if name.failed]
 
     def _trusts(self, path: str, uid: int) -> bool:
-        """Whether a directory has the owner that it had when it was judged, or the one that the job gave it."""
+        """Return whether a directory has the owner that it had when it was judged, or the one that the job gave it."""
         if (name := self._placed.get(path)) is None:
             return path not in self._names  # an older engine does not list all directories above a file
         judged = name.info is not None and stat.S_ISDIR(name.info.st_mode) and name.path == name.entry.path
@@ -127,7 +127,7 @@ class Merge:
             name.info = None
 
     def _deleted(self, path: str) -> bool:
-        """Whether a name that the job has deleted is still as the job left it."""
+        """Return whether a name that the job has deleted is still as the job left it."""
         seen = self._history[path]
         try:
             with Spot(path) as spot, spot.open() as handle:
@@ -165,7 +165,7 @@ class Merge:
                 self._replace(name, spot)
 
     def _relinked(self, name: Name) -> bool:
-        """Whether the job has joined it with other names, or parted it from them."""
+        """Return whether the job has changed which paths are hard links to this file."""
         assert name.info is not None
         if name.foreign:
             return False
@@ -192,7 +192,7 @@ class Merge:
             name.target = target
 
     def _merged(self, name: Name, content: State) -> State:
-        """Return the state with this content, here's or the job's, and the metadata of whichever side changed it."""
+        """Return a state with the given content, local or the job's, and the metadata of the side that changed it."""
         job, here, base = name.job, name.here, name.base
         target = job.copy()
         if here is None or here.kind != job.kind or (content is job and name.written_here):
@@ -230,7 +230,7 @@ class Merge:
         name.target = state
 
     def _replace(self, name: Name, spot: Spot) -> None:
-        """The job's file takes the name.  The one that was here stays beside it if others have changed it."""
+        """Replace the local file with the job's.  If others changed the local one, keep it under another name."""
         assert name.here is not None
         assert name.info is not None
         state = self._harmless(name, self._merged(name, name.job))
@@ -251,7 +251,7 @@ class Merge:
             self.told.append(f"{name.path} was changed here while the job was away: that one is {spot.beside(old)} now")
 
     def _step_aside(self, name: Name, spot: Spot) -> None:
-        """Another user has the name, so the job's file or tree gets another one."""
+        """Place the job's file or tree under a new name, because another user owns the original one."""
         if name.used:
             raise PermissionError(errno.EPERM, "another user has that name")
         name.path = spot.beside(spot.free("job"))
@@ -260,7 +260,7 @@ class Merge:
 
 
 def _in_the_way(name: Name) -> bool:
-    """Whether another user has a directory here that is closed to the job's files, or less private than the job's."""
+    """Return whether another user's directory at this path is closed to the job, or less private than the job's."""
     info, job = name.info, name.job
     if info is None or not stat.S_ISDIR(info.st_mode) or job.kind != stat.S_IFDIR or not (name.used or name.needed):
         return False
@@ -313,7 +313,7 @@ def _remove(path: str) -> None:
 
 
 def _finish(name: Name) -> str:
-    """Give a directory its time, now that all is in it, and compare what was changed with what it should be."""
+    """Set a filled directory's time, and return how a placed file differs from its intended state."""
     if (target := name.target) is None:
         return ""
     with Spot(name.path) as spot:

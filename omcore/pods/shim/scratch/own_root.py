@@ -14,7 +14,7 @@ from omcore.pods.shim.file_mounts import read_only, show_entry
 
 
 def replace_tmp() -> None:
-    """Do that if /tmp is a bind mount of a directory; raises OSError."""
+    """Switch to a root without the node's /tmp, if that is a bind mount of a directory; raises OSError."""
     roots = [mount.root for mount in procfs.mounts() if mount.point == "/tmp"]
     if not roots or roots[-1] == "/":
         return

@@ -1,8 +1,8 @@
-"""What a job keeps in /tmp and its like goes along with it.
+"""Moves a job's temporary files with the job.
 
-Where a job's home is it shares these places with everybody.  A node whose places are others gives each guest its own,
-which begin with what the guest brought, and end with its pod.  When the job comes back, or has ended elsewhere, its
-files take their places at home again.
+At home, a job shares /tmp, /var/tmp and /dev/shm (the *places*) with everybody.  Nodes compare them by boot, device and
+inode.  Where they differ, a guest gets private ones, which are filled and verified before CRIU restores, and end with
+its pod.  When the job returns, or ends elsewhere, its files are merged back at home.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from omcore.pods.shim.scratch.state import State
 
 MOST_ENTRIES = 200_000
-"""Of a job that moves.  One that has ended is not frozen, and brings all of its files home."""
+"""The most scratch files that a moving job may have.  An ended job is not frozen, and brings all of them home."""
 KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
 """Where files are kept that cannot be placed, best first."""
 UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
@@ -66,7 +66,7 @@ def _show(path: str, fd: int) -> None:
             os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
         syscalls.mount(f"/proc/self/fd/{fd}", path, flags=syscalls.MS_BIND | syscalls.MS_REC)
     except OSError:
-        return  # somebody's own, as AppImages mount theirs: nobody else may look into it
+        return  # a private mount, such as an AppImage's, which others may not access
 
 
 class Scratch:
@@ -78,11 +78,11 @@ class Scratch:
 
     @property
     def is_empty(self) -> bool:
-        """After the last `save`: the job has no files for its home, and has deleted none."""
+        """Whether the last `save` found neither files nor deletions to send home."""
         return not self._history
 
     def save(self, images: int, wanted: Wanted, ended: bool = False) -> int:
-        """Write all of it into the image; returns its bytes.  Raises OSError."""
+        """Write the scratch files into the image and return its size.  Raises OSError."""
         self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}
         entries: list[Entry] = []
         names: dict[tuple[int, int], Entry] = {}
@@ -114,7 +114,7 @@ class Scratch:
                 seen[1:] = [*seen[1:], state][-_MOST_STATES:]
 
     def load(self, images: int) -> list[str]:
-        """Put what an image brought in its place, and read it back; returns what the user must hear.
+        """Place and verify the scratch files of an image; return notices for the user.
 
         Raises OSError, also where a file differs from the original, or ValueError.
         """
@@ -140,7 +140,7 @@ def _open(images: int) -> int:
 
 
 def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]:
-    """Make the entries where nobody else has files: in the pod's own places, or below `top`.  Returns a failure."""
+    """Create the entries in the pod's private directories, or below `top`; return the first failure, if any."""
     maker = Maker(image, top)
 
     def make(entry: Entry) -> None:
@@ -148,7 +148,7 @@ def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]
             if (info := spot.info()) is not None and stat.S_ISDIR(info.st_mode) and stat.S_ISDIR(entry.mode):
                 return  # every pod has it
             if info is not None:
-                spot.remove()  # of a restore that came to nothing
+                spot.remove()  # left by a failed restore
             maker.note(entry, spot.path, maker.make(entry, entry.state(), spot, spot.name))
 
     def finish(entry: Entry) -> None:
@@ -186,11 +186,11 @@ def _merge(image: int, entries: list[Entry], history: History, shared: Iterable[
     return merge
 
 
-# -- after its end
+# -- after the job has ended
 
 
 def bring(images: int) -> list[str]:
-    """Put the files of a job that ended elsewhere into their places here; returns what the user must hear.
+    """Put the files of a job that ended elsewhere into their places here; returns notices for the user.
 
     Those that cannot be placed are kept in a new directory.  Raises OSError where even that fails, or ValueError.
     """
@@ -207,7 +207,7 @@ def bring(images: int) -> list[str]:
 
 
 def keep(images: int, places: Iterable[str]) -> str:
-    """Keep the files of an ended job that cannot go home in a new directory in one of these.
+    """Store an ended job's files that cannot go home in a new directory below one of `places`.
 
     Returns its path, or "" if the job has no files.  Raises OSError, ValueError.
     """

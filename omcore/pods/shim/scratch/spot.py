@@ -1,4 +1,4 @@
-"""The one way to write a user's files where others write too: reading a name's state, making it, and checking it.
+"""Reads, creates and verifies a user's files safely in directories that others can write to.
 
 Others may swap any part of a path at any moment.  So no link is followed, each directory on the way is held by a
 descriptor before its owner is judged, and metadata is set last, through a descriptor.
@@ -38,7 +38,7 @@ _COARSEST_NS = 2 * 10**9
 
 
 class Handle:
-    """A file of any kind, held by a descriptor.  Its owner may get at it whatever its mode is."""
+    """A file of any kind, held by a descriptor.  Its owner can access it regardless of its mode."""
 
     def __init__(self, name: str, directory: int | None = None, flags: int = 0) -> None:
         self.fd = os.open(name, _HANDLE | flags, dir_fd=directory)
@@ -53,7 +53,7 @@ class Handle:
         self.close()
 
     def close(self) -> None:
-        """Put its mode back, and let go of it."""
+        """Restore the file's mode and close the descriptor."""
         try:
             self._lock()
         finally:
@@ -65,7 +65,7 @@ class Handle:
             raise OSError(errno.EEXIST, "somebody has just replaced it")
 
     def unlock(self, rights: int) -> None:
-        """Give its owner these rights until it is closed, if we are the owner and need them."""
+        """Add these owner permissions until the handle is closed, if we own the file and need them."""
         mode = self.info.st_mode
         if mode & rights != rights and self.info.st_uid == os.geteuid() != 0:
             os.chmod(self.path, stat.S_IMODE(mode) | rights)
@@ -77,7 +77,7 @@ class Handle:
             os.chmod(self.path, stat.S_IMODE(self.info.st_mode))
 
     def state(self, read: bool = True) -> State:
-        """Return its state when it was opened; without the checksum if a file is not to be `read`, or may not be."""
+        """Return the file's state when it was opened; without a checksum if `read` is False or it is unreadable."""
         info = self.info
         state = State.of(info.st_mode, info.st_size, info.st_mtime_ns, info.st_uid, info.st_gid)
         state.attributes = attributes_of(self.path)
@@ -105,7 +105,7 @@ class Handle:
             os.close(fd)
 
     def apply(self, state: State, atime: int | None = None) -> None:
-        """Give it the metadata of a state; raises OSError.  `difference` finds attributes that could not be stored."""
+        """Set the file's metadata; raises OSError.  `difference` finds attributes that could not be stored."""
         now = self.state(read=False)
         if state.uid not in (UNKNOWN, now.uid) or state.gid not in (UNKNOWN, now.gid):
             os.chown(self.path, state.uid, state.gid)
@@ -133,12 +133,12 @@ class Handle:
 
 
 class Spot:
-    """A name in its directory."""
+    """A file name with a descriptor of its directory, which was reached without following links."""
 
     def __init__(
         self, path: str, write: bool = False, make: bool = False, top: str = "", trusts: Trusts | None = None
     ) -> None:
-        """Raises OSError.  `make`: directories that are missing on the way.  `top`: where the way begins.
+        """Walk from `top` to the path's directory; `make` creates missing ones.  Raises OSError.
 
         `trusts` says if a path may belong to another user; None only for reading, or where nobody else can write.
         """
@@ -169,15 +169,15 @@ class Spot:
 
     @property
     def directory(self) -> int:
-        """The descriptor of its directory."""
+        """The descriptor of the parent directory."""
         return self._directory.fd
 
     def open(self, name: str = "") -> Handle:
-        """Return what is there, or under another name beside it; raises OSError."""
+        """Open this file, or its sibling `name`; raises OSError."""
         return Handle(name or self.name, self.directory)
 
     def trusted(self) -> Handle:
-        """Return what is there, if its owner is trusted as those of the directories are; raises OSError."""
+        """Open this file if its owner is trusted; raises OSError."""
         handle = self.open()
         try:
             self._judge(self.path, handle)
@@ -192,18 +192,18 @@ class Spot:
             raise OSError(errno.EEXIST, "another user has taken that name", path)
 
     def create(self, name: str = "", mode: int = 0o600) -> int:
-        """Make a new file there, or under another name beside it, and return a descriptor; raises OSError."""
+        """Create this file, or its sibling `name`, and return a descriptor; raises OSError."""
         return os.open(name or self.name, _NEW, mode, dir_fd=self.directory)
 
     def info(self, name: str = "") -> os.stat_result | None:
-        """Return `lstat` of what is there, or under another name beside it."""
+        """Return `lstat` of this file or its sibling `name`, or None if it is missing."""
         try:
             return os.lstat(name or self.name, dir_fd=self.directory)
         except FileNotFoundError:
             return None
 
     def free(self, word: str) -> str:
-        """Return a name beside this one that ends in a word and is not taken."""
+        """Return an unused sibling name with this suffix."""
         number, ending = 1, f".{word}"
         while True:
             name = self.name
@@ -215,7 +215,7 @@ class Spot:
             ending = f".{word}{number}"
 
     def beside(self, name: str) -> str:
-        """Return the whole path of another name there."""
+        """Return the full path of the sibling `name`."""
         return f"{os.path.dirname(self.path)}/{name}"
 
     def rename(self, old: str, new: str) -> None:
@@ -231,7 +231,7 @@ class Spot:
 
 
 class Maker:
-    """Makes names from the entries of an image.  Names that were hard links become hard links again."""
+    """Creates files from the entries of an image, preserving hard links."""
 
     def __init__(self, image: int, top: str = "") -> None:
         self._image, self._top = image, top
@@ -246,7 +246,7 @@ class Maker:
         return self._made.get(entry.link or entry.path, ("", None))[1]
 
     def make(self, entry: Entry, state: State, spot: Spot, name: str) -> int:
-        """Make a name that is not there, and return its inode.  Raises OSError or ValueError, and leaves nothing."""
+        """Create a new file and return its inode.  Raises OSError or ValueError, leaving nothing behind."""
         if (inode := self._link(entry, spot, name)) is not None:
             return inode
         fd = -1
@@ -286,7 +286,7 @@ class Maker:
 
 
 def difference(spot: Spot, wanted: State, timed: bool = True) -> str:
-    """Read a name back from its file system, and say how it differs from a state; "": not at all."""
+    """Read a file back and describe how it differs from a state; "" if it does not."""
     with spot.open() as handle:
         found = handle.state(read=wanted.content is not None)
     if found.kind != wanted.kind:

@@ -24,7 +24,7 @@ _TYPES: tuple[type | tuple[type, ...], ...] = (int, int, int, int, int, int, (st
 
 
 class State:
-    """What a name holds.  An older engine recorded no `content` (None) and no `mode` (`UNKNOWN`) of earlier states.
+    """A file's content and metadata.  Past states from an older engine have `content` None and `mode` `UNKNOWN`.
 
     `content`: the checksum of a file, the target of a link, otherwise "".  `uid`, `gid`: `UNKNOWN` if not ours to set.
     """
@@ -51,7 +51,7 @@ class State:
 
     @property
     def version(self) -> list[int]:
-        """All that an older engine compares."""
+        """The kind, size and time, which are all that an older engine compares."""
         return [self.kind, self.size, self.mtime]
 
     @property
@@ -60,7 +60,7 @@ class State:
         return self.mode, {name: value for name, value in self.attributes.items() if name in ACLS}
 
     def same_content(self, other: State | None) -> bool:
-        """Whether the other is of the same kind and holds the same; the time decides where a checksum is missing."""
+        """Return whether two states have the same kind and content; without a checksum, the time decides."""
         if other is None or (self.kind, self.size) != (other.kind, other.size):
             return False
         if self.kind not in (stat.S_IFREG, stat.S_IFLNK):
@@ -70,13 +70,13 @@ class State:
         return self.content == other.content
 
     def same_writing(self, other: State | None) -> bool:
-        """Whether nobody has written to it between the two states.  Names in a directory have states of their own."""
+        """Return whether the file was not written between two states.  Directory entries have their own states."""
         return (
             other is not None and self.same_content(other) and (self.kind == stat.S_IFDIR or self.mtime == other.mtime)
         )
 
     def same(self, other: State | None) -> bool:
-        """Whether nothing differs."""
+        """Return whether two states have the same content and metadata."""
         if other is None or not self.same_content(other):
             return False
         if any(UNKNOWN not in ids and ids[0] != ids[1] for ids in ((self.uid, other.uid), (self.gid, other.gid))):
@@ -93,7 +93,7 @@ class State:
         return other
 
     def pack(self) -> list[Any]:
-        """Return plain values."""
+        """Return the state as a list of plain values."""
         return [getattr(self, name) for name in self._FIELDS]
 
     @classmethod
@@ -130,7 +130,7 @@ def attributes_of(path: str | int) -> dict[str, bytes]:
 
 
 def _names_strangers(acl: bytes) -> bool:
-    """Whether an ACL names users or groups that this user namespace can neither see nor set."""
+    """Return whether an ACL names users or groups that this user namespace can neither see nor set."""
     return any(tag in _NAMED_IN_ACL and who == _NO_ID for tag, _, who in _ACL_ENTRY.iter_unpack(acl[4:]))
 
 
@@ -161,7 +161,7 @@ class Checksum:
     """The checksum of a file's content.  It is the same whether zeros are stored or are holes.
 
     CRC-32 alone would be equal for all files that end in their own.  A cryptographic hash would make each shim load
-    OpenSSL, and there is no adversary here: who can choose the content can write the file.
+    OpenSSL, and there is no adversary here: whoever can choose the content can write the file.
     """
 
     _ZEROS = bytes(BLOCK)
@@ -173,7 +173,7 @@ class Checksum:
         self._block = bytearray()
 
     def add(self, at: int, data: bytes) -> None:
-        """Add the next of the `pieces`."""
+        """Add the next chunk from `pieces` to the checksum."""
         if at - self._at >= BLOCK:
             self._finish_block()
             self._at = at - at % BLOCK
